@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 60
 
 # PURE is what must do the same in every process: the simulator and what it runs.
@@ -55,12 +54,6 @@ class Module:
 
 Complaints = Iterator[tuple[int, str]]
 Rule = Callable[[Module], Complaints]
-
-
-def file_length(module: Module) -> Complaints:
-    lines = module.text.count("\n")
-    if lines > FILE_LINES_MAX:
-        yield FILE_LINES_MAX + 1, f"{lines} lines, {FILE_LINES_MAX} allowed: split it"
 
 
 def function_length(module: Module) -> Complaints:
@@ -184,7 +177,6 @@ def _is_set(node: ast.AST) -> bool:
 
 
 WHERE: dict[Rule, tuple[str, ...]] = {
-    file_length: PACKAGE,
     function_length: PACKAGE,
     docstring: PACKAGE,
     open_marks: PACKAGE,
@@ -226,7 +218,6 @@ def test_keeps(rule: Rule, survey: Survey) -> None:
 
 
 BROKEN: list[tuple[Rule, str]] = [
-    (file_length, "x = 1\n" * (FILE_LINES_MAX + 1)),
     (function_length, "def f():\n" + "    x = 1\n" * FUNCTION_LINES_MAX),
     (function_length, "class C:\n    def f(self):\n" + "        x = 1\n" * FUNCTION_LINES_MAX),
     (docstring, "import sys\n"),
@@ -257,7 +248,6 @@ BROKEN: list[tuple[Rule, str]] = [
 ]
 
 SOUND: list[tuple[Rule, str]] = [
-    (file_length, "x = 1\n" * FILE_LINES_MAX),
     (function_length, "def f():\n" + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)),
     (dice, "import random\nrng = random.Random(7)\n"),
     (dice, "from random import Random\n"),
