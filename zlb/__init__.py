@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from zlb.drivers.named_tasks import task
     from zlb.kernels.function_kernel import kernel
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 __all__ = [
     "Future",
     "Grid",
