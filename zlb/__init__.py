@@ -5,6 +5,8 @@
 
 import sys
 
+from zlb.version import __version__ as __version__
+
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
     from zlb.api.errors import JobFailed, Refused, Unreachable, WorkerLost
@@ -16,7 +18,6 @@ if TYPE_CHECKING:
     from zlb.drivers.named_tasks import task
     from zlb.kernels.function_kernel import kernel
 
-__version__ = "0.2.0"
 __all__ = [
     "Future",
     "Grid",

@@ -482,7 +482,7 @@ def test_importing_zlb_loads_nothing_else():
         import zlb
         print(sorted(set(sys.modules) - before), "Grid" in dir(zlb))
     """)
-    assert script.communicate(timeout=DEADLINE_S) == ("['zlb'] True\n", "")
+    assert script.communicate(timeout=DEADLINE_S) == ("['zlb', 'zlb.version'] True\n", "")
 
 
 @pytest.mark.parametrize("has_pidfd", [True, False])

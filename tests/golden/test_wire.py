@@ -37,6 +37,7 @@ from zlb.wire import membership_messages as g
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as raft
 from zlb.wire import tracker_messages as t
+from zlb.wire.capabilities import Software
 from zlb.wire.codec import KEYED_VERSION, KINDS, SIGNATURE, VERSION, decode, encode, encode_keyed
 
 WIRE = Path(__file__).with_name("wire.txt")
@@ -57,6 +58,8 @@ SAMPLES: list[Message] = [
     m.Welcome("p2", 2, "", "", "", ()),
     m.Welcome("t2", 2, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7001", "", (), "main"),
     m.Welcome("t2", 2, "", "", "", (), "main", "0123456789ab.ba9876543210"),
+    m.Hello("p1", 1, "inproc://a", "", "", software=Software("0.2.0", 2, 3, ("a", "b"))),
+    m.Welcome("p2", 2, "", "", "", (), software=Software("0.2.0", 2, 2)),
     m.Goodbye("stopped"),
     m.Goodbye(""),
     m.ErrorReply(8, "say HELLO first"),
@@ -255,8 +258,8 @@ def test_the_table_of_roles_has_every_kind() -> None:
 
 
 SHORTER = {
-    m.Hello: "cluster, history",
-    m.Welcome: "cluster, history",
+    m.Hello: "cluster, history, software",
+    m.Welcome: "cluster, history, software",
     m.JobAdvert: "epoch, priority, ancestors",
     m.TaskRequest: "epoch, slots, rtt_ns",
     m.TaskReport: "epoch",

@@ -145,7 +145,9 @@ def show(value: object) -> str:
     told = [
         f"{name}={show(getattr(value, name))}"
         for name in fields
-        if getattr(value, name) not in ("", ()) and getattr(value, name) != usual.get(name, ...)
+        if getattr(value, name) not in ("", ())
+        and getattr(value, name) != usual.get(name, ...)
+        and name != "software"  # the same on all nodes, and different in each release
     ]
     return " ".join([type(value).__name__, *told])
 

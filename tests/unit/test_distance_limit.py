@@ -11,6 +11,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.protocols.membership.distance import TRIES, is_probe
 from zlb.protocols.membership.links import Links
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import ErrorReply, Hello, Welcome
 
 AT, FROM_A = Endpoint("tcp://127.0.0.1:7001"), Connection("from 1")
@@ -40,7 +41,7 @@ def answers(
 def test_who_dials_us_and_is_near_is_welcomed() -> None:
     core, hello = links(), Hello("a", 1, "tcp://us", "", "")
     effects = answers(core, FROM_A, core.on_hello(0, FROM_A, hello), ALLOWED)
-    assert (FROM_A, Welcome("me", 5, "tcp://us", "l", "p", ())) in sent(effects)
+    assert (FROM_A, Welcome("me", 5, "tcp://us", "l", "p", (), software=CURRENT)) in sent(effects)
     assert Emit(NeighbourUp(NodeId("a"))) in effects and core.linked == ["a"]
 
 
@@ -65,7 +66,7 @@ def test_who_dials_us_from_too_far_away_is_refused_and_our_user_told_once() -> N
 def test_whom_we_dial_hears_hello_once_it_is_known_to_be_near() -> None:
     core = links(AT)
     effects = answers(core, AT, core.on_start(0), MS)
-    assert sent(effects) == [(AT, Hello("me", 5, AT, "l", "p"))]
+    assert sent(effects) == [(AT, Hello("me", 5, AT, "l", "p", software=CURRENT))]
     core.on_welcome(2 * MS, Welcome("a", 1, AT, "", "", ()))
     assert core.linked == ["a"]
 
@@ -77,11 +78,13 @@ def test_whom_we_dial_too_far_away_is_told_and_measured_again_later() -> None:
     assert isinstance(refused, NeighbourRefused) and (refused.where, refused.code) == (AT, ErrorCode.FULL)
     later = core.deadline()
     assert later >= SECOND
-    assert sent(answers(core, AT, core.on_tick(later), MS)) == [(AT, Hello("me", 5, AT, "l", "p"))]
+    assert sent(answers(core, AT, core.on_tick(later), MS)) == [
+        (AT, Hello("me", 5, AT, "l", "p", software=CURRENT))
+    ]
 
 
 def test_trackers_may_be_anywhere() -> None:
     core = links(AT)
     assert sent(answers(core, AT, core.on_start(0), SECOND, cluster="main")) == [
-        (AT, Hello("me", 5, AT, "l", "p"))
+        (AT, Hello("me", 5, AT, "l", "p", software=CURRENT))
     ]

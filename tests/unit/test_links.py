@@ -21,6 +21,7 @@ from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
 from zlb.protocols.membership.dial_reasons import Reason
 from zlb.protocols.membership.links import Links
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, LoadUpdate, TaskAck, Welcome
 
 A, B, Z = NodeId("a"), NodeId("b"), NodeId("z")
@@ -99,7 +100,7 @@ def wait(core: Links, since: int, until: int, alive: tuple[NodeId, ...] = ()) ->
 
 def test_hello_comes_first_and_is_repeated_backing_off() -> None:
     core = Links(NodeId("me"), 1, "l", "p", [AT], NeighboursConfig(), random.Random(1))
-    assert core.on_start(0) == [Send(AT, Hello("me", 1, AT, "l", "p"))]
+    assert core.on_start(0) == [Send(AT, Hello("me", 1, AT, "l", "p", software=CURRENT))]
     waits, now, told = [], 0, list[Event]()
     for _ in range(10):
         waits.append(core.deadline() - now)
@@ -135,7 +136,7 @@ def test_a_welcome_nobody_asked_for_is_ignored() -> None:
 
 def test_hello_is_welcomed_as_often_as_it_comes_and_makes_one_neighbour() -> None:
     core = links()
-    answer = Send(FROM_A, Welcome("me", 5, "x", "", "p", ()))
+    answer = Send(FROM_A, Welcome("me", 5, "x", "", "p", (), software=CURRENT))
     assert core.on_hello(0, FROM_A, hello()) == [Link(A, FROM_A, ""), answer, Emit(NeighbourUp(A))]
     assert core.on_hello(1, FROM_A, hello()) == [answer]
 

@@ -12,6 +12,7 @@ from zlb.core.timers import NEVER
 from zlb.nodes.peer_survey import PROBES, Survey
 from zlb.protocols.membership.distance import make_probe, measure_round_trip
 from zlb.protocols.membership.links import Links
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Goodbye, Hello, LoadUpdate, Welcome
 
 HERE, THERE = Endpoint("tcp://127.0.0.1:7001"), Endpoint("tcp://127.0.0.1:7002")
@@ -52,7 +53,9 @@ def test_a_peer_that_publishes_over_its_links_only_is_linked_until_it_has_told_i
     effects = [
         effect for _ in range(PROBES) for effect in survey.on_message(1, HERE, welcome(probe, publish=""))
     ]
-    assert effects.count(Send(HERE, Hello("u", 1, HERE, "", ""))) == 1 and not is_over(effects)
+    assert effects.count(Send(HERE, Hello("u", 1, HERE, "", "", software=CURRENT))) == 1 and not is_over(
+        effects
+    )
     effects = survey.on_message(2, NodeId("p"), LoadUpdate("p", 7, 1, *LOAD))
     assert Send(NodeId("p"), Goodbye("stopped")) in effects and is_over(effects)
 
@@ -73,7 +76,9 @@ def test_a_probe_is_answered_and_links_nothing() -> None:
     links = Links(NodeId("p"), 7, HERE, "tcp://127.0.0.1:1", (), NeighboursConfig(), random.Random(1))
     probe = make_probe(NodeId("u"), 1, 5)
     (answer,) = links.on_hello(99, Connection("from 1"), probe)
-    assert answer == Send(Connection("from 1"), Welcome("p", 7, probe.dialled, HERE, "tcp://127.0.0.1:1", ()))
+    assert answer == Send(
+        Connection("from 1"), Welcome("p", 7, probe.dialled, HERE, "tcp://127.0.0.1:1", (), software=CURRENT)
+    )
     assert links.linked == []
 
 

@@ -34,6 +34,9 @@ SAMPLES_PER_PART_MAX = 8_192
 """Samples of one pattern in one part. A coordinator asks for some 64 a lease, and 1,024 for spot checks."""
 DIGEST_BYTES = 32
 """The length of SHA-256."""
+CAPABILITIES_MAX = 256
+"""Capability names in one handshake. Generous, because this release must accept those of all later ones."""
+
 NEIGHBOURS_TOLD_MAX = 16
 """Endpoints a Welcome names: as many as a node explores."""
 

@@ -26,6 +26,7 @@ from zlb.drivers.dns import Resolver, resolve_now
 from zlb.drivers.frames import DONTWAIT, send_message, take_content, view_frame
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, find_key
 from zlb.wire import codec
+from zlb.wire.capabilities import FIRST_RELEASE
 from zlb.wire.file_messages import FileReply
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, JobAdvert, LoadUpdate, Welcome
@@ -304,6 +305,8 @@ class Bus:
             return NodeId(message.node), message
         if isinstance(message, Hello | Welcome):
             message = _name_hosts(message, part)
+            if _is_first_release(message, routing_id, part):
+                message = msgspec.structs.replace(message, software=FIRST_RELEASE)
         if self._guard is not None and self._guard.is_keyed(routing_id or socket):
             message = self._guard.greet(routing_id or socket, part, message)
         elif type(message) in ABOUT_KEYS:
@@ -465,6 +468,11 @@ def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:
     host = str(part.get("Peer-Address")).removeprefix("::ffff:")
     listen, publish = (endpoints.with_host(where, host) for where in (message.listen, message.publish))
     return msgspec.structs.replace(message, listen=listen, publish=publish)
+
+
+def _is_first_release(message: Hello | Welcome, routing_id: bytes | None, part: zmq.Frame) -> bool:
+    """Recognise a dialler of release 1415f22: its node id is its routing id, and its HELLO is an array of six."""
+    return routing_id == message.node.encode() and part.buffer[codec.HEADER_BYTES] == 0x96
 
 
 def _is_served(path: str) -> bool:

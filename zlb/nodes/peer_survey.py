@@ -15,6 +15,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome
 from zlb.protocols.membership.distance import is_probe, make_probe, measure_round_trip
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Goodbye, Hello, LoadUpdate, Welcome
 
 PROBES = 5
@@ -115,7 +116,7 @@ class Survey(Core):
             )
             self._out.append(Link(node, endpoint, answer.publish))  # to hear what it publishes
             if self._needs_link(known):
-                self._send(endpoint, Hello(self.me, self.incarnation, endpoint, "", ""))
+                self._send(endpoint, Hello(self.me, self.incarnation, endpoint, "", "", software=CURRENT))
         else:
             known.answers += 1
             known.rtt_ns = min(known.rtt_ns, rtt_ns)

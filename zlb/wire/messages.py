@@ -13,6 +13,7 @@ from zlb.core.ids import Span
 from zlb.core.load import Load
 from zlb.core.message import Advert, Count, Key, LoadNs, Message, Name
 from zlb.core.work import Pattern
+from zlb.wire.capabilities import UNANNOUNCED, Software
 from zlb.wire.tracker_messages import NodeOrNone, Where
 
 Text = Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
@@ -31,6 +32,7 @@ class Hello(Message, frozen=True):
     publish: Where
     cluster: NodeOrNone = ""
     history: NodeOrNone = ""
+    software: Software = UNANNOUNCED
 
 
 class Welcome(Message, frozen=True):
@@ -44,6 +46,7 @@ class Welcome(Message, frozen=True):
     neighbours: Annotated[tuple[Where, ...], Meta(max_length=limits.NEIGHBOURS_TOLD_MAX)]
     cluster: NodeOrNone = ""
     history: NodeOrNone = ""
+    software: Software = UNANNOUNCED
 
 
 class Goodbye(Message, frozen=True):

@@ -16,6 +16,7 @@ from zlb.core.events import Notice
 from zlb.core.ids import Address, NodeId, is_endpoint
 from zlb.core.limits import MS, NEIGHBOURS_MAX, SECOND
 from zlb.core.node import Core
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello, Welcome
 
 PROBE = "probe "
@@ -28,7 +29,7 @@ NEAR_NS = 10 * SECOND
 
 def make_probe(me: NodeId, incarnation: int, now: int) -> Hello:
     """Return a HELLO that is answered at once, without a link."""
-    return Hello(me, incarnation, f"{PROBE}{now}", "", "")
+    return Hello(me, incarnation, f"{PROBE}{now}", "", "", software=CURRENT)
 
 
 def is_probe(message: Hello | Welcome) -> bool:

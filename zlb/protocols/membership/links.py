@@ -37,6 +37,15 @@ from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentit
 from zlb.protocols.membership.dial_reasons import BOUNDS, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.wire.capabilities import (
+    CURRENT,
+    FIRST_RELEASE,
+    FIRST_RELEASE_REFUSAL,
+    UNANNOUNCED,
+    Capability,
+    Software,
+    explain_incompatibility,
+)
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 
 HELLO_NS_MIN = 50 * MS
@@ -73,6 +82,7 @@ class _Neighbour(Struct):
     since: int
     used_at: int
     """When it last said anything that is not routine."""
+    software: Software
 
 
 class Links(Core):
@@ -129,6 +139,14 @@ class Links(Core):
     def listen_of(self, node: NodeId) -> str:
         """Return where a neighbour can be dialled; empty if nowhere."""
         return self._linked[node].listen
+
+    def software_of(self, node: NodeId) -> Software:
+        """Return the release and capabilities of a neighbour; `UNANNOUNCED` for a node that is not linked."""
+        return self._linked[node].software if node in self._linked else UNANNOUNCED
+
+    def supports(self, node: NodeId, capability: Capability) -> bool:
+        """Return whether `node` is linked and has announced the capability."""
+        return capability in self.software_of(node).capabilities
 
     def cluster_of(self, node: NodeId) -> str:
         """Return the name of the cluster of a linked tracker; empty for other nodes."""
@@ -242,6 +260,9 @@ class Links(Core):
         known, theirs = self._linked.get(node), ClusterIdentity(message.cluster, message.history)
         if is_probe(message):
             self._welcome(connection, message, ())
+        elif why := explain_incompatibility(self.me, f"the connecting node {node}", message.software):
+            self._send(connection, ErrorReply(ErrorCode.VERSION, why))
+            self._report_refusal(node, ErrorCode.VERSION, why)
         elif why := explain_conflict(self.cluster, theirs):  # before incarnations: it may be a namesake
             self._refuse_cluster(now, node, connection, message.incarnation, why)
         elif node == self.me:
@@ -266,6 +287,8 @@ class Links(Core):
         call, known = self._calls.get(endpoint), self._linked.get(node)
         if call is None:  # given up meanwhile
             pass
+        elif why := explain_incompatibility("this node", endpoint, message.software):
+            return self.on_refused(now, endpoint, ErrorReply(ErrorCode.VERSION, why))
         elif why := explain_conflict(self.cluster, ClusterIdentity(message.cluster, message.history)):
             self._refuse_cluster(now, node, endpoint, message.incarnation, why)
         elif node == self.me:  # we dialled ourselves, by another name perhaps
@@ -314,6 +337,10 @@ class Links(Core):
     def on_refused(self, now: int, where: Address, message: ErrorReply) -> list[Effect]:
         """Handle a refusal by the listener at the endpoint `where`, or by that node. Go on dialling it slowly."""
         call = self._calls.get(Endpoint(where))
+        if message.detail == FIRST_RELEASE_REFUSAL:
+            message = ErrorReply(
+                ErrorCode.VERSION, explain_incompatibility("this node", where, FIRST_RELEASE)
+            )
         if message.code == ErrorCode.NOT_LINKED:
             self._call_again(now, where)
         elif message.code == ErrorCode.NAME_TAKEN:
@@ -345,7 +372,7 @@ class Links(Core):
         if call.node is None and call.tries and call.wait_ns >= longest_ns:
             self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
-        hello = Hello(*mine, *self.cluster)
+        hello = Hello(*mine, *self.cluster, CURRENT)
         if call.node is not None or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
@@ -400,7 +427,7 @@ class Links(Core):
 
     def _welcome(self, connection: Address, hello: Hello, told: tuple[str, ...]) -> None:
         mine = self.me, self.incarnation, hello.dialled, self.listen, self.publish
-        self._send(connection, Welcome(*mine, told, *self.cluster))
+        self._send(connection, Welcome(*mine, told, *self.cluster, CURRENT))
 
     def _attach(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
         """Have the driver send to `node` over `connection`, unless the present one is to stay."""
@@ -437,7 +464,9 @@ class Links(Core):
             self._dialable = None
         self._detector.hear(now, node)
         since, used_at = (now, now) if known is None else (known.since, known.used_at)
-        self._linked[node] = _Neighbour(message.incarnation, listen, cluster, connection, since, used_at)
+        self._linked[node] = _Neighbour(
+            message.incarnation, listen, cluster, connection, since, used_at, message.software
+        )
 
     def _lose(self, now: int, node: NodeId, reason: str) -> None:
         del self._linked[node]
@@ -488,4 +517,5 @@ class Links(Core):
         elif message.incarnation > self.incarnation:
             self._send(connection, ErrorReply(ErrorCode.NAME_TAKEN, why))
         elif isinstance(message, Hello):
-            self._send(connection, Welcome(self.me, self.incarnation, message.dialled, self.listen, "", ()))
+            mine = self.me, self.incarnation, message.dialled, self.listen
+            self._send(connection, Welcome(*mine, "", (), software=CURRENT))
