@@ -4,6 +4,7 @@ import functools
 import hashlib
 import logging
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -331,3 +332,13 @@ def test_numba_told_to_compile_is_no_reason_for_hashlib(
     monkeypatch.setenv("NUMBA_DISABLE_JIT", value)
     assert search() == HITS
     assert files(cache, "*.o")
+
+
+def test_every_source_file_is_part_of_the_cache_key(root, tmp_path):
+    copy = shutil.copytree(root / "zlb" / "kernels", tmp_path / "copy")
+    digests = [compile_cache.digest_sources(copy)]
+    assert digests == [compile_cache.SOURCE_DIGEST]
+    for file in copy.rglob("*.py"):
+        file.write_bytes(file.read_bytes() + b"#")
+        digests.append(compile_cache.digest_sources(copy))
+    assert len(set(digests)) == len(digests) > 20

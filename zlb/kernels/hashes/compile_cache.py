@@ -23,19 +23,7 @@ import numpy as np
 from llvmlite import binding
 
 from zlb.kernels.hashes import (
-    blake2b,
-    blocks,
-    cpu_variants,
-    fips180,
-    llvm,
-    matching,
-    md5,
-    partial_evaluation,
-    ripemd160,
     search_loop,
-    sha_ni,
-    sponge,
-    words,
 )
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.words import Words
@@ -43,21 +31,6 @@ from zlb.kernels.hashes.words import Words
 log = logging.getLogger(__name__)
 
 DIRECTORY_VARIABLE = "ZLB_KERNEL_DIR"
-_EMITTERS = (
-    blake2b,
-    blocks,
-    fips180,
-    partial_evaluation,
-    llvm,
-    matching,
-    md5,
-    cpu_variants,
-    ripemd160,
-    search_loop,
-    sha_ni,
-    sponge,
-    words,
-)
 _CHECKSUM_BYTES = 32
 
 _compiling = threading.Lock()
@@ -170,6 +143,18 @@ def fingerprint(what: str) -> str:
 
 @cache
 def _describe_compiler() -> str:
-    """Return a text that changes with the source code that emits loops and with the version of LLVM."""
-    texts = [Path(module.__file__ or "").read_bytes() for module in _EMITTERS]
-    return hashlib.sha256(b"".join(texts)).hexdigest() + llvmlite.__version__ + binding.get_default_triple()
+    return (
+        SOURCE_DIGEST + llvmlite.__version__ + repr(binding.llvm_version_info) + binding.get_default_triple()
+    )
+
+
+def digest_sources(package: Path) -> str:
+    """Return a hash of all Python files under `package`. A list of the relevant ones would go stale."""
+    digest = hashlib.sha256()
+    for file in sorted(package.rglob("[!.]*.py")):
+        digest.update(hashlib.sha256(file.read_bytes()).digest())
+    return digest.hexdigest()
+
+
+SOURCE_DIGEST = digest_sources(Path(__file__).parents[1])
+"""Read at import, together with the generator: an upgrade may replace the files while a peer runs."""
