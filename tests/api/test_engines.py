@@ -1,6 +1,6 @@
 """Somebody else's executor does the work of a grid."""
 
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing import get_context
 
 import pytest
@@ -33,3 +33,28 @@ def test_an_engine_that_fails_is_told():
             grid.submit(abs, -1).result(DEADLINE_S)
     with pytest.raises(TypeError, match="an engine has a method submit"):
         zlb.Grid(engine="dask")
+
+
+class RestartingEngine(ThreadPoolExecutor):
+    """Cancels the next `restarts` calls, as a Dask cluster does when it restarts."""
+
+    restarts = 0
+
+    def submit(self, *call):
+        if not self.restarts:
+            return super().submit(*call)
+        self.restarts -= 1
+        future = Future()
+        future.cancel()
+        return future
+
+
+def test_calls_that_the_engine_cancels_are_retried():
+    with RestartingEngine(1) as engine, zlb.Grid(engine=engine) as grid:
+        engine.restarts = 2
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+        engine.restarts = 2
+        assert list(grid.map(abs, range(50))) == list(range(50))
+        engine.restarts = 3
+        with pytest.raises(zlb.WorkerLost, match="restart or shutdown of the engine"):
+            grid.submit(abs, -1).result(DEADLINE_S)

@@ -298,3 +298,11 @@ def test_threads_stand_back_and_never_forward(monkeypatch: pytest.MonkeyPatch) -
         monkeypatch.setattr(os, "getpriority", lambda _which, _who, own=own: own)
         lower_thread_priority(asked)
     assert made == [10, 0, 15, 19]
+
+
+def test_quiet_hours_follow_a_change_of_time_zone(monkeypatch, request):
+    request.addfinalizer(time.tzset)
+    with monkeypatch.context() as patch:
+        for zone, minute in (("UTC0", 0), ("JST-9", 540)):
+            patch.setenv("TZ", zone)
+            assert minute_of_day(0) == minute

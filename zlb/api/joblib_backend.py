@@ -42,6 +42,8 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             future.add_done_callback(callback)
         return future
 
+    apply_async = submit  # its name before joblib 1.5
+
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
         """Return what a batch has returned."""
         return out.result()

@@ -8,7 +8,6 @@ What goes with one role: `run_peer.py`, `run_tracker.py`, `run_submitter.py`.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import nullcontext
 
@@ -16,8 +15,11 @@ from zlb.api.stop_token import StopToken
 from zlb.core import endpoints
 from zlb.core.events import Event
 from zlb.core.ids import Endpoint
+from zlb.drivers.cores import count_cores
 from zlb.drivers.file_descriptors import ConnectionLimiter
 from zlb.drivers.reactor import Reactor
+
+__all__ = ["OnEvent", "count_cores", "run_reactor"]
 
 OnEvent = Callable[[Event], None]
 
@@ -30,11 +32,6 @@ def run_reactor(reactor: Reactor, stop: StopToken | None = None) -> None:
     open_to_others = tuple(one for one in bound if one is not None and not _is_inproc(one))
     with ConnectionLimiter(open_to_others) if open_to_others else nullcontext():
         reactor.run()
-
-
-def count_cores() -> int:
-    """Return how many cores this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _is_inproc(endpoint: Endpoint) -> bool:

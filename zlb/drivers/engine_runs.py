@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import pickle
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
@@ -16,7 +17,7 @@ from typing import Any
 
 from zlb.core.ids import RunId
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
-from zlb.drivers.call_batch import Batch, NotRun, Returned
+from zlb.drivers.call_batch import Batch, Died, NotRun, Returned
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.task_child import describe_error, pack_values
 from zlb.drivers.task_processes import cores_here
@@ -103,6 +104,7 @@ class EngineRunner:
     def stop(self, batch: Batch) -> None:
         """Cancel a batch, if it has not begun."""
         if (future := self._running.get(batch)) is not None:
+            batch.stopped = True
             future.cancel()
 
     def close(self, kill: bool = False) -> None:
@@ -112,13 +114,22 @@ class EngineRunner:
         self._running.pop(batch, None)
         try:
             results, busy_ns = future.result()
-        except CancelledError:
-            batch.end(Returned(b"", 0, interrupted=True))
         except Exception as error:  # noqa: BLE001 - any error of any engine
-            cancelled = future.cancelled()
-            batch.end(Returned(b"", 0, True) if cancelled else NotRun(f"{type(error).__name__}: {error}"))
+            if batch.stopped:
+                batch.end(Returned(b"", 0, interrupted=True))
+            elif isinstance(error, CancelledError) or future.cancelled():
+                # An executor cancels futures while it holds the lock that `submit` needs.
+                threading.Thread(target=self._on_cancelled, args=(batch,), daemon=True).start()
+                return
+            else:
+                batch.end(NotRun(f"{type(error).__name__}: {error}"))
         else:
             batch.end(Returned(results, busy_ns, interrupted=False))
+        self.kick()
+
+    def _on_cancelled(self, batch: Batch) -> None:
+        """Treat a batch that the engine dropped like one whose peer was lost: it is retried."""
+        batch.end(Died("a restart or shutdown of the engine", 0, guilty=True, memory_bytes=0))
         self.kick()
 
 

@@ -219,6 +219,8 @@ def lower_session_priority(nice: int, proc: Path = PROC) -> None:
 
 def minute_of_day(wall_s: float) -> int:
     """Return the minute of the local day."""
+    if hasattr(time, "tzset"):  # the time zone may have changed since the process started
+        time.tzset()
     local = time.localtime(wall_s)
     return local.tm_hour * 60 + local.tm_min
 

@@ -23,6 +23,7 @@ from collections.abc import Callable
 
 from zlb.drivers import task_child
 from zlb.drivers.call_batch import Batch, Died, NotRun, Returned
+from zlb.drivers.cores import count_cores
 from zlb.drivers.task_child import END, GROWN, START, Functions
 
 KILL_NS = 1_000_000_000
@@ -471,7 +472,7 @@ def cores_here() -> int:
     """Return how many cores this process, or the call that it is part of, may use."""
     if given := os.environ.get(CORES_VARIABLE, ""):
         return int(given)
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return count_cores()
 
 
 def memory_here() -> int:
