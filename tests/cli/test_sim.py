@@ -193,7 +193,7 @@ def test_without_matplotlib_the_figure_is_left_out(
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     done = call("study", "loss", "--quiet", "--out", str(tmp_path))
     assert done.exit_code == 0
-    assert done.stderr == "no figure: matplotlib is not installed (pip install 'zlb[bench]')\n"
+    assert done.stderr.startswith("no figure: matplotlib is not installed; run: ")
     assert [path.name for path in tmp_path.iterdir()] == ["loss.csv"]
 
 

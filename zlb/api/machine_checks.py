@@ -22,6 +22,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.curve import FILE as CURVE_FILE
 from zlb.drivers.dns import list_own_addresses, resolve_now
+from zlb.drivers.extras import install_command
 from zlb.drivers.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.drivers.keyed_call import call_peers
 from zlb.drivers.secret_files import OTHERS
@@ -80,7 +81,9 @@ def _check_versions() -> Finding:
     text = f"{versions}, libzmq {zmq.zmq_version()}"
     if zmq.has("curve"):
         return Finding("versions", text)
-    return Finding("versions", f"{text} without encryption", "pip install --force-reinstall pyzmq", True)
+    return Finding(
+        "versions", f"{text} without encryption", install_command("--force-reinstall", "pyzmq"), True
+    )
 
 
 def _check_files(state_dir: Path) -> Finding:

@@ -6,6 +6,8 @@ import sys
 import time
 from contextlib import suppress
 
+from zlb.core.humanize import escape_controls
+
 BURST_LINES = 1_000
 LINES_PER_S = 20.0
 """Lines a second that are shown after a burst: more would freeze a terminal or a notebook."""
@@ -43,5 +45,7 @@ class PrintedOutput:
         file = sys.stdout if stream == 1 else sys.stderr
         # closed, or none: then there is nobody to read it
         with suppress(OSError, ValueError, AttributeError):
+            if hasattr(file, "isatty") and file.isatty():  # carriage returns stay, for progress bars
+                text = "\r".join(map(escape_controls, text.split("\r")))
             file.write(text)
             file.flush()

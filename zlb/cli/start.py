@@ -33,4 +33,7 @@ def main() -> None:
     sys.argv[0] = os.environ.pop(PROGRAM_VARIABLE, sys.argv[0])
     gc.set_threshold(GARBAGE_AFTER, *gc.get_threshold()[1:])
     atexit.register(gc.freeze)  # the system takes everything back: Python need not look through it, for 30 ms
+    from zlb.cli.output.terminal import protect_standard_streams
+
+    protect_standard_streams()
     import_module(MODULES.get(os.path.basename(sys.argv[0]), "zlb.cli.main")).main()

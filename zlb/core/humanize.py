@@ -11,6 +11,7 @@ from zlb.core.limits import SECOND
 SPEED_WINDOW_NS = 5 * SECOND
 """Workers report once a second, so that a shorter window would show the reports and not the speed."""
 
+_CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n)")
 _OF_MACHINES = re.compile(r"\b([a-z0-9]+(?:-[a-z0-9]+)*)\.[a-z2-7]{16}\.[\w-]+|(?<=tcp://)[\w-]{43}@")
 """Ids that `admission.name_node` makes, and keys in endpoints."""
 
@@ -92,6 +93,11 @@ def accusation(node: str, why: str, job: str, again: int) -> str:
 def text(words: str) -> str:
     """Return a text of somebody else without control characters that a terminal would obey."""
     return words if words.isprintable() else ascii(words)[1:-1]
+
+
+def escape_controls(words: str) -> str:
+    """Replace control characters by hexadecimal escapes. Unlike `text`, keep tabs and line ends."""
+    return _CONTROLS.sub(lambda match: f"\\x{ord(match[0]):02x}", words)
 
 
 def table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> list[str]:

@@ -1,1 +1,1 @@
-"""The HTTP side of a gateway, on aiohttp: `pip install 'zlb[gateway]'`."""
+"""The HTTP side of a gateway, on aiohttp (the `gateway` extra)."""

@@ -188,13 +188,14 @@ class Show:
     """Plays the story and tells it, on a terminal above a picture of the grid."""
 
     def __init__(self, grid: DemoGrid, stack: ExitStack) -> None:
-        from rich.console import Console
         from rich.live import Live
+
+        from zlb.cli.output.console import SafeConsole
 
         self._grid = grid
         self._began = time.monotonic()
         self._read_by = 0.0
-        self._console = Console(highlight=False)
+        self._console = SafeConsole(highlight=False)
         self._live: Live | None = None
         if self._console.is_terminal and not self._console.is_dumb_terminal:
             self._live = stack.enter_context(Live(console=self._console, auto_refresh=False))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
+from zlb.cli.output.terminal import highlight, unfiltered
 from zlb.core import humanize
 from zlb.core.errors import ExitCode
 
@@ -30,8 +32,8 @@ def doctor(ctx: click.Context, state_dir: Path, as_json: bool) -> None:
             click.echo(shared.as_json({"event": "finding"} | finding._asdict()))
             continue
         mark = "✗" if finding.is_problem else "·" if finding.remedy else "✓"
-        mark = click.style(mark, fg={"✗": "red", "✓": "green"}.get(mark))
-        click.echo(f"{mark} {finding.topic:8} {humanize.shorten(finding.text)}")
+        details = f" {finding.topic:8} {humanize.shorten(finding.text)}"
+        click.echo(highlight("", mark, details, {"✗": "red", "✓": "green"}.get(mark)), unfiltered(sys.stdout))
         if finding.remedy:
             click.echo(f"{'':11}→ {finding.remedy}")
     ctx.exit(ExitCode.FAILED if problems else ExitCode.FOUND)

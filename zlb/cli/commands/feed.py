@@ -245,6 +245,11 @@ def serve(
     help="Run this shell command for each value, which it reads from stdin, instead of printing it.",
 )
 @option("--json", is_flag=True, help="One JSON object per value.")
+@option(
+    "--raw",
+    is_flag=True,
+    help="Write the exact bytes of each value: no added newline, no escaping on a terminal.",
+)
 @shared.common_options(
     OUTPUT, quiet="Only say what went wrong.", verbose="Say who serves us, and whom we serve."
 )
@@ -255,12 +260,17 @@ def follow(
     """Print each new value of the feed NAME until Ctrl-C, and serve the feed to others meanwhile."""
     from zlb.api.feeds import FeedFollower
 
+    render = feed_outputs.as_json if given["json"] else feed_outputs.as_lines
+    if given["raw"]:
+        if given["json"] or command is not None:
+            raise click.UsageError("--raw cannot be combined with --json or --exec")
+        render = feed_outputs.as_bytes
     config = FeedConfig(
         children_max=given["children"], period_ns=every, polling=Polling(poll), traces=given["verbose"]
     )
     with stop_on_signals() as stop:
         output = (
-            feed_outputs.Printer(given["json"], stop)
+            feed_outputs.Printer(render, stop)
             if command is None
             else feed_outputs.CommandRunner(command, stop)
         )

@@ -33,8 +33,14 @@ _never = threading.Event()
 
 def publish_lines(publish: Publish) -> None:
     """Publish each line of stdin, as it comes."""
-    for number, line in enumerate(sys.stdin.buffer, 1):
-        publish(line.removesuffix(b"\n"), number)
+    # Not sys.stdin.buffer: Python aborts at exit if a thread is still blocked inside it.
+    with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
+        read_line = partial(stdin.readline, FEED_VALUE_BYTES_MAX + 1)
+        for number, line in enumerate(iter(read_line, b""), 1):
+            publish(line.removesuffix(b"\n"), number)
+            rest = line
+            while len(rest) > FEED_VALUE_BYTES_MAX and not rest.endswith(b"\n"):  # refused as too long
+                rest = read_line()
 
 
 def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> None:

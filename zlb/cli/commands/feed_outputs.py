@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, Full, Queue
 from typing import TYPE_CHECKING
@@ -18,6 +19,7 @@ from zlb.cli.options import command as shared
 from zlb.cli.output.writer import Writer, watch_reader
 from zlb.core.errors import ExitCode
 from zlb.core.events import FeedUpdated
+from zlb.core.humanize import escape_controls
 from zlb.core.limits import OUTPUT_LAST_NS, SECOND
 
 if TYPE_CHECKING:
@@ -27,9 +29,9 @@ if TYPE_CHECKING:
 class Printer:
     """Writes values to stdout from a thread of its own: a reader that stalls must not stall those whom we serve."""
 
-    def __init__(self, as_json: bool, stop: StopToken) -> None:
+    def __init__(self, render: Callable[[FeedUpdated], bytes], stop: StopToken) -> None:
         self.taken = self._dropped = self._code = 0
-        self._as_json, self._stop = as_json, stop
+        self._render, self._stop = render, stop
         self._writer = Writer(self._on_failure)
         self._over = threading.Event()
         watch_reader(self._over, self._on_failure)
@@ -40,7 +42,7 @@ class Printer:
         if self._writer.is_stalled:
             self._dropped += 1
         else:
-            self._writer.write_bytes(as_json(update).encode() + b"\n" if self._as_json else as_lines(update))
+            self._writer.write_bytes(self._render(update))
 
     def close(self, waits: bool) -> int:
         """Write what is left; return the exit code."""
@@ -109,7 +111,7 @@ class CommandRunner:
 
 
 def as_bytes(update: FeedUpdated) -> bytes:
-    """What a command reads of a value: the bytes that were published, or plain values as JSON."""
+    """Return the bytes that were published, or plain values as JSON."""
     from zlb.api.feeds import read_value
 
     value = read_value(update)
@@ -119,11 +121,15 @@ def as_bytes(update: FeedUpdated) -> bytes:
 def as_lines(update: FeedUpdated) -> bytes:
     """Return a value with a line end. Files and pipes get its bytes unchanged, terminals only text."""
     value = as_bytes(update).removesuffix(b"\n") + b"\n"
-    return value.decode(errors="backslashreplace").encode() if sys.stdout.isatty() else value
+    if not sys.stdout.isatty():
+        return value
+    return escape_controls(value.decode(errors="backslashreplace")).encode(
+        sys.stdout.encoding, "backslashreplace"
+    )
 
 
-def as_json(update: FeedUpdated) -> str:
-    """A value as one JSON object; bytes that are no UTF-8 are in base64 under another name."""
+def as_json(update: FeedUpdated) -> bytes:
+    """A value as a line of JSON; bytes that are no UTF-8 are in base64 under another name."""
     from zlb.api.feeds import read_value
 
     value = read_value(update)
@@ -135,7 +141,7 @@ def as_json(update: FeedUpdated) -> str:
             name, value = "value_base64", _encode_bytes(value)
     fields = {"event": "update", "feed": update.feed, "version": update.version}
     fields |= {"time": update.published_ns / SECOND, name: value}
-    return json.dumps(fields, separators=(",", ":"), default=_encode_bytes)
+    return json.dumps(fields, separators=(",", ":"), default=_encode_bytes).encode() + b"\n"
 
 
 def _encode_bytes(value: bytes) -> str:

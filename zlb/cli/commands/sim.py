@@ -22,6 +22,7 @@ from zlb.core import humanize
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import INTEGERS_MAX, MS, RATE_MAX, SECOND, SLOTS_MAX, WORKERS_PER_JOB_MAX
+from zlb.drivers.extras import describe_missing
 
 if TYPE_CHECKING:
     from zlb.sim.scenarios.volunteers import Fleet, FleetRun, Volunteers
@@ -240,15 +241,16 @@ def _describe_run(run: FleetRun, wall_s: float) -> list[str]:
 
 
 def _show(asked: Study, rows: Sequence[Row]) -> None:
-    from rich.console import Console
     from rich.table import Table
+
+    from zlb.cli.output.console import SafeConsole
 
     table = Table(title=asked.question)
     for shown in asked.columns.values():
         table.add_column(shown.heading, overflow="fold")
     for row in rows:
         table.add_row(*asked.cells(row))
-    Console(width=None if sys.stdout.isatty() else FILE_COLUMNS).print(table)
+    SafeConsole(width=None if sys.stdout.isatty() else FILE_COLUMNS).print(table)
 
 
 def _keep(asked: Study, rows: Sequence[Row], out: Path) -> None:
@@ -259,7 +261,7 @@ def _keep(asked: Study, rows: Sequence[Row], out: Path) -> None:
     try:
         import matplotlib as mpl
     except ImportError:
-        click.echo("no figure: matplotlib is not installed (pip install 'zlb[bench]')", err=True)
+        click.echo(f"no figure: {describe_missing('bench', 'matplotlib')}", err=True)
         return
     mpl.use("agg")
     from matplotlib import pyplot

@@ -225,17 +225,17 @@ def _as_fields(result: BalancingResult) -> dict[str, object]:
 
 
 def _show(results: list[BalancingResult]) -> None:
-    from rich.console import Console
     from rich.table import Table
 
     from zlb.cli.output.balance_report import COLUMNS, as_cells
+    from zlb.cli.output.console import SafeConsole
 
     table = Table()
     for heading in COLUMNS:
         table.add_column(heading, justify="left" if heading == "policy" else "right")
     for result in results:
         table.add_row(*as_cells(result))
-    Console(width=None if sys.stdout.isatty() else 120).print(table)
+    SafeConsole(width=None if sys.stdout.isatty() else 120).print(table)
 
 
 def _keep(results: list[BalancingResult], out: Path) -> None:

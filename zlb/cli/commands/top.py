@@ -102,10 +102,10 @@ def as_fields(peer: PeerWatched) -> dict[str, object]:
 
 def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
     """Fill the terminal, and put it back at the end."""
-    from rich.console import Console
     from rich.live import Live
 
     from zlb.cli.output import grid_view
+    from zlb.cli.output.console import SafeConsole
 
     def pause(_number: int, _frame: FrameType | None) -> None:
         """Give the terminal back to the shell after Ctrl-Z."""
@@ -113,7 +113,7 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
         signal.raise_signal(signal.SIGSTOP)
         live.start()
 
-    console = Console()
+    console = SafeConsole()
     with Live(console=console, screen=True, auto_refresh=False) as live:
         signal.signal(signal.SIGTSTP, pause)
         while not is_over.is_set():

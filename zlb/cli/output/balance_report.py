@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from zlb import __version__
 from zlb.core import humanize
 from zlb.core.limits import SECOND
+from zlb.drivers.extras import describe_missing
 
 if TYPE_CHECKING:
     from zlb.sim.scenarios.balancing import BalancingResult
@@ -101,7 +102,7 @@ def _draw(results: Sequence[BalancingResult]) -> str:
     try:
         import matplotlib as mpl
     except ImportError:
-        return "<p>No figures: matplotlib was not installed (pip install 'zlb[bench]').</p>"
+        return f"<p>No figures: {html.escape(describe_missing('bench', 'matplotlib'))}</p>"
     mpl.use("agg")
     from matplotlib import pyplot
     from matplotlib.colors import PowerNorm

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import click
-
 from zlb.cli.options.job_request import JobRequest
+from zlb.cli.output.terminal import highlight
 from zlb.core import humanize
 from zlb.core.events import JobEnded
 from zlb.core.ids import NodeId
@@ -24,9 +23,8 @@ def summarise(request: JobRequest, ended: JobEnded) -> list[str]:
     if workers or not request.tracked:
         facts.append(humanize.count(workers, "peer"))
     word, colon, rest = outcome.partition(" ")
-    lines = [
-        f"{request.title}: {click.style(word, fg='green' if is_good else 'yellow')}{colon}{rest} ({', '.join(facts)})"
-    ]
+    details = f"{colon}{rest} ({', '.join(facts)})"
+    lines: list[str] = [highlight(f"{request.title}: ", word, details, "green" if is_good else "yellow")]
     by_credit = sorted(rewards(ended).items(), key=lambda item: (-item[1], item[0]))
     if len(by_credit) > 1:
         parts = (f"{node} {humanize.percent(ppm / 1e6)}" for node, ppm in by_credit[:CREDITED_MAX])

@@ -105,12 +105,13 @@ class LiveScreen(Screen):
 
 
 def _new_live(file: TextIO) -> Live:
-    from rich.console import Console
     from rich.live import Live
+
+    from zlb.cli.output.console import SafeConsole
 
     context = click.get_current_context(silent=True)
     color = context.color if context is not None else None
-    console = Console(file=file, no_color=None if color is None else not color)
+    console = SafeConsole(file=file, no_color=None if color is None else not color)
     console.show_cursor = lambda show=True: False  # type: ignore[method-assign]  # Ctrl-Z would leave it hidden
     return Live(
         console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False

@@ -13,6 +13,7 @@ import click
 from zlb.cli.options.command import OutputOptions
 from zlb.cli.options.job_request import JobRequest
 from zlb.cli.output.status_line import is_terminal
+from zlb.cli.output.terminal import Styled, unfiltered
 from zlb.cli.output.writer import Writer, is_pipe, watch_reader
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -60,7 +61,8 @@ class Screen:
 
     def say(self, line: str) -> None:
         """Write a line for the user to stderr."""
-        click.echo(humanize.shorten(line), file=self._writer.err)
+        stream = unfiltered(self._writer.err) if isinstance(line, Styled) else self._writer.err
+        click.echo(humanize.shorten(line), file=stream)
 
     def note(self, line: str) -> None:
         """Say a line, from any thread."""

@@ -10,6 +10,9 @@ from typing import TextIO
 
 import click
 
+from zlb.cli.output.terminal import unfiltered
+from zlb.core.humanize import escape_controls
+
 FIRST_AFTER_S = 0.5
 """What ends sooner says nothing."""
 EVERY_S = 0.1
@@ -31,12 +34,12 @@ class StatusLine:
     def show(self, describe: Callable[[], str]) -> None:
         """Write what `describe` returns, unless a line was written a moment ago."""
         if self._is_wanted and time.monotonic() >= self._next_s:
-            click.echo(f"\r{describe()}\x1b[K", err=True, nl=False)
+            click.echo(f"\r{escape_controls(describe())}\x1b[K", unfiltered(sys.stderr), nl=False)
             self._next_s = time.monotonic() + EVERY_S
             self._is_shown = True
 
     def clear(self) -> None:
         """Take the line away."""
         if self._is_shown:
-            click.echo("\r\x1b[K", err=True, nl=False)
+            click.echo("\r\x1b[K", unfiltered(sys.stderr), nl=False)
             self._is_shown = False

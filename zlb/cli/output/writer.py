@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import TextIO, cast
 
+from zlb.cli.output.terminal import filtered
 from zlb.core.limits import OUTPUT_LAST_NS, OUTPUT_LINES_MAX, OUTPUT_RETRY_NS, SECOND
 
 READER_GONE_S = 1
@@ -65,8 +66,8 @@ class Writer:
     def __init__(self, on_failure: OnFailure) -> None:
         self._queue: _Queue = SimpleQueue()
         self._out = _QueuedStream(sys.stdout, self._queue, on_failure)
-        self.out = cast("TextIO", self._out)
-        self.err = cast("TextIO", _QueuedStream(sys.stderr, self._queue, lambda _: False))
+        self.out = filtered(cast("TextIO", self._out))
+        self.err = filtered(cast("TextIO", _QueuedStream(sys.stderr, self._queue, lambda _: False)))
         self._thread = threading.Thread(target=self._work, name="writer", daemon=True)
         self._thread.start()
 
@@ -81,7 +82,7 @@ class Writer:
         return self.waiting >= OUTPUT_LINES_MAX
 
     def write_bytes(self, data: bytes) -> None:
-        """Write `data` to stdout, unchanged."""
+        """Write `data` to stdout unchanged, even if it is a terminal."""
         self._queue.put((self._out, data))
 
     def close(self, timeout_ns: int | None = None) -> None:

@@ -1,0 +1,64 @@
+"""Tells users how to add optional dependencies to the installation that is running.
+
+The commands name the dependencies themselves, never `zlb[extra]`: zlb is not on PyPI, so an installer could fetch an
+unrelated package of that name.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+
+from zlb.core.errors import ExitCode, ZlbError
+
+
+def require_extra(extra: str, module: str) -> None:
+    """Raise `ZlbError` with an install command unless `module`, which `extra` provides, can be imported."""
+    try:
+        import_module(module)
+    except ImportError as error:
+        raise ZlbError(describe_missing(extra, module), ExitCode.FAILED) from error
+
+
+def describe_missing(extra: str, module: str) -> str:
+    """Return a line that ends with the command that installs an extra of setup.cfg."""
+    return f"{module} is not installed; run: {install_command(*_list_requirements(extra) or [module])}"
+
+
+def install_command(*arguments: str) -> str:
+    """Return the equivalent of `pip install ARGUMENTS` for this environment: a clone, pip, pipx or uv."""
+    prefix = Path(sys.prefix)
+    pip = _join(sys.executable, "-m", "pip", "install", *arguments)
+    if (prefix / "pipx_metadata.json").exists():
+        if any(argument.startswith("-") for argument in arguments):
+            return _join("pipx", "runpip", prefix.name, "install", *arguments)
+        return _join("pipx", "inject", prefix.name, *arguments)
+    if find_spec("pip") is not None:
+        return pip
+    if (prefix / "uv-receipt.toml").exists() or shutil.which("uv"):
+        return _join("uv", "pip", "install", "--python", sys.executable, *arguments)
+    return f"{_join(sys.executable, '-m', 'ensurepip')} && {pip}"
+
+
+def _list_requirements(extra: str) -> list[str]:
+    from importlib.metadata import PackageNotFoundError, requires  # slow to import
+
+    try:
+        declared = requires("zlb") or []
+    except PackageNotFoundError:  # run from a source tree
+        return []
+    # Other markers, such as the platform, stay for the installer to evaluate.
+    marker = re.compile(rf"""\s*(;|and)\s*extra == ["']{re.escape(extra)}["']$""")
+    return [marker.sub("", line) for line in declared if marker.search(line)]
+
+
+def _join(*words: str) -> str:
+    if os.name == "nt":  # cmd.exe has no single quotes
+        return " ".join(f'"{word}"' if re.search(r"[\s<>&|^;]", word) else word for word in words)
+    return shlex.join(words)
