@@ -5,7 +5,7 @@ import random
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import SECOND
+from zlb.core.limits import SECOND, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.work import Oracle, SearchRange, Task
 from zlb.nodes.task_submitter import FALSE_RESULTS_MAX, TaskSubmitter
 from zlb.wire.balancing_messages import TaskResult, TasksDone, TasksMove
@@ -70,3 +70,16 @@ def test_it_gives_up_if_no_peer_answers() -> None:
         now = node.deadline()
         effects = node.on_tick(now)
     assert now == 3 * SECOND
+
+
+def test_a_long_list_is_handed_out_in_a_bounded_window() -> None:
+    tasks = [TASK._replace(id=str(number)) for number in range(2 * TASKS_WINDOW)]
+    node = TaskSubmitter(NodeId("s"), 1, [AT], tasks, lambda *_: "", random.Random(1), 3 * SECOND)
+    link(node)
+    seen = []
+    while outstanding := node.queue.list_given(P):
+        assert len(outstanding) <= TASKS_WINDOW + TASKS_WINDOW_PER_SLOT
+        results = tuple(TaskResult(task, (), 5, "", P) for task in outstanding[:200])
+        seen += events(node.on_message(SECOND, P, TasksDone(results, 0)))
+    assert seen.pop() == Stopped()
+    assert sorted(event.task for event in seen) == sorted(task.id for task in tasks)

@@ -105,6 +105,10 @@ TASKS_BYTES_PER_MESSAGE = 256 * 1024
 """Tasks or results that share a message, unless a single one is larger."""
 TASKS_IN_FLIGHT_MAX = 1_024
 """Tasks given to one peer that it has not confirmed yet: four messages, so that none waits for an answer."""
+TASKS_WINDOW = 4_096
+TASKS_WINDOW_PER_SLOT = 64
+"""Unfinished tasks that a submitter hands out, plus this many for each known slot. Peers scan their queues and
+submitters resend tasks periodically, so without a window the cost would be quadratic."""
 TASKS_HELD_MAX = 100_000
 TASKS_HELD_BYTES_MAX = 256 << 20
 """Tasks that one peer holds for others, and their parameters; more are refused. Without parameters some 60 MB."""
@@ -345,6 +349,8 @@ BEACONS_HEARD_MAX = 512
 """Datagrams read between two beacons of our own, so that a flood costs next to nothing."""
 HEARSAY_MAX = 8
 """Reports of others in one LOAD_UPDATE, some 40 bytes each. With 15 neighbours a peer then knows 120 more."""
+RESUME_RANGES_MAX = 64
+"""Ranges in the command that continues an interrupted search. With more, it names a checkpoint file instead."""
 COUNT_MAX = (1 << 64) - 1
 """Largest count a message holds; whatever grows with what others say is cut to it before it is sent."""
 INTEGERS_MAX = 1 << 64

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 
 from zlb.core.config import QUIET_LINKS, BalancingConfig
 from zlb.core.effects import Effect, Emit
 from zlb.core.events import LoadHeard, NeighbourLost, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import TASKS_PER_MESSAGE_MAX, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Oracle, Task
@@ -46,6 +47,10 @@ class TaskSubmitter(LinkedNode):
         self.neighbours = Links(me, incarnation, "", "", endpoints, QUIET_LINKS, rng, explore)
         self.queue = TaskQueue(me, 0, find_policy(POLICY), BalancingConfig(), iter(()), rng)
         self._tasks = {task.id: task for task in tasks}
+        """Tasks without a result, including the backlog."""
+        self._backlog = deque(self._tasks.values())
+        """Tasks that are not in the queue yet."""
+        self._slots: Counter[NodeId] = Counter()
         self._checker, self._connect_ns = checker, connect_ns
         self._oracles: dict[tuple[str, bytes], Oracle | str] = {}
         self._false_results: Counter[str] = Counter()
@@ -60,7 +65,6 @@ class TaskSubmitter(LinkedNode):
         """Call the peers."""
         self._give_up_at = now + self._connect_ns
         self._absorb(now, self.neighbours.on_start(now))
-        self._absorb(now, self.queue.submit(now, list(self._tasks.values())))
         self._settle(now)
         return self.flush()
 
@@ -76,12 +80,14 @@ class TaskSubmitter(LinkedNode):
     def on_stop(self, now: int) -> list[Effect]:
         """Leave. Peers then drop the tasks."""
         self._tasks.clear()
+        self._backlog.clear()
         self._settle(now)
         return self.flush()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, LoadUpdate):
             if message.node == src and message.slots:
+                self._slots[src] = message.slots
                 self._give_up_at = NEVER
                 self._absorb(now, self.queue.on_load(now, src, message.tasks_ns))
                 self._emit(LoadHeard(src, message.load))
@@ -91,7 +97,17 @@ class TaskSubmitter(LinkedNode):
         effects = self.queue.on_message(now, src, message)
         self._absorb(now, effects or [])
 
+    def _fill_window(self, now: int) -> None:
+        """Move tasks from the backlog to the queue once there is room for a full message of them."""
+        queued = len(self._tasks) - len(self._backlog)
+        room = TASKS_WINDOW + TASKS_WINDOW_PER_SLOT * self._slots.total() - queued
+        if room >= TASKS_PER_MESSAGE_MAX:
+            batch = [self._backlog.popleft() for _ in range(min(room, len(self._backlog)))]
+            self._absorb(now, self.queue.submit(now, batch))
+
     def _settle(self, now: int) -> None:
+        if self._backlog:
+            self._fill_window(now)
         if not self._tasks and not self._stopped:
             self._stopped = True
             self._give_up_at = NEVER
@@ -106,6 +122,7 @@ class TaskSubmitter(LinkedNode):
                 continue
             self._out.append(effect)
             if isinstance(event, NeighbourLost):
+                del self._slots[event.node]
                 self._absorb(now, self.queue.on_lost(now, event.node))
 
     def _on_ended(self, now: int, event: TaskEnded) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Generic, TypeVar
 
 from zlb.core.ids import NodeId
@@ -90,7 +91,7 @@ class Outbox(Generic[Item]):
         for to in fresh:
             lane = self._lanes[to]
             room = TASKS_IN_FLIGHT_MAX - len(lane.sent)
-            tasks = list(lane.unsent)[: max(0, room)]
+            tasks = list(islice(lane.unsent, max(0, room)))
             if not tasks:
                 continue
             items = [lane.unsent.pop(task) for task in tasks]
