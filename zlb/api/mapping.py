@@ -330,6 +330,13 @@ class Results(Iterator[T]):
 
 def read_rows(iterables: tuple[Iterable[Any], ...]) -> tuple[Iterator[Row], int | None]:
     """Return the arguments of each call, and how many calls there are, if that can be told."""
-    sizes = [len(one) if isinstance(one, Sized) else None for one in iterables]
+    sizes = [_measure(iterable) for iterable in iterables]
     size = None if None in sizes else min((one for one in sizes if one is not None), default=0)
     return zip(*iterables, strict=False), size
+
+
+def _measure(iterable: Iterable[Any]) -> int | None:
+    try:
+        return len(iterable) if isinstance(iterable, Sized) else None
+    except OverflowError:  # a range beyond sys.maxsize is read like an endless iterator
+        return None

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.core.ids import Endpoint, JobId, NodeId
+from zlb.core.ids import Endpoint, JobId, NodeId, Span
 from zlb.core.load import Load
 from zlb.core.work import Hit, Row
 
@@ -82,6 +82,15 @@ class JobProgress(NamedTuple):
     per_s: float
     elapsed_ns: int
     workers: tuple[WorkerView, ...]
+
+
+class JobSnapshot(NamedTuple):
+    """A state from which the job can resume. Every `HitFound` within `done` was emitted before it."""
+
+    job: JobId
+    done: tuple[Span, ...]
+    lowest: Hit | None
+    """The best candidate of a search for the lowest hit, until it is emitted as `HitFound`."""
 
 
 INTERRUPTED, TIMEOUT, UNREACHABLE = "interrupted", "timeout", "unreachable"
@@ -286,6 +295,7 @@ Event = (
     | EndpointSilent
     | HitFound
     | JobProgress
+    | JobSnapshot
     | JobEnded
     | WorkerAccused
     | JobWaits

@@ -28,6 +28,9 @@ CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"], "show_default": True,
 PIPE_CLOSED = 141
 """The exit code when the reader of our output has gone: what a shell reports for SIGPIPE, 128 + 13."""
 
+RAW_VALUES = "zlb.raw_values"
+"""The key in `click.Context.meta` of the unparsed option values, by name."""
+
 SEED_MAX = (1 << 32) - 1
 SENTENCE_MAX = 200
 """Characters of a command's first sentence; click would end it with "..." at the edge of the terminal."""
@@ -47,6 +50,11 @@ class Option(click.Option):
             attrs |= {"show_default": False, "help": f"{attrs['help']}  [default: {default}]"}
         super().__init__(*args, **attrs)
         self.heading = heading
+
+    def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
+        """Keep the unparsed value, so that the command can be suggested again."""
+        ctx.meta.setdefault(RAW_VALUES, {})[self.name] = value
+        return super().type_cast_value(ctx, value)
 
     def get_error_hint(self, ctx: click.Context | None) -> str:
         """Return what a bad value was given by, as people have to mend it there: the option, or a variable."""

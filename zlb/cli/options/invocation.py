@@ -10,7 +10,15 @@ import sys
 
 def suggest(*arguments: object) -> str:
     """Return the command line `zlb ARGUMENTS` as this person can type it: `bin/zlb wait j-7Q2MXK` in a clone."""
-    return " ".join((_program(), *(shlex.quote(str(one)) for one in arguments)))
+    return " ".join((_program(), *(quote(str(argument)) for argument in arguments)))
+
+
+def quote(text: str) -> str:
+    """Quote a shell word. Control characters and undecodable bytes become escapes, which survive copy and paste."""
+    if text.isprintable():
+        return shlex.quote(text)
+    escaped = (chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in os.fsencode(text))
+    return f"$'{''.join(escaped)}'"
 
 
 def _program() -> str:

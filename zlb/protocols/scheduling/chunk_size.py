@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from zlb.core.config import CoordinatorConfig, Scheme
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import COUNT_MAX, MS, SECOND
 
 SMOOTHING = 0.3
 """Weight of the newest measurement in the moving average: follows a change within a few subjobs, rides out noise."""
@@ -38,7 +38,7 @@ class ChunkSizer(Struct):
         workers together."""
         config = self.config
         if config.chunk_count is not None:
-            return config.chunk_count
+            return min(config.chunk_count, COUNT_MAX)
         if config.scheme is Scheme.SEED:
             return self._capacity(rtt_ns)
         if not self._count_max:

@@ -20,13 +20,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect
 from zlb.core.errors import ErrorCode
-from zlb.core.events import HitFound, JobEnded, JobProgress, JobWaits, Notice
+from zlb.core.events import HitFound, JobEnded, JobProgress, JobSnapshot, JobWaits, Notice
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, PRIORITY_DEFAULT, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import TASK_FAMILY, Oracle, SearchJob, StopRule
+from zlb.core.work import TASK_FAMILY, Hit, Oracle, SearchJob, StopRule
 from zlb.protocols.scheduling.checkpoints import CheckpointBuffer, ReportId, ResumedState
 from zlb.protocols.scheduling.ledger import Lease
 from zlb.protocols.scheduling.voting_ledger import new_ledger
@@ -55,6 +55,8 @@ SPOT_NS = 10 * SECOND
 """How long a finished job waits for its last spot checks."""
 BANNED_NS = 3 * SECOND
 """When all peers are banned, how long to wait for another one: as long as the first peer may take."""
+SNAPSHOT_NS = SECOND
+"""The interval between `JobSnapshot` events."""
 BANNED_NAMED_MAX = 4
 """Peers with a failed check in an earlier job that a message names."""
 
@@ -86,6 +88,8 @@ class Coordinator(Core):
         self.priority = PRIORITY_DEFAULT
         self.paused = False
         """While it is, nothing is leased."""
+        self.emits_snapshots = False
+        """Set by an owner that wants a `JobSnapshot` periodically and before `JobEnded`."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
         self.ledger.tested, self.ledger.recomputed = resumed.tested, resumed.recomputed
         self.supervisor = WorkerSupervisor(
@@ -100,7 +104,7 @@ class Coordinator(Core):
         self._sequence = itertools.count(1) if sequence is None else sequence
         self._advert_at = self._progress_at = self._sweep_at = NEVER
         self._checks_until = self._banned_since = NEVER
-        self._started_at = self._lease_from = self._busy_at = 0
+        self._started_at = self._lease_from = self._busy_at = self._snapshot_at = 0
         self._advertised_returned = 0
         """`ledger.returned` as of the last advert that was sent because of it."""
         self._waits = ""
@@ -139,6 +143,8 @@ class Coordinator(Core):
         if now >= self._progress_at:
             self._emit(self.report_progress(now))
             self._progress_at = now + self.config.progress_ns
+            if now >= self._snapshot_at:
+                self._emit_snapshot(now)
         return self.flush()
 
     def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
@@ -301,6 +307,19 @@ class Coordinator(Core):
         if self.job.rule is not StopRule.ALL and self.hits >= self.job.hits_wanted:
             self._end(now, "found", "")
 
+    def _emit_snapshot(self, now: int) -> None:
+        if not self.emits_snapshots:
+            return
+        done = IntervalSet(self.ledger.done)
+        if self.ended is None or self.ended.status in ("cancelled", "failed"):
+            # Orphaned results are judged only when the job completes, and a resumed job could not identify them.
+            for leases in self.ledger.unverified.values():
+                if NO_LEASE in leases:
+                    done.take_out(leases[NO_LEASE].spans)
+        lowest = None if self._lowest is None else Hit(*self._lowest[:2])
+        self._emit(JobSnapshot(self.job.id, tuple(done), lowest))
+        self._snapshot_at = now + SNAPSHOT_NS
+
     # -- the end
 
     def _fail_if_all_are_banned(self, now: int) -> None:
@@ -377,6 +396,7 @@ class Coordinator(Core):
         else:  # until the end is in the log workers keep their reports, but need not search on
             for lease in list(self.ledger.leases.values()):
                 self._send(lease.worker, TaskCancel(self.job.id, (lease.id,)))
+        self._emit_snapshot(now)
         self._emit(self.ended)
         self._advert_at, self._progress_at, self._sweep_at = now, NEVER, NEVER
 
