@@ -176,13 +176,13 @@ def test_an_agent_of_an_unknown_server_is_named(spawn: Callable[..., Process], s
     "request_text",
     [
         "GET @127.0.0.1:{port}/ HTTP/1.1\r\nHost: a\r\n\r\n",
-        "GET http://127.0.0.1:{port}/ HTTP/1.1\r\nHost: a\r\n\r\n",
+        "GET http://user@127.0.0.1:{port}/ HTTP/1.1\r\nHost: a\r\n\r\n",
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /hidden",
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\n123456",
         "GET / HTTP/1.1\r\nHost: a\r\nX: " + "x" * 100_000 + "\r\n\r\n",
         "nonsense\r\n\r\n",
     ],
-    ids=["other host", "absolute", "two lengths", "two numbers", "long header", "nonsense"],
+    ids=["other host", "user in URL", "two lengths", "two numbers", "long header", "nonsense"],
 )
 def test_malformed_requests_reach_no_server(gateway: tuple[str, Server, Server], request_text: str) -> None:
     place, behind, other = gateway
@@ -191,3 +191,32 @@ def test_malformed_requests_reach_no_server(gateway: tuple[str, Server, Server],
         client.sendall(request_text.replace("{port}", str(other.server_address[1])).encode())
         assert client.recv(12, socket.MSG_WAITALL).decode().split()[1] == "400"
     assert behind.asked == other.asked == 0
+
+
+def exchange(url: str, request: str) -> str:
+    host, port = url.removeprefix("http://").split(":")
+    with socket.create_connection((host, int(port)), ENOUGH_S) as client, client.makefile() as response:
+        client.sendall(request.encode())
+        return response.read()
+
+
+@pytest.mark.slow
+def test_request_target_forms(spawn: Callable[..., Process], servers: list[Server]) -> None:
+    backend, other = servers[:2]
+    _, url, _, _ = start(spawn, "--backend", backend.address)
+    rest = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+    for path in ("", "/", "?q", "/a?q"):
+        response = exchange(url, f"GET http://{other.address}{path} {rest}")
+        assert response.endswith(backend.address)
+        assert f'host="{other.address}"' in response
+    assert other.asked == 0
+    assert "Unsupported method ('OPTIONS')" in exchange(url, f"OPTIONS * {rest}")  # from the backend
+    assert exchange(url, f"GET * {rest}").split()[1] == "400"
+    assert exchange(url, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").split()[1] == "505"
+
+
+@pytest.mark.slow
+def test_idle_timeout(spawn: Callable[..., Process], servers: list[Server]) -> None:
+    servers[0].held.clear()
+    _, url, _, _ = start(spawn, "--backend", servers[0].address, "--idle-timeout", "100ms")
+    assert exchange(url, "GET / HTTP/1.0\r\n\r\n").split()[1] == "504"

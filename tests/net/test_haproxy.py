@@ -61,7 +61,9 @@ def servers() -> Iterator[list[Server]]:
 
 
 @pytest.fixture
-def haproxy(servers: list[Server], tmp_path: Path) -> Iterator[RunningHaproxy]:
+def haproxy(
+    servers: list[Server], tmp_path: Path, request: pytest.FixtureRequest
+) -> Iterator[RunningHaproxy]:
     program = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
     if program is None:
         pytest.skip("haproxy is not installed")
@@ -69,7 +71,9 @@ def haproxy(servers: list[Server], tmp_path: Path) -> Iterator[RunningHaproxy]:
     running = RunningHaproxy(tmp_path / "s", f"http://{place}")
     configuration = tmp_path / "haproxy.cfg"
     configuration.write_text(
-        CONFIGURATION.format(socket=running.socket, place=place, server=servers[0].address)
+        (CONFIGURATION + getattr(request, "param", "")).format(
+            socket=running.socket, place=place, server=servers[0].address
+        )
     )
     with subprocess.Popen([program, "-db", "-q", "-f", configuration], stderr=subprocess.DEVNULL) as process:
         while not running.socket.exists():
@@ -134,3 +138,29 @@ def test_a_backend_that_haproxy_lacks_is_refused(zlb: Callable[..., object], hap
     answer = zlb("gateway", "--haproxy", str(haproxy.socket), "--haproxy-backend", "none")
     assert "choose one of HAProxy's backends by --haproxy-backend: app" in str(answer)
     assert "code=2" in str(answer)
+
+
+@pytest.mark.slow
+def test_added_servers_have_health_checks(
+    spawn: Callable[..., Process], haproxy: RunningHaproxy, servers: list[Server]
+) -> None:
+    words = [word for server in servers for word in ("--backend", server.address)]
+    spawn(Process, "zlb.cli.main", "gateway", "--haproxy", str(haproxy.socket), *words).wait_for("has 2")
+    servers[1].close()
+    haproxy.wait_for(lambda found: found[f"zlb-{servers[1].address}"]["status"] == "DOWN")
+    assert {get(haproxy.place) for _ in range(10)} == {servers[0].address}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "haproxy",
+    ["  server alias {server}\n  server-template slot 2 app.invalid:80 init-addr none\n"],
+    indirect=True,
+    ids=["slots"],
+)
+def test_empty_slots_are_ignored_and_aliases_get_weights(
+    spawn: Callable[..., Process], haproxy: RunningHaproxy
+) -> None:
+    gateway = spawn(Process, "zlb.cli.main", "gateway", "--haproxy", str(haproxy.socket))
+    assert gateway.wait_for(r"has (\d+) server")[1] == "1"
+    assert [line["uweight"] for line in haproxy.read().values()] == ["100", "100", "1", "1"]

@@ -16,7 +16,7 @@ from multidict import CIMultiDict
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
-from zlb.core.limits import MS
+from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS
 from zlb.gateway import gateway_directory, proxy, upstream
 from zlb.gateway.access_log import AccessLog, Served, format_line
 from zlb.gateway.agent import measure_server
@@ -89,13 +89,11 @@ def test_status_is_a_page_for_browsers_and_escapes_what_clients_asked_for() -> N
     assert show_status(router, counts, 0, ask("/other")).status == 404
 
 
-def test_a_client_that_falls_silent_ends_its_upload(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy, "SILENCE_S", 0.05)
-
+def test_a_client_that_falls_silent_ends_its_upload() -> None:
     async def run() -> None:
         content = SimpleNamespace(readany=asyncio.Event().wait)
         with pytest.raises(upstream.BrokenUpload):
-            await anext(proxy.read_upload(cast(Any, SimpleNamespace(headers={}, content=content))))
+            await anext(proxy.read_upload(cast(Any, SimpleNamespace(headers={}, content=content)), 0.05))
 
     asyncio.run(run())
 
@@ -109,7 +107,7 @@ def test_trackers_keep_where_a_gateway_is_and_its_key(endpoint: str) -> None:
     assert gateway_directory.read_row(row) == endpoint
 
 
-def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_server_is_given_up() -> None:
     async def run() -> None:
         asked, left = asyncio.Event(), asyncio.Event()
 
@@ -122,13 +120,12 @@ def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
             left.set()
 
         async with await asyncio.start_server(hear, "127.0.0.1", 0) as server:
-            links = upstream.Upstream()
+            links = upstream.Upstream(idle_timeout_s=0)
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             waiting = asyncio.create_task(
                 links.ask(address, upstream.ServerRequest("GET", b"GET / HTTP/1.1\r\n\r\n"))
             )
             await asked.wait()
-            monkeypatch.setattr(upstream, "SILENCE_S", 0)
             links.expire()
             with pytest.raises(TimeoutError):
                 await waiting
@@ -183,3 +180,10 @@ def test_a_certificate_that_is_none_is_refused(tmp_path: Path) -> None:
         CertificateFiles(path, path)
     with pytest.raises(ZlbError, match="No such file"):
         CertificateFiles(path, tmp_path / "none")
+
+
+def test_too_many_servers_are_refused_and_the_old_ones_stay() -> None:
+    router = Router(("a:1",), 1, random.Random(1))
+    with pytest.raises(ZlbError, match="at most 10,000"):
+        router.set_backends(0, (f"b:{port + 1}" for port in range(GATEWAY_BACKENDS_MAX + 1)))
+    assert list(router.backends) == ["a:1"]

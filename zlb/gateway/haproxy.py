@@ -80,9 +80,11 @@ class Haproxy:
     async def update(self, now: int) -> None:
         """Read HAProxy's measurements, and send it commands. Raise `ZlbError` if it does not answer."""
         lines = await self._read_stat(f"show stat {self.backend} 4 -1")
-        servers = {line["addr"]: _read_server(line) for line in lines}
-        if not self._adds_servers and [*servers] != [*self._router.backends]:
-            self._router.set_backends(now, servers)
+        # Slots of a server-template have no address until DNS fills them.
+        servers = [_read_server(line) for line in lines if line["addr"]]
+        addresses = list(dict.fromkeys(server.address for server in servers))
+        if not self._adds_servers and addresses != [*self._router.backends]:
+            self._router.set_backends(now, addresses)
         observe(self._router, now, servers)
         commands = plan_commands(self._router, now, self.backend, servers)
         for command in commands:
@@ -117,35 +119,47 @@ def _read_server(line: dict[str, str]) -> HaproxyServer:
     )
 
 
-def observe(router: Router, now: int, servers: dict[str, HaproxyServer]) -> None:
+def observe(router: Router, now: int, servers: list[HaproxyServer]) -> None:
     """Tell `router` how many requests each server has, and how slow it is compared with all servers."""
-    seen = [one for one in servers.values() if one.took_ns]
+    seen = [one for one in servers if one.took_ns]
     weight = sum(one.rate + 1 for one in seen)
     average_ns = sum((one.rate + 1) * one.took_ns for one in seen) // weight if seen else MS
     router.classes.set_average(max(MS, average_ns))
-    for address, one in servers.items():
+    by_address: dict[str, list[HaproxyServer]] = {}
+    for server in servers:
+        by_address.setdefault(server.address, []).append(server)
+    for address, aliases in by_address.items():
         if address in router.backends:
-            slowness = (one.took_ns + MS) / (router.classes.average_ns + MS) if one.took_ns else 1.0
-            ended = one.served - one.requests
-            router.backends[address].observe(now, one.requests, ended, router.classes.average_ns, slowness)
+            took_ns = max(server.took_ns for server in aliases)
+            slowness = (took_ns + MS) / (router.classes.average_ns + MS) if took_ns else 1.0
+            requests = sum(server.requests for server in aliases)
+            ended = sum(server.served for server in aliases) - requests
+            router.backends[address].observe(now, requests, ended, router.classes.average_ns, slowness)
 
 
-def plan_commands(router: Router, now: int, backend: str, servers: dict[str, HaproxyServer]) -> list[str]:
+def plan_commands(router: Router, now: int, backend: str, servers: list[HaproxyServer]) -> list[str]:
     """Return the commands that add, remove and drain servers, and set weights from 1 to 100."""
     commands = []
     weights, drained = router.find_weights(now), router.find_drained(now)
+    present = {server.address for server in servers}
     for address, weight in weights.items():
-        one = servers.get(address)
-        if one is None:
+        if address not in present:
             name = f"{backend}/{PREFIX}{address.translate({91: None, 93: None})}"
-            commands += [f"add server {name} {address} weight {weight}", f"enable server {name}"]
+            commands += [
+                f"add server {name} {address} weight {weight} check",  # default-server does not apply
+                f"enable server {name}",
+                f"enable health {name}",
+            ]
+    for one in servers:
+        if one.address not in weights:
             continue
+        weight = weights[one.address]
         if abs(weight - one.weight) > WEIGHT_CHANGE_MIN * one.weight:
             commands.append(f"set weight {backend}/{one.name} {weight}")
         is_drained = one.status.startswith("DRAIN")
-        if is_drained != (address in drained) and not one.status.startswith("MAINT"):
+        if is_drained != (one.address in drained) and not one.status.startswith(("MAINT", "DOWN")):
             commands.append(f"set server {backend}/{one.name} state {'ready' if is_drained else 'drain'}")
-    for one in servers.values():
+    for one in servers:
         if one.address in weights or not one.name.startswith(PREFIX):
             continue
         name = f"{backend}/{one.name}"

@@ -43,6 +43,9 @@ from zlb.protocols.gateway.router import Route, Router, name_session
 
 HOST = re.compile(r"[\w.~!$&'()*+,;=%:\[\]-]*", re.ASCII)
 """Valid values of `Host` (RFC 3986, 3.2.2). They are copied into `Forwarded`, between quotes."""
+ABSOLUTE_FORM = re.compile(rf"https?://(?=[^:/?])({HOST.pattern})([/?].*|)", re.ASCII | re.IGNORECASE)
+"""A request target that is a whole URL (RFC 9112, 3.2.2), without user information."""
+ONLY_HTTP_1 = "this gateway speaks HTTP/1.1"
 HOP_BY_HOP = frozenset(
     (
         b"connection",
@@ -75,13 +78,13 @@ class Sticky(StrEnum):
     ADDRESS = "address"
 
 
-async def read_upload(request: web.BaseRequest) -> AsyncIterator[bytes]:
+async def read_upload(request: web.BaseRequest, idle_timeout_s: float = SILENCE_S) -> AsyncIterator[bytes]:
     """Yield the body of a request. Raise `BrokenUpload` if the client falls silent, leaves or violates HTTP."""
     if request.headers.get("Expect", "").lower() == "100-continue" and request.transport is not None:
         request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
     while True:
         try:
-            async with asyncio.timeout(SILENCE_S):
+            async with asyncio.timeout(idle_timeout_s):
                 chunk = await request.content.readany()
         except Exception as error:
             raise BrokenUpload from error
@@ -104,6 +107,27 @@ class PassedAnswer(NamedTuple):
         """Do nothing."""
 
 
+class _ClientConnection(web.RequestHandler):
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        if message and message.startswith("Pause on PRI"):  # how the parser reports the preface
+            status, message = 505, f"{ONLY_HTTP_1}\n"
+        return super().handle_error(request, status, exc, message)
+
+
+class ProxyServer(web.Server):
+    """Answers the HTTP/2 connection preface with 505. aiohttp rejects it with 400 before any handler runs."""
+
+    def __call__(self) -> web.RequestHandler:
+        """Return the protocol for a new connection."""
+        return _ClientConnection(self, loop=self._loop, **self._kwargs)
+
+
 class Proxy:
     """Forwards requests to the servers that `router` chooses. If they fail, it answers itself.
 
@@ -115,18 +139,21 @@ class Proxy:
     upstream: Upstream
     """For all other requests."""
 
-    def __init__(self, router: Router, log: Log, sticky: Sticky = Sticky.NO) -> None:
+    def __init__(
+        self, router: Router, log: Log, sticky: Sticky = Sticky.NO, idle_timeout_s: float = SILENCE_S
+    ) -> None:
+        self._idle_timeout_s = idle_timeout_s
         self.router, self._log, self._sticky = router, log, sticky
         self._websockets: set[web.WebSocketResponse] = set()
 
     async def start(self) -> None:
         """Open pools of connections. Has to be called in the event loop that handles requests."""
-        self.upstream = Upstream()
+        self.upstream = Upstream(self._idle_timeout_s)
         self.session = ClientSession(
             connector=TCPConnector(limit=0),
             auto_decompress=False,
             cookie_jar=DummyCookieJar(),
-            timeout=ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S),
+            timeout=ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=self._idle_timeout_s),
             skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
         )
 
@@ -191,7 +218,7 @@ class Proxy:
         """
         if is_websocket(request):
             return await self._open_websocket(request, route)
-        asked = _make_request(request, route.address)
+        asked = _make_request(request, route.address, self._idle_timeout_s)
         try:
             answer = await self.upstream.ask(route.address, asked)
         except (asyncio.CancelledError, BrokenUpload):  # the client has left, or should have
@@ -208,14 +235,14 @@ class Proxy:
             cookie = f"{SESSION_COOKIE}={name_session(route.address)}; Path=/; HttpOnly; SameSite=Lax{safe}"
             extra.append((b"Set-Cookie", cookie.encode()))
         try:
-            return await _pass_back(request, answer, extra)
+            return await _pass_back(request, answer, extra, self._idle_timeout_s)
         finally:
             answer.close()
 
     async def _open_websocket(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
         """Connect a client with a server. Raise as `_ask` does, or `WSServerHandshakeError` if the server refuses."""
         is_ok = False
-        url = URL(f"http://{route.address}{request.raw_path}", encoded=True)
+        url = URL(f"http://{route.address}{_split_target(request)[1]}", encoded=True)
         headers = CIMultiDict(
             (name.decode(), value.decode(errors="surrogateescape"))
             for name, value in list_request_headers(request, route.address)
@@ -241,17 +268,29 @@ def _check(request: web.BaseRequest) -> web.Response | None:
     if request.headers.get("Upgrade", "").lower() == "tcp":
         return _refuse(501, "this gateway upgrades connections to WebSockets only")
     if request.version > HttpVersion11:
-        return _refuse(505, "this gateway speaks HTTP/1.1")
+        return _refuse(505, ONLY_HTTP_1)
     if not HOST.fullmatch(request.headers.get("Host", "")):
         return _refuse(400, "the Host header is malformed")
-    if not request.raw_path.startswith("/"):
+    _, target = _split_target(request)
+    if not target.startswith("/") and (request.method, target) != ("OPTIONS", "*"):
         return _refuse(400, "ask for a path that begins with /")
     return None
 
 
+def _split_target(request: web.BaseRequest) -> tuple[str, str]:
+    """Return the host of an absolute URL (else ""), and the target to forward. The host never selects a server."""
+    target = request.raw_path
+    if target.startswith("/") or not (url := ABSOLUTE_FORM.fullmatch(target)):
+        return "", target
+    host, path = url.groups()
+    if not path and request.method == "OPTIONS":  # RFC 9112, 3.2.4
+        return host, "*"
+    return host, "/" + path.removeprefix("/")
+
+
 def list_request_headers(request: web.BaseRequest, address: str) -> list[tuple[bytes, bytes]]:
     """Return the headers for the server at `address`: those of the client, and its address (RFC 7239)."""
-    host = request.headers.get("Host", address)
+    host = _split_target(request)[0] or request.headers.get("Host", address)
     client = request.remote or "unknown"
     shown = f'"[{client}]"' if ":" in client else client
     path = ", ".join((*request.headers.getall("X-Forwarded-For", ()), client))
@@ -266,7 +305,7 @@ def list_request_headers(request: web.BaseRequest, address: str) -> list[tuple[b
     ]
 
 
-def _make_request(request: web.BaseRequest, address: str) -> ServerRequest:
+def _make_request(request: web.BaseRequest, address: str, idle_timeout_s: float) -> ServerRequest:
     """Return the request for the server at `address`."""
     headers = list_request_headers(request, address)
     is_chunked = "Transfer-Encoding" in request.headers
@@ -274,8 +313,8 @@ def _make_request(request: web.BaseRequest, address: str) -> ServerRequest:
         headers.append((b"Transfer-Encoding", b"chunked"))
     elif length := request.headers.get("Content-Length"):
         headers.append((b"Content-Length", b"%d" % int(length)))  # 010 is 8 for some servers
-    line = _encode(f"{request.method} {request.raw_path} HTTP/1.1")
-    upload = read_upload(request) if request.body_exists else None
+    line = _encode(f"{request.method} {_split_target(request)[1]} HTTP/1.1")
+    upload = read_upload(request, idle_timeout_s) if request.body_exists else None
     return ServerRequest(request.method, _join_head(line, headers), upload, is_chunked)
 
 
@@ -302,7 +341,7 @@ def _encode(text: str) -> bytes:
 
 
 async def _pass_back(
-    request: web.BaseRequest, answer: Answer, extra: Iterable[tuple[bytes, bytes]]
+    request: web.BaseRequest, answer: Answer, extra: Iterable[tuple[bytes, bytes]], idle_timeout_s: float
 ) -> web.StreamResponse:
     """Stream an answer to the client, with `extra` headers.
 
@@ -336,7 +375,7 @@ async def _pass_back(
     transport.write(head + body)
     try:
         while not content.at_eof():
-            async with asyncio.timeout(SILENCE_S):
+            async with asyncio.timeout(idle_timeout_s):
                 chunk = await content.readany()
                 await writer.write(chunk)
             size += len(chunk)

@@ -32,8 +32,9 @@ from zlb.gateway.gateway_directory import GatewayDirectory
 from zlb.gateway.gateway_link import GatewayLink
 from zlb.gateway.haproxy import Haproxy, serve_agent_checks
 from zlb.gateway.health_checks import check_servers
-from zlb.gateway.proxy import Proxy, Sticky
+from zlb.gateway.proxy import Proxy, ProxyServer, Sticky
 from zlb.gateway.status import AnswerCounts, show_status
+from zlb.gateway.upstream import SILENCE_S
 from zlb.protocols.gateway.backend import SLOW_START_NS
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 from zlb.protocols.gateway.router import PERIOD_NS, Router
@@ -81,6 +82,7 @@ class GatewayOptions:
     haproxy_backend: str = ""
     agent_checks: tuple[str, int] | None = None
     """Where to answer the agent checks of HAProxy."""
+    idle_timeout_s: float = SILENCE_S
 
 
 class Gateway:
@@ -92,14 +94,14 @@ class Gateway:
         self.options, self._feed, self._say, self._complain = options, feed, say, Complaint(complain)
         self._backends = self._read_backends()
         self.router = Router((), options.requests_max, random.Random(), POLICIES[options.policy])
-        self._update_router(-SLOW_START_NS)  # all are new: none needs to be spared
+        self.router.set_backends(-SLOW_START_NS, *self._backends)  # all are new: none needs to be spared
         self.counts = AnswerCounts()
         self._logs = [self.counts.add, log]
         self.access_log = None if options.access_log is None else AccessLog(options.access_log, complain)
         if self.access_log is not None:
             self._logs.append(self.access_log.write)
         self.certificate = None if options.certificate is None else CertificateFiles(*options.certificate)
-        self.proxy = Proxy(self.router, self._log, options.sticky)
+        self.proxy = Proxy(self.router, self._log, options.sticky, options.idle_timeout_s)
 
     async def close(self) -> None:
         """Close the connections with servers, and the access log."""
@@ -140,9 +142,6 @@ class Gateway:
             frozenset().union(*(one.draining for one in lists)),
         )
 
-    def _update_router(self, now: int) -> None:
-        self.router.set_backends(now, *self._backends)
-
     def _follow_files(self) -> None:
         """Apply changed files and feeds. Report an invalid one once, and keep the old content."""
         try:
@@ -150,8 +149,8 @@ class Gateway:
             if found != self._backends:
                 if not (found.addresses or self.options.accept_agents):  # more likely a mistake than a wish
                     raise ZlbError("the list of servers is empty", ExitCode.USAGE)
+                self.router.set_backends(time.monotonic_ns(), *found)
                 self._backends = found
-                self._update_router(time.monotonic_ns())
                 self._say(
                     f"{humanize.count(len(self.router.backends), 'server')}, {len(found.draining)} of them draining"
                 )
@@ -191,7 +190,7 @@ async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say
         if options.haproxy is None:
             tls = None if gateway.certificate is None else gateway.certificate.context
             runner = web.ServerRunner(
-                web.Server(
+                ProxyServer(
                     proxy.handle, handler_cancellation=True, auto_decompress=False, keepalive_timeout=IDLE_S
                 ),
                 shutdown_timeout=DRAIN_S,

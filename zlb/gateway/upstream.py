@@ -20,7 +20,7 @@ from zlb.core import endpoints
 CONNECT_S = 2.0
 """A server that takes no connection for this long has failed."""
 SILENCE_S = 60.0
-"""A server that says nothing for this long has failed."""
+"""The default idle timeout: a request fails if its server or client transfers nothing for this long."""
 IDLE_S = 15.0
 """A connection without a request for longer is not used again: the server may be about to close it."""
 FRESH_S = 1.0
@@ -63,7 +63,8 @@ class Answer:
 class Upstream:
     """Sends requests to servers. Has to be created in the event loop that uses it."""
 
-    def __init__(self) -> None:
+    def __init__(self, idle_timeout_s: float = SILENCE_S) -> None:
+        self._idle_timeout_s = idle_timeout_s
         self._loop = asyncio.get_running_loop()
         self._idle: dict[str, deque[tuple[float, ResponseHandler]]] = defaultdict(deque)
         """Connections by address, the one used last at the right, and since when they wait."""
@@ -90,7 +91,7 @@ class Upstream:
         """Close connections that were idle for a while, and give up on servers that do not answer."""
         now = self._loop.time()
         self._close_older(now - IDLE_S)
-        for link in [link for link, since in self._asked.items() if since <= now - SILENCE_S]:
+        for link in [link for link, since in self._asked.items() if since <= now - self._idle_timeout_s]:
             link.set_exception(ServerTimeoutError("silent"))
 
     def close(self) -> None:
@@ -165,7 +166,7 @@ class Upstream:
             writer.enable_chunking()
         try:
             async for chunk in upload:
-                async with asyncio.timeout(SILENCE_S):
+                async with asyncio.timeout(self._idle_timeout_s):
                     await writer.write(chunk)
                 if link in self._asked:
                     self._asked[link] = self._loop.time()

@@ -153,6 +153,12 @@ Examples:
     help="Requests that one server gets from this gateway at a time. Beyond that clients are told to come back.",
 )
 @option(
+    "--idle-timeout",
+    type=types.DurationType(),
+    default="60s",
+    help="Fail a request if its server or client transfers nothing for this long. Raise it for long polling.",
+)
+@option(
     "--access-log",
     heading=OUTPUT,
     type=types.FILE,
@@ -200,6 +206,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         haproxy=given["haproxy"],
         haproxy_backend=given["haproxy_backend"],
         agent_checks=given["agent_checks"],
+        idle_timeout_s=given["idle_timeout"] / SECOND,
     )
 
     write = click.get_current_context().with_resource(never_blocking())

@@ -11,6 +11,7 @@ from hashlib import blake2b
 from statistics import median
 from typing import NamedTuple
 
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.protocols.gateway.backend import SLOW_START_NS, Backend, CpuLook
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy, Request
@@ -73,9 +74,15 @@ class Router:
     def set_backends(self, now: int, addresses: Iterable[str], draining: Iterable[str] = ()) -> None:
         """Use these servers from now on, and those of `announce`. Others finish their requests.
 
-        Those `draining` get only requests of their sessions.
+        Those `draining` get only requests of their sessions. Raise `ZlbError` (USAGE) if there are too many.
         """
-        self._named, self._draining = tuple(addresses), frozenset(draining)
+        named = tuple(dict.fromkeys(addresses))
+        if len(named) > GATEWAY_BACKENDS_MAX:
+            text = (
+                f"{len(named):,} servers are listed, but a gateway supports at most {GATEWAY_BACKENDS_MAX:,}"
+            )
+            raise ZlbError(text, ExitCode.USAGE)
+        self._named, self._draining = named, frozenset(draining)
         self._update_backends(now)
 
     def announce(self, now: int, agent: str, address: str) -> None:
