@@ -1,86 +1,13 @@
 #!/usr/bin/env python3
-"""Do clients of a real cluster see one copy of the registry, whatever dies? `record` what they see, then `check` it."""
+"""Tests a real tracker cluster for linearizability: `record` what its clients see, then `check` the history."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
-import click
-from history_clients import LIST, HistoryClients
-
-from zlb.cli.options import command as shared
-from zlb.cli.options import types
-from zlb.cli.options.command import option
-from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.ids import Endpoint
-from zlb.core.limits import PRIORITY_DEFAULT
-from zlb.sim.history import linearizability
-from zlb.sim.history.operations import Operation, dump, load
+from zlb.cli.commands.tracker_history import check, record
+from zlb.cli.options.command import group
 
 
-@shared.group("history")
+@group("history", commands=[record, check])
 def main() -> None:
     """See docs/linearizability.md."""
-
-
-@main.command()
-@shared.tracker_option("Where", "A tracker of the cluster; repeatable.")
-@option("--clients", heading="What to do", type=types.CountType(), metavar="N", default=4, help="At once.")
-@option(
-    "--duration",
-    heading="What to do",
-    type=types.DurationType(),
-    metavar="DUR",
-    default="10s",
-    help="How long.",
-)
-@option(
-    "--history",
-    heading="Output",
-    type=click.Path(dir_okay=False, path_type=Path),
-    required=True,
-    metavar="FILE",
-    help="Where what they saw goes: JSON lines, see docs/linearizability.md.",
-)
-def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: Path) -> None:
-    """Test a cluster that nobody else uses: several clients use it at once, and write down what they see.
-
-    Kill its trackers meanwhile; then let `check` tell whether the clients saw one copy.
-    """
-    try:
-        file = history.open("w")
-    except OSError as error:
-        raise ZlbError(f"file {history}: {error.strerror}", ExitCode.USAGE) from None
-    with file:
-        found = HistoryClients(tracker or (Endpoint(types.DEFAULT_TRACKER),), clients, duration).run()
-        file.writelines(dump(found))
-    unknown = sum(operation.returned_at is None for operation in found)
-    click.echo(f"{humanize.count(len(found), 'operation')}, {unknown} of them with an unknown outcome")
-
-
-@main.command()
-@click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-def check(path: Path) -> None:
-    """Check what was recorded: do all answers fit one single copy of the data?"""
-    try:
-        with path.open() as file:
-            found = load(file)
-        if any(not operation.arguments for operation in found):
-            raise ValueError("an operation without a key")
-        parts: dict[bool, list[Operation]] = {True: [], False: []}
-        for operation in found:
-            parts[str(operation.arguments[0]).startswith(LIST)].append(operation)
-        verdicts = (
-            linearizability.check(parts[True], linearizability.AppendLog()),
-            linearizability.check(parts[False], linearizability.Register(PRIORITY_DEFAULT)),
-        )
-    except ValueError as error:
-        raise ZlbError(f"{path}: {error}", ExitCode.USAGE) from None
-    for verdict in verdicts:
-        if not verdict.ok:
-            raise ZlbError(str(verdict.violation), ExitCode.FAILED)
-    click.echo(f"{humanize.count(len(found), 'operation')}: linearizable")
 
 
 if __name__ == "__main__":

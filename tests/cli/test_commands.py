@@ -189,8 +189,9 @@ def test_help_is_a_command_too() -> None:
 
 def test_the_tracker_names_its_commands() -> None:
     said = CliRunner().invoke(group, ["tracker", "--help"]).stdout
-    assert set(tracker.commands) == {"status", "add", "remove", "transfer", "snapshot"}
-    assert all(re.search(rf"^  {name} ", said, re.MULTILINE) for name in tracker.commands)
+    listed = {name for name, command in tracker.commands.items() if not command.hidden}
+    assert listed == {"status", "add", "remove", "transfer", "snapshot"}
+    assert all(re.search(rf"^  {name} ", said, re.MULTILINE) for name in listed)
     assert said.index("--data") < said.index("Commands:") < said.index("Examples:")
 
 

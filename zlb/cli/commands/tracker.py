@@ -8,7 +8,7 @@ import click
 from click.core import ParameterSource
 from msgspec import MsgspecError
 
-from zlb.cli.commands import tracker_members
+from zlb.cli.commands import tracker_history, tracker_members
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
@@ -128,7 +128,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         try:
             run_tracker(options, journal.on_event, stop)
         except MsgspecError:  # of a snapshot: whatever else is damaged has a checksum that shows it
-            then = "go on with that version, or begin anew with another --data"
+            then = "upgrade zlb on this machine"
             why = f"its log was written by a version of zlb that this one cannot read: {then}"
             raise ZlbError(why, ExitCode.FAILED) from None
         journal.bye()
@@ -177,7 +177,7 @@ def _choose_id(given: dict[str, Any]) -> NodeId:
     )
 
 
-for each in tracker_members.ALL:
+for each in (*tracker_members.ALL, *tracker_history.ALIASES):
     tracker.add_command(each)
 
 

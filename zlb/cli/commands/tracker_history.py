@@ -1,0 +1,91 @@
+"""The commands of `bench/history.py`, and their deprecated aliases `zlb tracker exercise` and `judge`."""
+
+from __future__ import annotations
+
+from copy import copy
+from pathlib import Path
+
+import click
+
+from zlb.cli.options import command as shared
+from zlb.cli.options import types
+from zlb.cli.options.command import option
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint
+from zlb.core.limits import PRIORITY_DEFAULT
+
+
+@shared.command("record")
+@shared.tracker_option("Where", "A tracker of the cluster; repeatable.")
+@option("--clients", heading="What to do", type=types.CountType(), metavar="N", default=4, help="At once.")
+@option(
+    "--duration",
+    heading="What to do",
+    type=types.DurationType(),
+    metavar="DUR",
+    default="10s",
+    help="How long.",
+)
+@option(
+    "--history",
+    heading="Output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    required=True,
+    metavar="FILE",
+    help="Where what they saw goes: JSON lines, see docs/linearizability.md.",
+)
+def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: Path) -> None:
+    """Record what concurrent clients see of an otherwise unused cluster.
+
+    Kill some of its trackers meanwhile, then check the history for linearizability.
+    """
+    from zlb.api.history_clients import HistoryClients
+    from zlb.sim.history.operations import dump
+
+    try:
+        file = history.open("w")
+    except OSError as error:
+        raise ZlbError(f"file {history}: {error.strerror}", ExitCode.USAGE) from None
+    with file:
+        found = HistoryClients(tracker or (Endpoint(types.DEFAULT_TRACKER),), clients, duration).run()
+        file.writelines(dump(found))
+    unknown = sum(operation.returned_at is None for operation in found)
+    click.echo(f"{humanize.count(len(found), 'operation')}, {unknown} of them with an unknown outcome")
+
+
+@shared.command("check")
+@click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+def check(path: Path) -> None:
+    """Check that a recorded history is linearizable."""
+    from zlb.api.history_clients import LIST
+    from zlb.sim.history import linearizability
+    from zlb.sim.history.operations import Operation, load
+
+    try:
+        with path.open() as file:
+            found = load(file)
+        if any(not operation.arguments for operation in found):
+            raise ValueError("an operation without a key")
+        parts: dict[bool, list[Operation]] = {True: [], False: []}
+        for operation in found:
+            parts[str(operation.arguments[0]).startswith(LIST)].append(operation)
+        verdicts = (
+            linearizability.check(parts[True], linearizability.AppendLog()),
+            linearizability.check(parts[False], linearizability.Register(PRIORITY_DEFAULT)),
+        )
+    except ValueError as error:
+        raise ZlbError(f"{path}: {error}", ExitCode.USAGE) from None
+    for verdict in verdicts:
+        if not verdict.ok:
+            raise ZlbError(str(verdict.violation), ExitCode.FAILED)
+    click.echo(f"{humanize.count(len(found), 'operation')}: linearizable")
+
+
+def _deprecated_alias(command: click.Command, name: str) -> click.Command:
+    alias = copy(command)
+    alias.name, alias.hidden, alias.deprecated = name, True, f"Use bench/history.py {command.name}."
+    return alias
+
+
+ALIASES = (_deprecated_alias(record, "exercise"), _deprecated_alias(check, "judge"))
