@@ -30,6 +30,7 @@ from zlb.core.replica import (
 )
 from zlb.drivers import raft_store as module
 from zlb.drivers import write_ahead_log
+from zlb.drivers.file_identity import FileIdentity
 from zlb.drivers.raft_store import Store, StoreFailed
 
 NODE = NodeId("t-1")
@@ -217,14 +218,34 @@ def test_a_renamed_directory_is_the_same(filled: Path, opened: Open) -> None:
     opened(filled.with_name("renamed"))
 
 
-def test_devices_may_be_numbered_anew(filled: Path, opened: Open, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = module._place(filled / "log.sqlite3")._replace(filesystem="7")
-    monkeypatch.setattr(module, "_place", lambda file: place)
-    opened(filled).close()  # the device is the same: the file system is noted
-    place = place._replace(device="99")
-    opened(filled).close()  # and the other way round
-    place = place._replace(device="100", filesystem="0")
-    assert "copy" in str(refusal(lambda: opened(filled)))
+FUTURE_NS = 2**62
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "accepted"),
+    [
+        pytest.param(("1", "77", "5", 9), ("2", "77", "5", 9), True, id="ext4 remounted"),
+        pytest.param(("1792", "1792", "5", 9), ("1793", "1793", "5", 9), True, id="XFS remounted"),
+        pytest.param(("1792", "1792", "5", 0), ("1793", "1793", "5", 9), True, id="XFS, old release"),
+        pytest.param(("41", "0", "5", 0), ("52", "0", "5", 0), True, id="NFS remounted"),
+        pytest.param(("41", "0", "5", 9), ("52", "0", "5", 0), True, id="NFS lost birth times"),
+        pytest.param(("41", "0", "5", 0), ("52", "0", "6", 0), False, id="NFS copy"),
+        pytest.param(("1792", "1792", "5", 9), ("1793", "1793", "5", 10), False, id="XFS copy"),
+        pytest.param(("1", "1", "5", 0), ("2", "2", "5", FUTURE_NS), False, id="XFS copy, old release"),
+        pytest.param(("1", "77", "5", 9), ("1", "77", "5", 10), False, id="restored to a reused inode"),
+        pytest.param(("1", "77", "5", 9), ("2", "78", "5", 9), False, id="btrfs snapshot"),
+    ],
+)
+def test_a_remount_is_accepted_and_a_copy_is_not(
+    data: Path, opened: Open, monkeypatch: pytest.MonkeyPatch, before: tuple, after: tuple, accepted: bool
+) -> None:
+    monkeypatch.setattr(module, "identify_file", lambda _: FileIdentity(*before))
+    opened(data).close()
+    monkeypatch.setattr(module, "identify_file", lambda _: FileIdentity(*after))
+    if accepted:
+        assert not opened(data).adopted
+    else:
+        assert "restored: start with --adopt" in str(refusal(lambda: opened(data)))
 
 
 def test_a_lost_log_is_not_begun_anew(filled: Path, opened: Open) -> None:
@@ -327,9 +348,9 @@ def flip(file: Path, at: int, bits: int) -> None:
 def test_changed_bytes_in_the_file_are_noticed_or_harmless(filled: Path, opened: Open) -> None:
     dice, file = Random(1), filled / "log.sqlite3"
     sound, whole = file.read_bytes(), opened(filled).load()
-    noticed = 0
+    noticed, used = 0, [at for at, byte in enumerate(sound) if byte]  # most of each page is empty
     for _ in range(100):
-        at, bits = dice.randrange(len(sound)), 1 << dice.randrange(8)
+        at, bits = dice.choice(used), 1 << dice.randrange(8)
         copy = filled.with_name("copy")
         copy.mkdir()
         (copy / "log.sqlite3").write_bytes(sound)

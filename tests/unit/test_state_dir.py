@@ -90,7 +90,7 @@ def test_contacts_that_are_no_text_are_nobody(tmp_path: Path) -> None:
 
 def test_saving_leaves_no_drafts(tmp_path: Path) -> None:
     save(State(tmp_path), SOME, Rate("k", 1.0))
-    assert len(list(tmp_path.iterdir())) == 3 and not list(tmp_path.glob("*.tmp"))
+    assert len(list(tmp_path.iterdir())) == 4 and not list(tmp_path.glob("*.tmp"))
 
 
 def test_contacts_of_two_grids_on_one_machine_do_not_mix(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from urllib.parse import quote
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_SERVERS_MAX
+from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.state_dir import default_state_dir
 
 
@@ -26,7 +27,9 @@ class FeedRecord:
     def __init__(self, feed: str, state_dir: Path | None, slot: int | None = None) -> None:
         # quoted names have two digits after a %
         name = quote(feed, safe="") + ("" if slot is None else f"%{slot:x}")
-        self.path = (state_dir or default_state_dir()) / "feeds" / name
+        state_dir = state_dir or default_state_dir()
+        check_directory(state_dir, STATE_FORMAT)
+        self.path = state_dir / "feeds" / name
         self._held: IO[str] | None = None
 
     def read(self) -> tuple[NodeId, Endpoint, int] | None:

@@ -10,11 +10,14 @@ import msgspec
 from msgspec import Struct
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.formats import StoredFormat
+from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.durable_files import lock_folder, replace_file
 from zlb.drivers.secret_files import MODE
 from zlb.wire.membership_messages import SignedByGrid
 
 GRID_FILE, MEMBERS_FILE, GRID_KEY_FILE = "grid.json", "members.json", "grid.pem"
+FORMAT = StoredFormat("grid file", 1)
 Content = TypeVar("Content", bound=Struct)
 
 
@@ -38,17 +41,19 @@ class GridRecord(Struct):
 
 
 def read_record(path: Path, kind: type[Content]) -> Content | None:
-    """Read a file. Return None if there is none. Raise `ZlbError` (USAGE) if it is damaged."""
+    """Read a file. Return None if there is none. Raise `ZlbError` (USAGE) if it is damaged or too new."""
+    check_directory(path.parent, STATE_FORMAT)
     try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
+        text = path.read_bytes()
+        FORMAT.check_json(text, path)
+        return msgspec.json.decode(text, type=kind)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return None  # a machine without a state directory, or whose user may not enter it, belongs to no grid
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ZlbError(
-            f"{path} is damaged ({error}): restore it, or remove it and join the grid again", ExitCode.USAGE
-        ) from None
+        remedy = "restore it from a backup; without one, rename it and join the grid again"
+        raise ZlbError(f"{path} is damaged ({error}): {remedy}", ExitCode.USAGE) from None
 
 
 def change_record(path: Path, kind: type[Content], change: Callable[[Content | None], Content]) -> Content:
@@ -57,7 +62,7 @@ def change_record(path: Path, kind: type[Content], change: Callable[[Content | N
         path.parent.mkdir(parents=True, exist_ok=True)
         with lock_folder(path.parent):
             changed = change(read_record(path, kind))
-            replace_file(path, msgspec.json.encode(changed), MODE)
+            replace_file(path, FORMAT.encode_json(changed), MODE)
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     return changed

@@ -19,7 +19,7 @@ from zlb.wire.messages import ErrorReply
 
 REFUSED = ErrorReply(
     ErrorCode.DENIED,
-    f"the key of this machine was removed from the grid. If its owner wants it back: remove {FILE} from the state "
+    f"the key of this machine was removed from the grid. If its owner wants it back: rename {FILE} in the state "
     "directory here, and join with a new invitation",
 )
 REPEAT_S = 1.0

@@ -13,14 +13,17 @@ from pathlib import Path
 
 from zlb.core import files
 from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile
+from zlb.core.formats import StoredFormat
 from zlb.core.limits import OPEN_FILES_MAX
+from zlb.drivers.directory_versions import check_directory, mark_directory
 from zlb.drivers.file_contents import FileContents, describe, handle_key
 from zlb.drivers.system_calls import os_error
 
+FORMAT = StoredFormat("numbered files", 1)
 FIRST = 1
 """The file that is there from the beginning. `Lookup` of an empty path finds it: what is built on top begins there."""
 IDENTITY = "server"
-"""The file that has the server's number in hexadecimal. All others are called NUMBER.GENERATION."""
+"""The file that has the server's number in hexadecimal. Data files are called NUMBER.GENERATION."""
 
 
 class NumberedFiles(FileContents):
@@ -30,6 +33,7 @@ class NumberedFiles(FileContents):
     """
 
     def __init__(self, root: Path, open_files_max: int = OPEN_FILES_MAX) -> None:
+        check_directory(root, FORMAT)
         super().__init__(open_files_max)
         self._root = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self.server = self._find_identity(root)
@@ -110,6 +114,7 @@ class NumberedFiles(FileContents):
                 os.fsync(file.fileno())
             partial.replace(path)
             os.fsync(self._root)
+            mark_directory(root, FORMAT)
         return int(path.read_text(), 16)
 
 

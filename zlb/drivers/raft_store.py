@@ -15,6 +15,7 @@ from typing import NamedTuple, NoReturn
 from zlib import crc32
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.formats import StoredFormat
 from zlb.core.ids import NodeId
 from zlb.core.limits import SNAPSHOT_BYTES_MAX
 from zlb.core.replica import (
@@ -29,6 +30,7 @@ from zlb.core.replica import (
     Vote,
 )
 from zlb.drivers.durable_files import sync_folder
+from zlb.drivers.file_identity import FileIdentity, identify_file
 from zlb.drivers.write_ahead_log import PAGE_BYTES, check_wal
 
 WAL_PAGES = 4096
@@ -37,7 +39,10 @@ WAL_BYTES_KEPT = 64 << 20
 """A WAL that a snapshot made larger is cut down to this."""
 LOG = "log.sqlite3"
 APPLICATION_ID = 0x7A6C_626C  # "zlbl": tells our file from any other of SQLite's
-FORMAT = 1
+FORMAT = StoredFormat("tracker directory", 1)
+"""SQLite's `user_version`. It covers the tables, the commands and snapshot in them, and the files beside the log."""
+_SQLITE_HEADER = struct.Struct(">60xi4xi")
+"""`user_version` and `application_id` at the start of a database file."""
 
 # `state` is one row, rewritten with each group: with it a lost tail, or a lost snapshot, is noticed.
 SCHEMA = """
@@ -47,14 +52,18 @@ CREATE TABLE snapshot (idx INTEGER, term INTEGER, time_ns INTEGER, configuration
                        replaces_log INTEGER, sum INTEGER);
 CREATE TABLE entry (idx INTEGER PRIMARY KEY, term INTEGER, kind INTEGER, time_ns INTEGER, data BLOB, sum INTEGER);
 """
+# Not a column of `owner`, which zlb 0.1 could then no longer read. A row counts while `directory` is the owner's.
+CREATE_BIRTH = "CREATE TABLE IF NOT EXISTS birth (directory TEXT, time_ns INTEGER)"
 INSERT_ENTRY = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?)"
 INSERT_SNAPSHOT = "INSERT INTO snapshot VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
-INSERT_OWNER = "INSERT INTO owner VALUES (?, ?, ?, ?, ?, ?)"
+INSERT_OWNER = "INSERT INTO owner (cluster, node) VALUES (?, ?)"
 INSERT_STATE = "INSERT INTO state VALUES (?, ?, ?, ?, ?, ?)"
 UPDATE_STATE = "UPDATE state SET term = ?, voted_for = ?, first = ?, last = ?, snapshot = ?, sum = ?"
 
-REMEDY = "remove the directory and join as a new member"
-REMEDY_OF_LOST = f"{REMEDY}, or begin anew if it was the only tracker"
+REMEDY = "keep it, and join as a new member with another --data"
+REMEDY_OF_LOST = (
+    f"if the other trackers still have a majority, {REMEDY}; if it was the only tracker, restore a backup"
+)
 KINDS = {int(kind): kind for kind in EntryKind}
 Row = tuple[Index, int, int, int, bytes, int]
 _entry_head = struct.Struct("<qqBq").pack
@@ -75,20 +84,6 @@ class _StoredState(NamedTuple):
     first: Index = 1
     last: Index = 0
     snapshot: int | None = None
-
-
-class _Place(NamedTuple):
-    """Identifies a file on this machine. The numbers are texts, as they may be too large for SQLite."""
-
-    device: str
-    filesystem: str
-    inode: str
-
-    def same(self, other: _Place) -> bool:
-        """Return whether it is the same file, even if devices have got new numbers since."""
-        # A device number may change with a reboot, a file system's id is then often its UUID; 0 is none at all.
-        same_id = self.filesystem == other.filesystem != "0"
-        return self.inode == other.inode and (self.device == other.device or same_id)
 
 
 class Store:
@@ -116,6 +111,7 @@ class Store:
         try:
             # A file of its own: closing any descriptor of SQLite's file would drop SQLite's locks on it.
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._check_header()
             check_wal(path / "log.sqlite3-wal")  # before SQLite drops what it takes for a torn end
             self._open(cluster, node, adopt)
         except BlockingIOError:
@@ -182,6 +178,14 @@ class Store:
 
     # ---- opening
 
+    def _check_header(self) -> None:
+        """Refuse a newer format before SQLite opens the file, which would checkpoint its WAL."""
+        with suppress(FileNotFoundError), self._file.open("rb") as file:
+            header = file.read(_SQLITE_HEADER.size).ljust(_SQLITE_HEADER.size, b"\0")
+            version, application = _SQLITE_HEADER.unpack(header)
+            if application == APPLICATION_ID:
+                FORMAT.check(version, f"data directory {self.path}")
+
     def _open(self, cluster: str, node: NodeId | None, adopt: bool) -> None:
         # The transactions are ours to begin and end; nobody else is to be waited for.
         db = self._db = sqlite3.connect(self._file, timeout=0, isolation_level=None)
@@ -192,12 +196,13 @@ class Store:
         new = _one(db, "SELECT count(*) FROM sqlite_master") == 0
         if new and (known or node is None):
             self._refuse(f"has lost its log: {REMEDY_OF_LOST}", ExitCode.FAILED)
-        if not new and (
-            _one(db, "PRAGMA application_id") != APPLICATION_ID or _one(db, "PRAGMA user_version") != FORMAT
-        ):
-            self._refuse("was not written by this version of zlb")
         if new:
             db.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+        else:
+            (version,) = db.execute("PRAGMA user_version").fetchone()  # the WAL may be ahead of the header
+            if _one(db, "PRAGMA application_id") != APPLICATION_ID or version < 1:
+                self._refuse("was not written by this version of zlb")
+            FORMAT.check(version, f"data directory {self.path}")
         if _one(db, "PRAGMA journal_mode = WAL") != "wal":
             self._refuse("cannot be used: SQLite keeps no write-ahead log there")
         db.execute("PRAGMA synchronous = FULL")  # the WAL is synced at each commit
@@ -225,10 +230,11 @@ class Store:
         db.execute("BEGIN IMMEDIATE")
         for statement in SCHEMA.split(";"):
             db.execute(statement)
-        db.execute(INSERT_OWNER, (cluster, node, directory, *_place(self._file)))
+        db.execute(INSERT_OWNER, (cluster, node))
+        _record_identity(db, directory, identify_file(self._file))
         db.execute(INSERT_STATE, (*_StoredState(), _sum(_StoredState())))
         db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-        db.execute(f"PRAGMA user_version = {FORMAT}")
+        db.execute(f"PRAGMA user_version = {FORMAT.version}")
         db.execute("COMMIT")
         # After the log itself: from now on a directory without one has lost it.
         self._remember(directory)
@@ -244,22 +250,24 @@ class Store:
             self._refuse(f"belongs to cluster {found!r}, not to {cluster!r}")
 
     def _check_owner(self, db: sqlite3.Connection, node: NodeId, adopt: bool, known: str) -> None:
-        ((_, its_node, directory, *place),) = db.execute("SELECT * FROM owner").fetchall()
+        ((_, its_node, directory, device, filesystem, inode),) = db.execute("SELECT * FROM owner").fetchall()
         if its_node != node:
             self._refuse(f"belongs to node {its_node!r}, not to {node!r}")
-        here, there = _place(self._file), _Place(*place)
-        # none if the first start ended before it was kept
-        same = here.same(there) and known in ("", directory)
+        here = identify_file(self._file)
+        there = FileIdentity(device, filesystem, inode, _read_birth_ns(db, directory))
+        # The lock file is written after the log is created. It is empty if the first start ended between the two.
+        same = here.matches(there, os.fstat(self._lock).st_mtime_ns) and known in ("", directory)
         if not same and not adopt:
             self._refuse(
-                f"is a copy, or was moved or restored: {REMEDY}; or, if this is its latest state and no other copy "
-                "will ever run, adopt it (--adopt)"
+                "is a copy, or was moved or restored: start with --adopt if this is the tracker's latest state and no "
+                f"other copy will ever run; otherwise {REMEDY}"
             )
         if not same:
             self.adopted, directory = True, secrets.token_hex(16)
         if not same or here != there:
-            update = "UPDATE owner SET directory = ?, device = ?, filesystem = ?, inode = ?"
-            db.execute(update, (directory, *here))
+            db.execute("BEGIN IMMEDIATE")
+            _record_identity(db, directory, here)
+            db.execute("COMMIT")
         if known != directory:
             self._remember(directory)
 
@@ -414,9 +422,20 @@ def _flush(db: sqlite3.Connection, rows: list[Row]) -> None:
         rows.clear()
 
 
-def _place(file: Path) -> _Place:
-    found = file.stat()
-    return _Place(str(found.st_dev), str(os.statvfs(file).f_fsid), str(found.st_ino))
+def _read_birth_ns(db: sqlite3.Connection, directory: str) -> int:
+    if not _one(db, "SELECT count(*) FROM sqlite_master WHERE name = 'birth'"):
+        return 0
+    row = db.execute("SELECT time_ns FROM birth WHERE directory = ?", (directory,)).fetchone()
+    return row[0] if row else 0
+
+
+def _record_identity(db: sqlite3.Connection, directory: str, log: FileIdentity) -> None:
+    """Record which file holds the log, within the caller's transaction."""
+    update = "UPDATE owner SET directory = ?, device = ?, filesystem = ?, inode = ?"
+    db.execute(update, (directory, log.device, log.filesystem, log.inode))
+    db.execute(CREATE_BIRTH)
+    db.execute("DELETE FROM birth")
+    db.execute("INSERT INTO birth VALUES (?, ?)", (directory, log.birth_ns))
 
 
 def _make_directory(path: Path) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.durable_files import lock_folder, replace_file
 
 MODE = 0o600
@@ -22,6 +23,7 @@ def read_secret(path: Path) -> bytes | None:
 
     Raises `ZlbError` (USAGE) if it cannot be read, is no file, or may be read by others.
     """
+    check_directory(path.parent, STATE_FORMAT)
     try:
         # Neither a pipe that nobody writes to nor a terminal is waited for.
         file = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
@@ -35,7 +37,7 @@ def read_secret(path: Path) -> bytes | None:
             raise ZlbError(f"key {path}: is no file", ExitCode.USAGE)
         if about.st_mode & OTHERS:
             mode = stat.S_IMODE(about.st_mode)
-            why = f"others may use it (mode {mode:o}); if nobody has, say chmod 600, else remove it"
+            why = f"others may use it (mode {mode:o}); run chmod 600 on it; if it leaked, rename it to get a new key"
             raise ZlbError(f"key {path}: {why}", ExitCode.USAGE)
         return os.read(file, SECRET_BYTES_MAX)
     finally:

@@ -1,6 +1,7 @@
 """What a machine remembers between processes, in plain files: peer names, rates, known peers, compiled kernels.
 
 All of this is a cache. If the directory cannot be used, one warning says so and the process continues without it.
+A directory in a newer format is refused.
 """
 
 from __future__ import annotations
@@ -23,9 +24,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, NamedTuple, Self
 
+from zlb.core.formats import NewerFormat
 from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import SECOND, STATE_LAST_NS
 from zlb.core.work import Contacts, Rate, Record, Standing
+from zlb.drivers.directory_versions import STATE_FORMAT, check_directory, mark_directory
 from zlb.drivers.durable_files import lock_folder, replace_file
 
 log = logging.getLogger(__name__)
@@ -70,6 +73,7 @@ class State:
     """
 
     def __init__(self, path: Path, trackers: Iterable[Endpoint] = (), share: float = 1.0) -> None:
+        check_directory(path, STATE_FORMAT)
         self.path, self.share = path, share
         self._trackers = frozenset(trackers)
         grid = hashlib.blake2b(" ".join(sorted(self._trackers)).encode(), digest_size=6).hexdigest()
@@ -186,6 +190,8 @@ class State:
                     return
             try:
                 self._save(records)
+            except NewerFormat as error:  # converted while this process was running
+                self._warn(str(error))
             except OSError as error:
                 self._warn(error)
 
@@ -207,7 +213,9 @@ class State:
                 self._write("trust", dict(latest))
 
     def _make(self) -> None:
+        check_directory(self.path, STATE_FORMAT)
         (self.path / "kernels").mkdir(parents=True, exist_ok=True)
+        mark_directory(self.path, STATE_FORMAT)
 
     def _warn(self, why: OSError | str) -> None:
         """Log, once, that this directory cannot be used."""
@@ -252,6 +260,8 @@ class State:
 def _read_contacts(path: Path) -> Contacts:
     try:
         found = json.loads(path.read_text())
+        if "coordinators" not in found:  # the first release kept only coordinators, as "peers"
+            found["coordinators"], found["peers"] = found["peers"], []
         return Contacts(*(tuple(Endpoint(str(one)) for one in found[key]) for key in Contacts._fields))
     except (OSError, ValueError, KeyError, TypeError):  # a cache: the next roster mends it
         return Contacts((), ())

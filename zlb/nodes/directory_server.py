@@ -9,6 +9,7 @@ from zlb.core.effects import Effect, Emit, HangUp, Run
 from zlb.core.errors import ErrorCode
 from zlb.core.events import EndpointSilent, FileAnswered, NeighbourRefused, Stopped
 from zlb.core.files import FileOperation, FileOutcome, FileResult, Lookup, Mutation
+from zlb.core.formats import NewerFormat
 from zlb.core.ids import Address, Endpoint, RunId
 from zlb.core.message import Message
 from zlb.core.work import Outcome
@@ -99,6 +100,9 @@ class DirectoryServer:
                 question = steps.send(None if answer is None else answer.result)
         except StopIteration as end:
             return self._end(now, run_id, FileOutcome("", end.value))
+        except NewerFormat as error:
+            why = f"cannot be used: {error}"
+            return [Emit(NeighbourRefused(self._calls.server, ErrorCode.VERSION, why)), Emit(Stopped())]
         except OSError as error:
             return self._end(now, run_id, FileOutcome(errno.errorcode.get(error.errno or 0, "EIO")))
         sequence, effects = self._calls.ask(now, question)

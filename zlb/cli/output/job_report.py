@@ -191,7 +191,7 @@ def name_cheats(state: State) -> dict[NodeId, str]:
     from zlb.protocols.verification.trust import read_standing
 
     file = state.path / "trust.json"
-    why = f"failed checks in earlier jobs and gets no work; to forgive all peers, remove {file}"
+    why = f"failed checks in earlier jobs and gets no work; to forgive all peers, rename {file}"
     return {one.node: f"{one.node} {why}" for one in state.standings() if not read_standing(one).accepted}
 
 

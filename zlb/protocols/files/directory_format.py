@@ -13,12 +13,16 @@ from typing import NamedTuple
 from zlib import crc32
 
 from zlb.core.files import FileKind, Handle
+from zlb.core.formats import StoredFormat
 
 SECTOR_BYTES = 512
 PARENT = b".."
 _FIELDS = Struct(">BBBQQQ")
 """Kind, whether the file has other names, length of the name, and a handle. The name follows; a CRC-32 is before."""
 _CHECKSUM = Struct(">I")
+FORMAT = StoredFormat("directory entry", 1)
+_VERSION_TAG = b"zlb-dir"
+"""A used sector ends with this tag and one byte of version. zlb 0.1 writes zeros there, and does not read them."""
 
 
 class DirectoryEntry(NamedTuple):
@@ -42,11 +46,17 @@ def pack_entry(entry: DirectoryEntry | None) -> bytes:
         )
         + entry.name
     )
-    return (_CHECKSUM.pack(crc32(body)) + body).ljust(SECTOR_BYTES, b"\0")
+    trailer = _VERSION_TAG + bytes([FORMAT.version])
+    return (_CHECKSUM.pack(crc32(body)) + body).ljust(SECTOR_BYTES - len(trailer), b"\0") + trailer
 
 
 def unpack_entry(sector: bytes) -> DirectoryEntry | None:
-    """Return the entry in a sector; None if it is free, or was not written completely."""
+    """Return the entry in a sector; None if it is free, or was not written completely.
+
+    Raise `NewerFormat` for a later version. Treating that as free would overwrite the entry and orphan its file.
+    """
+    if sector.endswith(_VERSION_TAG, 0, -1):
+        FORMAT.check(sector[-1], "a directory")
     kind, is_linked, length, server, number, generation = _FIELDS.unpack_from(sector, _CHECKSUM.size)
     start = _CHECKSUM.size + _FIELDS.size
     if not kind or _CHECKSUM.unpack_from(sector)[0] != crc32(sector[_CHECKSUM.size : start + length]):

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from zlb.core import limits
+from zlb.core.formats import StoredFormat, Versioned
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
@@ -45,6 +46,10 @@ from zlb.protocols.tracker.commands import (
 from zlb.protocols.verification.coverage_rows import CoverageRows
 from zlb.protocols.verification.credit import add_changes
 from zlb.wire.feed_messages import Subscription
+
+SNAPSHOT_FORMAT = StoredFormat("tracker snapshot", 1)
+"""Version 1 is the array `_RegistryState`. It cannot grow: trackers of zlb 0.1, which receive our snapshots during a
+rolling upgrade, refuse a longer one. Later versions are maps with the field `format`."""
 
 _decode = msgspec.msgpack.Decoder(Commands).decode
 """Made once: that costs as much as some dozen commands."""
@@ -96,8 +101,8 @@ class _RegistryState(NamedTuple):
     jobs: dict[str, JobEntry]
     keys: dict[str, str]
     evidence: dict[str, list[WireRow]]
-    history: str
-    credit: dict[str, int]
+    history: str = ""
+    credit: dict[str, int] = {}  # noqa: RUF012 - it is copied
     feeds: dict[str, dict[str, Subscription]] = {}  # noqa: RUF012 - it is copied
 
 
@@ -148,7 +153,10 @@ class Registry:
 
     def restore(self, data: bytes) -> None:
         """See `StateMachine.restore`."""
-        state = msgspec.msgpack.decode(data, type=_RegistryState)
+        state = msgspec.msgpack.decode(data, type=_RegistryState | Versioned)
+        if isinstance(state, Versioned):
+            SNAPSHOT_FORMAT.check(state.format, "the cluster's snapshot")
+            raise msgspec.ValidationError("a snapshot of version 1 must be an array")
         self.version, self.time_ns, self.history = state.version, state.time_ns, state.history
         self.trackers = {NodeId(node): Endpoint(endpoint) for node, endpoint in state.trackers.items()}
         self.peers = {NodeId(node): peer for node, peer in state.peers.items()}

@@ -239,7 +239,8 @@ def _header(fields: dict[str, Any]) -> Certificate:
     version = _get(fields, "certificate")
     if version != VERSION:
         shown = str(version) if isinstance(version, int) and abs(version) < limits.INTEGERS_MAX else "?"
-        raise _Wrong(f"certificates of version {shown} are not known here, only of version {VERSION}")
+        advice = ": upgrade zlb on this machine" if isinstance(version, int) and version > VERSION else ""
+        raise _Wrong(f"certificates of version {shown} are not known here, only of version {VERSION}{advice}")
     params = _bytes(fields, "params")
     if len(params) > limits.PARAMS_BYTES_MAX:
         raise _Wrong(f"params take more than {limits.PARAMS_BYTES_MAX} bytes")

@@ -6,6 +6,10 @@ import json
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from zlb.core.formats import StoredFormat
+
+FORMAT = StoredFormat("cluster history", 1)
+"""Version 1 is written without the field `format`, because zlb 0.1 refuses unknown fields."""
 FIELDS = ("client", "operation", "arguments", "result", "invoke_ns", "return_ns")
 
 
@@ -42,9 +46,11 @@ def dump(history: Iterable[Operation]) -> Iterator[str]:
 
 def load(lines: Iterable[str]) -> list[Operation]:
     """Return the operations in lines that `dump` wrote. Raise ValueError for the first wrong line."""
-    history = []
+    history: list[Operation] = []
     for number, line in enumerate(lines, 1):
         if line.strip():
+            if not history:
+                FORMAT.check_json(line, "the history")
             try:
                 history.append(_parse(line))
             except (ValueError, RecursionError) as error:
@@ -54,7 +60,7 @@ def load(lines: Iterable[str]) -> list[Operation]:
 
 def _parse(line: str) -> Operation:
     fields = json.loads(line, parse_constant=_refuse)
-    if not isinstance(fields, dict) or sorted(fields) != sorted(FIELDS):
+    if not isinstance(fields, dict) or fields.keys() - {"format"} != set(FIELDS):
         raise ValueError(f"not an object of exactly {', '.join(FIELDS)}")
     client, name, arguments, result, invoked_at, returned_at = (fields[field] for field in FIELDS)
     for field, value in (("client", client), ("operation", name)):

@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 from msgspec.json import Decoder
 
 from zlb.core.config import BalancingConfig
+from zlb.core.formats import StoredFormat
 from zlb.core.ids import NodeId
 from zlb.core.limits import NODE_ID_BYTES_MAX, SECOND, SLOTS_MAX
 from zlb.core.timers import NEVER
@@ -29,6 +30,7 @@ from zlb.sim.scenarios.balancing import (
     measure,
 )
 
+FORMAT = StoredFormat("recorded run", 1)
 RECORDED = "recorded"
 """The name of the policy in the results of a real run."""
 SUBMITTER = NodeId("submitter")
@@ -50,6 +52,8 @@ class TaskGiven(Struct, tag_field="event", tag="submitted"):
     at_s: Seconds
     line: int
     cost_s: Seconds
+    format: int = FORMAT.version
+    """Every run starts with a submission. A header line would make the file unreadable for zlb 0.1."""
 
 
 class PeerHeard(Struct, tag_field="event", tag="peer"):
@@ -132,6 +136,8 @@ def read_run(lines: Iterable[str | bytes]) -> RecordedRun:
     run = RecordedRun({}, {}, {}, 0.0)
     length_s = 0.0
     for number, line in enumerate(lines, 1):
+        if not run.tasks:
+            FORMAT.check_json(line, "the run")
         try:
             match one := decoder.decode(line):
                 case TaskGiven():

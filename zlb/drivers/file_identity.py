@@ -1,0 +1,48 @@
+"""Tells a file from a copy of it, across reboots and remounts.
+
+Device numbers change with the order in which disks are found. The file system id is persistent on ext4 and btrfs, but
+XFS and f2fs report the device number, and NFS reports 0. The inode number and birth time live in the file system, so
+they survive a remount. A block-level clone has them too, and is not detected.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+from zlb.drivers.system_calls import birth_time_ns
+
+
+class FileIdentity(NamedTuple):
+    """The first three numbers are strings, because they may exceed SQLite's integers."""
+
+    device: str
+    filesystem: str
+    inode: str
+    birth_ns: int
+    """0 if the file system has no birth times, or an older release recorded the identity."""
+
+    def matches(self, recorded: FileIdentity, existed_at_ns: int) -> bool:
+        """Return whether this is the `recorded` file, which is known to have existed at the given time."""
+        has_births = self.birth_ns and recorded.birth_ns
+        if self.inode != recorded.inode or (has_births and self.birth_ns != recorded.birth_ns):
+            return False
+        if self.device == recorded.device:
+            return True
+        if recorded.filesystem not in ("0", recorded.device):
+            return self.filesystem == recorded.filesystem
+        # Two fresh file systems hand out the same inode numbers, but a copy is younger than the original.
+        return bool(has_births) or self.birth_ns <= existed_at_ns
+
+
+def identify_file(file: Path) -> FileIdentity:
+    """Read the identity without opening the file: closing it again would drop this process's POSIX locks on it."""
+    file = file.resolve()
+    status = file.stat()
+    parent = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        birth_ns = birth_time_ns(parent, os.fsencode(file.name))
+    finally:
+        os.close(parent)
+    return FileIdentity(str(status.st_dev), str(os.statvfs(file).f_fsid), str(status.st_ino), birth_ns)
