@@ -1,0 +1,234 @@
+"""Decodes the text files that users save and paste, whichever editor, shell or mail program they came through.
+
+There are two kinds. In structured text (tasks, server lists, certificates, PEM) the encoding, line ends, surrounding
+blanks and mail quoting mean nothing, and `decode_lines` removes them. Words and prefixes are hashed, so every byte
+counts: they are kept as they are, and the user is warned about bytes that were probably not intended.
+
+Input arrives in chunks, so that a binary or oversized file is refused before the rest of it is read.
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+import re
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.limits import LINE_BYTES_MAX
+
+Warn = Callable[[str], None]
+
+SNIFF_BYTES = 4096
+"""The encoding is detected from this many bytes. The first chunk must have them, unless it is the only one."""
+
+_WIDE_BOMS = {  # UTF-32 first: its little-endian mark begins with that of UTF-16
+    codecs.BOM_UTF32_LE: "UTF-32LE",
+    codecs.BOM_UTF32_BE: "UTF-32BE",
+    codecs.BOM_UTF16_LE: "UTF-16LE",
+    codecs.BOM_UTF16_BE: "UTF-16BE",
+}
+_BLANKS = " \t\n\v\f\x1a\xa0\u200b\ufeff"
+"""Includes the DOS end-of-file mark, and the byte order marks that `cat` leaves between two files."""
+_CONTROL = re.compile(rb"[\x00-\x08\x0e-\x19\x1c-\x1f]")
+_SUSPECT_IN_WORDS = {
+    "trailing blank": (b" \n", b"\t\n", b"\xc2\xa0\n"),
+    "leading blank": (b"\n ", b"\n\t"),
+    "mail quoting ('>')": (b"\n>",),
+    "carriage return": (b"\r",),
+    "byte order mark": (codecs.BOM_UTF8,),
+    "zero byte": (b"\0",),
+    "DOS end-of-file mark": (b"\x1a\n",),
+}
+_PEM_BOUNDARY = re.compile(r"(-----(?:BEGIN|END) [A-Z0-9 ]+-----)")
+_NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=\s]")
+
+
+class InputError(ZlbError, ValueError):
+    """Input cannot be used. The message names its source, the line if there is one, and the cause."""
+
+    def __init__(self, source: str, cause: str, line: int | None = None) -> None:
+        self.cause = cause if line is None else f"line {line}: {cause}"
+        super().__init__(f"{source}: {self.cause}", ExitCode.USAGE)
+
+
+def decode_lines(
+    chunks: Iterable[bytes],
+    source: str,
+    *,
+    lines_max: int | None = None,
+    line_bytes_max: int = LINE_BYTES_MAX,
+    warn: Warn | None = None,
+) -> Iterator[str]:
+    """Yield each line without surrounding blanks and mail quoting. Blank lines are yielded too, to keep the numbering.
+
+    All chunks are consumed before the first line is yielded, so no time is spent parsing input that is too long.
+    `warn` is called once if the encoding had to be guessed.
+    """
+    too_long = f"longer than the limit of {line_bytes_max:,} bytes per line"
+    content, newlines = io.BytesIO(), io.IncrementalNewlineDecoder(None, translate=True)
+    complete_lines = last_line_bytes = 0
+    for chunk in _transcode(chunks, source):
+        chunk = newlines.decode(chunk.decode("latin-1")).encode("latin-1")
+        filled = chunk.rstrip()
+        if lines_max is not None and filled and complete_lines + filled.count(b"\n") >= lines_max:
+            raise InputError(source, f"more than the limit of {lines_max:,} lines: split it")
+        complete_lines += chunk.count(b"\n")
+        _, line_end, rest = chunk.rpartition(b"\n")
+        last_line_bytes = len(rest) + (0 if line_end else last_line_bytes)
+        if last_line_bytes > line_bytes_max:
+            raise InputError(source, too_long, complete_lines + 1)
+        content.write(chunk)
+    content.seek(0)
+    for number, line in enumerate(content, 1):
+        if len(line.removesuffix(b"\n")) > line_bytes_max:
+            raise InputError(source, too_long, number)
+        try:
+            text = line.decode()
+        except UnicodeDecodeError:
+            text = _decode_legacy(line)
+            if warn is not None:
+                warn(f"{source}: line {number}: not UTF-8; read as Latin-1 (Windows-1252)")
+                warn = None
+        yield text.rstrip(_BLANKS).lstrip(_BLANKS + ">")
+
+
+def decode_pem(chunks: Iterable[bytes], source: str) -> bytes:
+    """Return the PEM blocks in the form that OpenSSL expects, without the text around them."""
+    clean: list[str] = []
+    block_start: int | None = None
+    unterminated = "this PEM block has no END line: copy all of it"
+    for number, line in enumerate(decode_lines(chunks, source), 1):
+        for part in _PEM_BOUNDARY.split(line):  # a paste or `cat` may have joined lines
+            if part.startswith("-----BEGIN "):
+                if block_start is not None:
+                    raise InputError(source, unterminated, block_start)
+                block_start = number
+                clean.append(part)
+            elif block_start is None:
+                continue
+            elif part.startswith("-----END "):
+                block_start = None
+                clean.append(part)
+            elif part.startswith("Proc-Type:"):
+                raise InputError(source, "the key is protected by a password", number)
+            elif wrong := _NOT_BASE64.search(part):
+                raise InputError(source, f"{wrong[0]!a} is not valid in a PEM block", number)
+            else:
+                clean += part.split()
+    if block_start is not None:
+        raise InputError(source, unterminated, block_start)
+    return "".join(f"{line}\n" for line in clean).encode()
+
+
+def decode_words(chunks: Iterable[bytes], source: str, warn: Warn) -> bytes:
+    """Return a word list in which every line ends with LF. Warn once about each kind of suspect byte in it."""
+    buffer = io.BytesIO()
+    buffer.writelines(_transcode(chunks, source))
+    if buffer.tell() and buffer.getbuffer()[-1] != ord("\n"):
+        buffer.write(b"\n")
+    content = buffer.getvalue()
+    buffer.close()
+    if b"\r" in content:
+        content = content.replace(b"\r\n", b"\n")
+        if (
+            content.find(b"\n") == len(content) - 1
+        ):  # CR ends lines only in a list that has no other line ends
+            content = content.replace(b"\r", b"\n")
+
+    def report(line: int | None, text: str) -> None:
+        if line is not None:
+            warn(f"{source}: line {line}: {text}")
+
+    for name, patterns in _SUSPECT_IN_WORDS.items():
+        lines = filter(None, (_find_line(content, pattern) for pattern in patterns))
+        report(min(lines, default=None), f"the {name} is part of the word, here and in any later line")
+    report(_find_line(content, b"\n\n"), "a blank line is searched as the empty word")
+    report(_find_non_utf8_line(content), "not UTF-8 (Latin-1?); words are searched with the bytes they have")
+    return content
+
+
+def list_suspect_bytes(content: bytes) -> list[str]:
+    """Name what an editor or `echo` may have added to a file whose exact bytes are used. Binary data has none."""
+    if encoding := _detect_wide_encoding(content):
+        return [f"its {encoding} encoding"]
+    if _CONTROL.search(content):
+        return []
+    text = content.rstrip(b"\r\n")
+    checks = {
+        "the byte order mark": content.startswith(codecs.BOM_UTF8),
+        "the mail quoting ('>')": text.startswith(b"> "),
+        "the leading blank": text[:1].isspace(),
+        "characters that are not UTF-8": _find_non_utf8_line(text) is not None,
+        "carriage returns": b"\r" in text,
+        "the trailing blank": text.endswith((b" ", b"\t", b"\xc2\xa0")),
+        "the DOS end-of-file mark": text.endswith(b"\x1a"),
+        "the final line end": text != content,
+    }
+    return [name for name, is_present in checks.items() if is_present]
+
+
+def _transcode(chunks: Iterable[bytes], source: str) -> Iterator[bytes]:
+    """Drop the byte order mark and convert UTF-16 and UTF-32 to UTF-8. Other text is passed on unchanged."""
+    chunks = filter(None, chunks)
+    first = next(chunks, b"")
+    encoding = _detect_wide_encoding(first)
+    if encoding is None:
+        if (zero := first.find(b"\0", 0, SNIFF_BYTES)) >= 0:
+            cause = "not plain text (it has a zero byte): unpack it, or save it as UTF-8"
+            raise InputError(source, cause, first.count(b"\n", 0, zero) + 1)
+        yield first.removeprefix(codecs.BOM_UTF8)
+        yield from chunks
+        return
+    decoder, line = codecs.getincrementaldecoder(encoding)(), 1
+    try:
+        for chunk in chain([first.removeprefix("\ufeff".encode(encoding))], chunks, [b""]):
+            text = decoder.decode(chunk, final=not chunk)
+            line += text.count("\n")
+            yield text.encode()
+    except UnicodeDecodeError as error:
+        line += error.object[: error.start].decode(encoding).count("\n")
+        raise InputError(source, f"not valid {encoding} ({error.reason}): save it as UTF-8", line) from None
+
+
+def _detect_wide_encoding(content: bytes) -> str | None:
+    for bom, encoding in _WIDE_BOMS.items():
+        if content.startswith(bom):
+            return encoding
+    # Without a mark, UTF-16 shows as mostly printable characters that alternate with zero bytes.
+    even, odd = content[0:SNIFF_BYTES:2], content[1:SNIFF_BYTES:2]
+    for low, high, encoding in ((even, odd, "UTF-16LE"), (odd, even, "UTF-16BE")):
+        narrow = bytes(byte for byte, upper in zip(low, high, strict=False) if not upper)
+        if len(narrow) > max(1, len(high) // 2) and not _CONTROL.search(narrow):
+            return encoding
+    return None
+
+
+def _decode_legacy(line: bytes) -> str:
+    try:
+        return line.decode("cp1252")
+    except UnicodeDecodeError:  # five bytes are undefined there
+        return line.decode("latin-1")
+
+
+def _find_line(content: bytes, pattern: bytes) -> int | None:
+    """Return the number of the first line with `pattern`, in which a leading LF stands for the start of a line."""
+    if (b"\n" + content[: len(pattern)]).startswith(pattern):
+        return 1
+    if pattern.strip(b"\n")[:1] not in content:  # a single byte is ruled out many times faster
+        return None
+    offset = content.find(pattern)
+    return None if offset < 0 else content.count(b"\n", 0, offset + 1) + 1
+
+
+def _find_non_utf8_line(content: bytes) -> int | None:
+    start = 0
+    while start < len(content):  # piecewise, as decoded text takes up to four times the memory
+        stop = content.find(b"\n", start + LINE_BYTES_MAX) + 1 or len(content)
+        try:
+            content[start:stop].decode()
+        except UnicodeDecodeError as error:
+            return content.count(b"\n", 0, start + error.start) + 1
+        start = stop
+    return None
