@@ -95,11 +95,12 @@ def test_what_makes_no_sense_is_refused_at_once(grid, words, kernel, given, why)
         grid.search(kernel, words=words, **given)
 
 
-def test_a_list_that_is_compressed_or_in_utf_16_is_refused(grid, tmp_path):
-    for content in (gzip.compress(b"word"), "word".encode("utf-16")):
-        (tmp_path / "list").write_bytes(content)
-        with pytest.raises(ValueError, match="is no plain text: unpack it"):
-            grid.search("md5", words=tmp_path / "list", digest="ab...")
+def test_a_compressed_or_missing_list_is_refused(grid, tmp_path):
+    with pytest.raises(FileNotFoundError):
+        grid.search("md5", words=tmp_path / "list", digest="ab...")
+    (tmp_path / "list").write_bytes(gzip.compress(b"word"))
+    with pytest.raises(ValueError, match=r"not plain text.*unpack it"):
+        grid.search("md5", words=tmp_path / "list", digest="ab...")
 
 
 def test_a_search_needs_something_to_search(grid):

@@ -277,7 +277,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ("--at-least ff -m leading", "--match and --at-least cannot be combined"),
         ("-d 9 -e dec:3 -r :1001", "0 to 1000"),
         ("-d 9 --prefix @/no/such/file", "file '/no/such/file': No such file or directory"),
-        ("-d 9 --prefix @/dev/zero", "file '/dev/zero' is longer than"),
+        ("-d 9 --prefix @/dev/zero", "file '/dev/zero': longer than"),
         ("-d 9 -n 0", "at least 1"),
         ("-d 9 -n many", "'m' belongs to no number"),
         ("-d 9 --timeout 0", "a duration of nothing"),

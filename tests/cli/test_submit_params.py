@@ -151,7 +151,7 @@ def test_a_variable_holds_several(submit: Call, grid: Any, foreign: Foreign) -> 
         (["a=hex:0"], "a: an odd number of hex digits (1) (hex: starts hexadecimal)"),
         (["a=hex:0g"], "a: 'g' (digit 2) is not hexadecimal"),
         (["a=@/no/such/file"], "file '/no/such/file': No such file or directory"),
-        (["a=@/dev/zero"], "file '/dev/zero' is longer than 163840 bytes"),
+        (["a=@/dev/zero"], "file '/dev/zero': longer than the limit of 163,840 bytes"),
         (["a=\udcff"], "a: this text is not UTF-8; bytes are written hex:00ff"),
         ([f"a={2**4096}"], "a: integers have at most 4096 bits"),
         ([f"a={-(2**4096):#x}"], "a: integers have at most 4096 bits"),

@@ -14,6 +14,7 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import MS
 from zlb.core.load import Load
 from zlb.core.work import Hit, Task
+from zlb.wire import values
 
 Call = Callable[..., Result]
 
@@ -67,8 +68,9 @@ def test_each_line_is_a_task_and_has_a_line_of_result(
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("nonsense", "line 2 is no JSON: Expecting value at character 1"),
-        ("\udcff", "line 2 is no JSON"),
+        ("nonsense", "tasks.jsonl: line 2: not valid JSON: Expecting value at character 1"),
+        ("\udcff", "line 2: not UTF-8"),
+        ('{"kernel": "md5", "params": {"prefix": "@salt"}}', "prefix: '@salt' is ambiguous"),
         ("[1]", "an object like"),
         ('{"kernel": "nope"}', "nope"),
         ('{"kernel": "sleep", "size": 3}', "unknown key 'size'"),
@@ -87,6 +89,18 @@ def test_a_wrong_line_is_named_and_nothing_runs(
     result = call("tasks", write(tmp_path, '{"kernel": "sleep"}', line))
     assert result.exit_code == ExitCode.USAGE and not given
     assert why in result.stderr and len(result.stderr.splitlines()) <= 3, result.stderr
+
+
+def test_a_task_saved_by_powershell_can_have_byte_parameters(
+    call: Call, given: list[Task], tmp_path: Path
+) -> None:
+    params = {"prefix": "é", "suffix": "hex:00ff", "target": "0f" * 16}
+    line = json.dumps({"kernel": "md5", "params": params}, ensure_ascii=False)
+    (tmp_path / "tasks").write_text(f"{line}\r\n", encoding="utf-16")
+    assert call("tasks", str(tmp_path / "tasks")).exit_code == 0
+    assert given[0].search.params == values.pack(
+        {"prefix": b"\xc3\xa9", "suffix": b"\0\xff", "target": b"\x0f" * 16}
+    )
 
 
 def test_a_file_without_tasks_is_refused(call: Call, given: list[Task], tmp_path: object) -> None:
@@ -115,6 +129,7 @@ def test_a_recorded_run_is_shown_and_simulated_again(
     )
     assert written[9].items() >= {"line": 1, "worker": "p-0", "busy_s": 0.02}.items()
 
+    record.write_text(record.read_text().replace("\n", " \r\n\r\n"), encoding="utf-16")
     result = call("sim", "balance", "--replay", str(record), "--json", "--out", str(tmp_path))
     real, simulated = map(json.loads, result.stdout.splitlines())
     assert (real["policy"], real["finished"], real["messages_per_s"]) == ("recorded", 8, None)

@@ -34,6 +34,11 @@ def read(text: str) -> dict[str, object]:
             'sha1("a" + "b)" + X.encode("utf-8") + "c")[-5:] == "FFFFF"',
             {"algo": "sha1", "encoding": "dec", "prefix": b"ab)", "suffix": b"c", "digest": "...fffff"},
         ),
+        (
+            "sha256(ab + ???).binary.endswith('001')",
+            {"algo": "sha256", "encoding": "dec", "prefix": b"ab", "digest": "bits:...001"},
+        ),
+        ("md5(? + X) = 7...", {"algo": "md5", "encoding": "dec", "prefix": b"?", "digest": "7..."}),
         ("sha256(str(X)) = 7...", {"algo": "sha256", "encoding": "dec", "digest": "7..."}),
         (
             "sha256(('salt' || str(X)).encode()).hexdigest()[:2] == '0b'",

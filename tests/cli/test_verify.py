@@ -314,6 +314,19 @@ def test_a_path_that_cannot_be_written_is_told_in_one_line(tmp_path: Path) -> No
         assert caught.value.exit_code is ExitCode.USAGE
 
 
+def test_a_certificate_survives_mail_and_errors_name_the_line_of_the_file(call: Call, tmp_path: Path) -> None:
+    written(tmp_path)
+    path = tmp_path / "job.cert"
+    clean = call("verify", str(path))
+    mail = "".join(f"> {line[:40]} \r\n> {line[40:]}\r\n>\r\n" for line in path.read_text().splitlines())
+    path.write_text(mail, encoding="utf-16")
+    result = call("verify", str(path))
+    assert (result.exit_code, result.stdout) == (0, clean.stdout)
+    path.write_text(mail.replace('"start"', '"begin"', 1))
+    result = call("verify", str(path))
+    assert result.exit_code == ExitCode.FAILED and "job.cert: line 4: " in result.stderr
+
+
 def test_a_key_that_cannot_be_used_is_told_before_too(tmp_path: Path) -> None:
     own_key(tmp_path)
     (tmp_path / FILE).chmod(0o644)

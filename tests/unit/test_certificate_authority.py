@@ -130,6 +130,13 @@ def test_an_invitation_travels_as_one_short_line(text: InvitationText) -> None:
     assert read_invitation(f"‘{line}’") == text, "and change quotes"
 
 
+@pytest.mark.parametrize("name", ["Al", "Ann", "Anna", "Annie" * 1000], ids=len)
+def test_an_invitation_is_found_in_a_quoted_mail(text: InvitationText, name: str) -> None:
+    line = write_invitation(text)
+    mail = f"Use the zlb1: line.\r\n> > {line[:72]}=\r\n> > {line[72:]}\r\n\r\nRegards, {name}"
+    assert read_invitation(mail) == text
+
+
 def test_a_damaged_invitation_is_refused(text: InvitationText) -> None:
     line = write_invitation(text)
     for damaged in (
@@ -139,6 +146,8 @@ def test_a_damaged_invitation_is_refused(text: InvitationText) -> None:
     ):
         with pytest.raises(ValueError, match="not whole"):
             read_invitation(damaged)
-    for other in ("", "tcp://127.0.0.1:7001", "zlb9:" + line[5:]):
+    with pytest.raises(ValueError, match="made by a newer zlb"):
+        read_invitation("zlb9:" + line[5:])
+    for other in ("", "tcp://127.0.0.1:7001"):
         with pytest.raises(ValueError, match="begins with zlb1:"):
             read_invitation(other)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import codecs
+import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -17,7 +17,9 @@ from zlb.api.stop_token import StopToken
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND, TASK_DATA_BYTES_MAX
+from zlb.core.text_input import InputError, decode_words
 from zlb.core.work import Hit
+from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.drivers.random_names import draw_job_id
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.interface import WordKernel
@@ -27,9 +29,7 @@ if TYPE_CHECKING:
     from zlb.api.grid import Grid
 
 
-TEXT_BYTES = 4096
-"""Bytes at the beginning of a list that are checked. With a zero byte there it is compressed or in UTF-16, and no word
-of it would be found."""
+log = logging.getLogger(__name__)
 
 
 class WordHit(Hit):
@@ -115,7 +115,7 @@ def start_word_search(
     tester: WordKernel = kernel
     tester.find_words(params, [])  # complains of wrong parameters
     content = _read_list(Path(words))
-    lines = content.count(b"\n") + (not content.endswith(b"\n") and bool(content))
+    lines = content.count(b"\n")
     results = grid.map(
         partial(search_part, tester, dict(params), content), cut_list(content), timeout=timeout
     )
@@ -125,13 +125,13 @@ def start_word_search(
 
 def _read_list(path: Path) -> bytes:
     """Return the words of a file, one a line. Raise `ValueError` if it is too large, or no text."""
-    with path.open("rb") as file:
-        content = file.read(TASK_DATA_BYTES_MAX + 1)
+    try:
+        content = decode_words(read_chunks(path, TASK_DATA_BYTES_MAX), str(path), log.warning)
+    except UnreadableInput as error:
+        raise error.__cause__ or error from None  # programs expect FileNotFoundError and the like
     if len(content) > TASK_DATA_BYTES_MAX:
-        raise ValueError(f"{path} has more than {TASK_DATA_BYTES_MAX:,} bytes, which can't be sent: split it")
-    if b"\0" in content[:TEXT_BYTES]:
-        raise ValueError(f"{path} is no plain text: unpack it, or convert it to UTF-8, first")
-    return content.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+        raise InputError(str(path), f"longer than the limit of {TASK_DATA_BYTES_MAX:,} bytes in UTF-8")
+    return content
 
 
 def _read_word(word: bytes) -> str:

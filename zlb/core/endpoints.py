@@ -18,7 +18,7 @@ _TCP = re.compile(
     r"(?:(?P<key>[\w-]{43})@)?(?P<host>\[[0-9A-Fa-f:.%\w]+\]|[\w.-]+|\*):(?P<port>\d{1,5}|\*)\Z"
 )
 
-_ADDRESS = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.%\w]+)\]|(?P<host>[^\s:/@?#\\\[\]]+)):(?P<port>[0-9]{1,5})")
+_ADDRESS = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.%\w]+)\]|(?P<host>[\w.*-]+)):(?P<port>[0-9]{1,5})")
 
 
 class Parts(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,9 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated, Stopped
 from zlb.core.ids import Endpoint
+from zlb.core.limits import BACKEND_FILE_BYTES_MAX
+from zlb.core.text_input import decode_lines
+from zlb.drivers.input_files import read_chunks
 
 FIRST_LIST_S = 5.0
 """How long a gateway waits for the first value of a feed."""
@@ -30,7 +34,7 @@ class BackendsFeed:
     """
 
     def __init__(self, name: str, peers: tuple[Endpoint, ...]) -> None:
-        self._name, self._text, self._news = name, "", threading.Event()
+        self._name, self._value, self._news = name, b"", threading.Event()
         try:
             self._follower = FeedFollower(FeedOptions(name, peers), self._on_event)
         except ZlbError as error:
@@ -46,7 +50,7 @@ class BackendsFeed:
 
     def read(self) -> BackendList:
         """Return the newest list. Raise `ZlbError` as `parse_backends` does."""
-        return parse_backends(self._text, f"feed {self._name}")
+        return _decode_backends([self._value], f"feed {self._name}")
 
     def close(self) -> None:
         """Stop following it."""
@@ -54,19 +58,18 @@ class BackendsFeed:
 
     def _on_event(self, event: Event) -> None:
         if isinstance(event, FeedUpdated):
-            self._text = event.value.decode(errors="replace")
+            self._value = event.value
         if isinstance(event, FeedUpdated | Stopped):
             self._news.set()
 
 
 def read_backends(path: Path) -> BackendList:
     """Read a file. Raise `ZlbError` (USAGE) as `parse_backends` does, or if it cannot be read."""
-    try:
-        return parse_backends(path.read_text(), str(path))
-    except OSError as error:
-        raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
-    except UnicodeDecodeError:
-        raise ZlbError(f"{path} is no text", ExitCode.USAGE) from None
+    return _decode_backends(read_chunks(path, BACKEND_FILE_BYTES_MAX), str(path))
+
+
+def _decode_backends(chunks: Iterable[bytes], source: str) -> BackendList:
+    return parse_backends("\n".join(decode_lines(chunks, source)), source)
 
 
 def parse_backends(text: str, source: str) -> BackendList:
@@ -81,7 +84,7 @@ def parse_backends(text: str, source: str) -> BackendList:
             continue
         if not _is_server(words[0]) or words[1:] not in ([], ["drain"]):
             raise ZlbError(
-                f"{source}:{number}: {line.strip()!r} is no HOST:PORT or HOST:PORT drain", ExitCode.USAGE
+                f"{source}:{number}: {line.strip()[:100]!r} is no HOST:PORT or HOST:PORT drain", ExitCode.USAGE
             )
         addresses.append(words[0])
         draining += words[:1] if words[1:] else []

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.limits import PEM_BYTES_MAX
+from zlb.core.text_input import decode_pem
+from zlb.drivers.input_files import read_chunks
 
 
 class CertificateFiles:
@@ -36,11 +42,21 @@ class CertificateFiles:
 
     def _load(self) -> None:
         try:
-            ssl.create_default_context(ssl.Purpose.CLIENT_AUTH).load_cert_chain(self.path, self._key, "")
-            self.context.load_cert_chain(self.path, self._key, "")
+            with _clean_copy(self.path) as chain, _clean_copy(self._key) as key:
+                ssl.create_default_context(ssl.Purpose.CLIENT_AUTH).load_cert_chain(chain, key, "")
+                self.context.load_cert_chain(chain, key, "")
         except ssl.SSLError as error:
             names = " and ".join(dict.fromkeys((str(self.path), str(self._key))))
             why = f"there is no certificate with its key (PEM, without a password) in {names}"
             raise ZlbError(f"{why}: {error.reason or error}", ExitCode.USAGE) from None
         except OSError as error:
             raise ZlbError(f"{self.path}, {self._key}: {error.strerror}", ExitCode.USAGE) from None
+
+
+@contextmanager
+def _clean_copy(path: Path) -> Iterator[str]:
+    """Yield the path of a normalised copy, as `ssl` only loads files. It is in memory: no key is written to disk."""
+    with open(os.memfd_create("pem"), "wb") as copy:
+        copy.write(decode_pem(read_chunks(path, PEM_BYTES_MAX), str(path)))
+        copy.flush()
+        yield f"/proc/self/fd/{copy.fileno()}"

@@ -6,7 +6,7 @@ import json
 import secrets
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
@@ -19,16 +19,20 @@ from zlb.cli.options.command import option
 from zlb.cli.options.ranges import parse_range
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import ExitCode
 from zlb.core.ids import Endpoint
-from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PARAMS_BYTES_MAX, SECOND
+from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PARAMS_BYTES_MAX, SECOND, TASK_FILE_BYTES_MAX
+from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.input_files import name_input, read_chunks
 
 if TYPE_CHECKING:
     from zlb.core.events import Event, TaskEnded
     from zlb.core.work import Task
+    from zlb.kernels import Kernel
 
 Endpoints = tuple[Endpoint, ...]
 KEYS = "kernel", "params", "range", "cost", "hits"
+BYTE_PARAMS = "prefix", "suffix", "target", "at_least"
 COST_NS = 100 * MS
 """What a task is taken for if its line has no cost. Peers correct it by what tasks really take."""
 TASKS_MAX = 1_000_000
@@ -37,6 +41,7 @@ TASKS_MAX = 1_000_000
 EPILOG = """\b
 A line of FILE: {"kernel": "sha256", "params": {"difficulty": 16}, "range": ":1e6", "cost": "50ms", "hits": 1}
 Only kernel is needed. cost is how long a slot takes; after `hits` hits (1) a task ends.
+The params prefix and suffix of a hash are text, or bytes as "hex:00ff".
 
 \b
 Examples:
@@ -46,7 +51,7 @@ Examples:
 
 
 @shared.command("tasks", epilog=EPILOG)
-@click.argument("file", type=click.File(encoding="utf-8", errors="surrogateescape"), metavar="FILE")
+@click.argument("file", type=click.File("rb"), metavar="FILE")
 @reaching_peers("Where")
 @option(
     "--record",
@@ -57,7 +62,7 @@ Examples:
 @option("-q", "--quiet", is_flag=True, help="No summary.")
 @click.pass_context
 def tasks(
-    ctx: click.Context, file: IO[str], peer: Endpoints, tracker: Endpoints, record: Path | None, quiet: bool
+    ctx: click.Context, file: IO[bytes], peer: Endpoints, tracker: Endpoints, record: Path | None, quiet: bool
 ) -> None:
     """Run the tasks of FILE, one JSON object a line; - is stdin.
 
@@ -112,21 +117,44 @@ def _as_json(event: TaskEnded) -> str:
     return shared.as_json(fields)
 
 
-def read_tasks(lines: Iterable[str]) -> Iterator[Task]:
+def read_tasks(file: IO[bytes]) -> Iterator[Task]:
     """Yield a task for each line that is not blank. Raise `ZlbError` (USAGE) naming the line that is wrong."""
     run = secrets.token_hex(4)
+    source, chunks = name_input(file), read_chunks(file, TASK_FILE_BYTES_MAX)
+    lines = decode_lines(
+        chunks, source, lines_max=TASKS_MAX, warn=lambda text: click.echo(f"warning: {text}", err=True)
+    )
     for number, line in enumerate(lines, 1):
-        if not line.strip():
+        if not line:
             continue
         try:
-            if number > TASKS_MAX:
-                raise ValueError(f"at most {TASKS_MAX:,} tasks at a time")
             yield _read_task(f"{run}/{number}", json.loads(line))
         except json.JSONDecodeError as error:
-            text = f"line {number} is no JSON: {error.msg} at character {error.colno}"
-            raise ZlbError(text, ExitCode.USAGE) from None
+            cause = (
+                f"not valid JSON: {error.msg} at character {error.colno}; each task is one object on one line"
+            )
+            raise InputError(source, cause, number) from None
         except (ValueError, RecursionError) as error:  # errors of JSON, ranges and kernels are of that kind
-            raise ZlbError(f"line {number}: {error}", ExitCode.USAGE) from None
+            raise InputError(source, str(error), number) from None
+
+
+def _decode_byte_params(kernel: Kernel, params: Mapping[str, object]) -> Mapping[str, object]:
+    """JSON has no bytes, so hash kernels take these parameters as strings, written like the options of `zlb submit`."""
+    texts = {key: text for key in BYTE_PARAMS if isinstance(text := params.get(key), str)}
+    if not texts:
+        return params
+    from zlb.cli.options.puzzle_types import HexType, parse_json_bytes
+    from zlb.kernels.hashes.kernel import HashKernel
+
+    if not isinstance(kernel, HashKernel):
+        return params
+    decoded = dict(params)
+    for key, text in texts.items():
+        try:
+            decoded[key] = parse_json_bytes(text) if key in ("prefix", "suffix") else HexType().parse(text)
+        except ValueError as error:
+            raise ValueError(f"{key}: {error}") from None
+    return decoded
 
 
 def _read_task(name: str, given: object) -> Task:
@@ -147,7 +175,9 @@ def _read_task(name: str, given: object) -> Task:
     cost_ns = COST_NS if "cost" not in given else types.read_duration(str(given["cost"]))
     if cost_ns is None:
         raise ValueError(f"cost is a duration like 250ms, not {given['cost']!r}")
-    load_kernel(given["kernel"]).validate(params, [(start, stop)])
+    kernel = load_kernel(given["kernel"])
+    params = _decode_byte_params(kernel, params)
+    kernel.validate(params, [(start, stop)])
     packed = values.pack(params)
     if len(packed) > PARAMS_BYTES_MAX:
         raise ValueError(f"params are longer than {PARAMS_BYTES_MAX} bytes")

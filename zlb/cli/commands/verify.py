@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,9 @@ from zlb.cli.options import puzzle_types
 from zlb.cli.options.command import option
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.text_input import InputError, decode_lines
 from zlb.core.work import Oracle, SearchJob
+from zlb.drivers.input_files import UnreadableInput, read_chunks
 
 if TYPE_CHECKING:
     from zlb.protocols.verification.certificate import SignedCertificate
@@ -86,14 +89,18 @@ def verify(ctx: click.Context, /, **given: Any) -> None:
 
     Nothing is asked of anybody: it takes the file, the job's kernel, and a hash per share.
     """
-    from zlb.protocols.verification import certificate, certificate_check
+    from zlb.protocols.verification import certificate_check
 
     try:
-        signed = certificate.decode(_read_file(given["file"], certificate.CERTIFICATE_BYTES_MAX))
-    except certificate.CertificateError as error:
+        signed = _read_certificate(given["file"])
+    except UnreadableInput:
+        raise
+    except InputError as error:
         if given["json"]:
-            click.echo(shared.as_json({"event": "certificate", "verdict": "refused", "faults": [str(error)]}))
-        raise ZlbError(f"{given['file']}: {error}", ExitCode.FAILED) from None
+            click.echo(
+                shared.as_json({"event": "certificate", "verdict": "refused", "faults": [error.cause]})
+            )
+        raise ZlbError(str(error), ExitCode.FAILED) from None
     job = signed.certificate.job
     oracle = checker(job.kernel, job.params, job.spans)
     signature, note = _check_signature(signed, given["key"], given["state_dir"])
@@ -112,13 +119,24 @@ def verify(ctx: click.Context, /, **given: Any) -> None:
         ctx.exit(ExitCode.FAILED)
 
 
-def _read_file(path: Path, bytes_max: int) -> bytes:
-    """As much of it as is ever taken in, and one byte more."""
+def _read_certificate(path: Path) -> SignedCertificate:
+    """Undo what mail and editors do to a file. The signature then shows whether the result is what was signed."""
+    from zlb.protocols.verification.certificate import CERTIFICATE_BYTES_MAX, CertificateError, decode
+
+    chunks = read_chunks(path, CERTIFICATE_BYTES_MAX)
+    content, file_lines = bytearray(), list[int]()
+    for number, line in enumerate(decode_lines(chunks, str(path), line_bytes_max=CERTIFICATE_BYTES_MAX), 1):
+        if line and (not content or content.endswith(b"\n")):
+            file_lines.append(number)
+        content += line.encode()
+        if line.endswith("}"):  # otherwise the line was wrapped, or is blank
+            content += b"\n"
     try:
-        with path.open("rb") as file:
-            return file.read(bytes_max + 1)
-    except OSError as error:
-        raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
+        return decode(bytes(content))
+    except CertificateError as error:
+        if file_lines and (found := re.fullmatch(r"line (\d+): (.*)", str(error))):
+            raise InputError(str(path), found[2], file_lines[int(found[1]) - 1]) from None
+        raise InputError(str(path), str(error)) from None
 
 
 def _check_signature(

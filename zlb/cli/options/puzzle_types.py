@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -12,10 +13,14 @@ from click.shell_completion import CompletionItem
 from zlb.cli.options.ranges import parse_integer
 from zlb.cli.options.types import TextType
 from zlb.core.limits import PARAMS_BYTES_MAX
+from zlb.core.text_input import InputError, list_suspect_bytes
+from zlb.drivers.input_files import read_chunks
 from zlb.kernels.hashes.bitcoin import VERSIONS_MAX
 from zlb.kernels.hashes.encoding import ENCODINGS, read_encoding
 
 _HEX = re.compile(r"[0-9a-fA-F]*")
+_DEPRECATED_HEX = re.compile(r"0x([0-9a-fA-F]{2})*")
+_MISSPELLED_HEX = re.compile(r"(?!hex:)(0X|(?i:hex:))")
 _PART = re.compile(r"[?*.…]|^bits:")
 _HEX_MARK = re.compile(r"^(0[xX]|hex:)")
 
@@ -70,28 +75,56 @@ class BytesType(TextType[bytes]):
         """The bytes; text as the terminal sent it."""
         if text.startswith("@"):
             return _read_content(text[1:])
-        if text.startswith("0x"):
-            # Bytes to some people, and text to others: two searches that never find the same.
-            hint = f"hex:{text[2:18]} means bytes, text:{text[:18]} these characters"
-            raise ValueError(f"does {text[:18]!a} mean bytes or text? {hint}")
-        if not text.startswith("hex:"):
-            return os.fsencode(text.removeprefix("text:"))
-        try:
-            return hex_bytes(text.removeprefix("hex:"))
-        except ValueError as error:
-            raise ValueError(f"{error} (hex: starts hexadecimal)") from None
+        if _DEPRECATED_HEX.fullmatch(text):
+            _warn(
+                "0x... is read as bytes, which is deprecated: write hex:... for bytes, or text:0x... for text"
+            )
+            return bytes.fromhex(text[2:])
+        if found := _MISSPELLED_HEX.match(text):
+            _warn(f"{found[0]}... is read as text: write hex:... for bytes, or text:{found[0]}... for text")
+        elif text.endswith("\r") and not text.startswith(("text:", "hex:")):
+            _warn(f"the carriage return at the end of {text[-20:]!a} is part of the text")
+        return _parse_literal(text, os.fsencode)
+
+
+def parse_json_bytes(text: str) -> bytes:
+    """Return the bytes that a JSON string stands for: UTF-8 text, `text:...` or `hex:...`.
+
+    `@FILE` is refused, so that a task file cannot send other files to the grid.
+    """
+    if text.startswith("@") or _MISSPELLED_HEX.match(text):
+        raise ValueError(f"{text[:18]!a} is ambiguous: write hex:... for bytes, or text:... for text")
+    return _parse_literal(text, str.encode)
+
+
+def _parse_literal(text: str, encode: Callable[[str], bytes]) -> bytes:
+    if text.startswith("0x"):
+        # Bytes to some people, and text to others: two searches that never find the same.
+        hint = f"hex:{text[2:18]} means bytes, text:{text[:18]} these characters"
+        raise ValueError(f"does {text[:18]!a} mean bytes or text? {hint}")
+    if not text.startswith("hex:"):
+        return encode(text.removeprefix("text:"))
+    try:
+        return hex_bytes(text.removeprefix("hex:"))
+    except ValueError as error:
+        raise ValueError(f"{error} (hex: starts hexadecimal)") from None
 
 
 def _read_content(name: str) -> bytes:
     try:
-        with Path(name).open("rb") as file:
-            content = file.read(PARAMS_BYTES_MAX + 1)
-    except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "no file has such a name"
+        content = b"".join(read_chunks(Path(name), PARAMS_BYTES_MAX))
+    except ValueError as error:
+        why = error.cause if isinstance(error, InputError) else "no file has such a name"
         raise ValueError(f"file {name!r}: {why} (text:@... is text)") from None
-    if len(content) > PARAMS_BYTES_MAX:
-        raise ValueError(f"file {name!r} is longer than {PARAMS_BYTES_MAX} bytes")
+    if suspects := list_suspect_bytes(content):
+        _warn(f"file {name!r} is used byte for byte, including {' and '.join(suspects)}")
     return content
+
+
+def _warn(text: str) -> None:
+    ctx = click.get_current_context(silent=True)
+    if ctx is None or not ctx.resilient_parsing:  # shell completion parses options too
+        click.echo(f"warning: {text}", err=True)
 
 
 class EncodingType(TextType[str]):

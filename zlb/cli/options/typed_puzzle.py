@@ -66,6 +66,8 @@ class _PuzzleReader:
                 raise ValueError("a backslash is not understood: give such bytes as --prefix hex:00ff")
             at = found.end()
         self._tokens.append(PuzzleToken("end", "", at))
+        has_x = any(token.kind == "word" and re.fullmatch("x|X+", token.value) for token in self._tokens)
+        self._unknown = "x|X+" if has_x else r"\?+"  # ??? stands for anything, of any length
 
     def read(self) -> dict[str, object]:
         """The options."""
@@ -82,7 +84,11 @@ class _PuzzleReader:
                 raise ValueError("a hash of hexadecimal digits cannot be searched")
             if codings == [".digest"] and not functions_left and self._tokens[0].value not in ("=", "=="):
                 raise ValueError("part of a digest is given in hexadecimal digits, after .hexdigest()")
-        digest = DigestType().parse(self._read_goal())
+        base = ""
+        if self._tokens[0][:2] == ("word", ".binary"):
+            self._take()
+            base = "bits:"
+        digest = DigestType().parse(base + self._read_goal())
         if self._tokens[0].kind != "end":
             self._refuse()
         return options | {"digest": digest}
@@ -99,10 +105,10 @@ class _PuzzleReader:
                 self._take()
                 token = self._take()
                 self._expect(")")
-            if token.kind == "word" and re.fullmatch("x|X+", token.value):
+            if token.kind == "word" and re.fullmatch(self._unknown, token.value):
                 if encoding:
                     raise ValueError("there are two unknowns")
-                encoding = "dec" if len(token.value) == 1 else f"{LETTERS}:{len(token.value)}"
+                encoding = f"{LETTERS}:{len(token.value)}" if token.value.startswith("XX") else "dec"
             elif (
                 token.kind not in ("text", "word")
                 or wrapped

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import re
+from contextlib import suppress
 from typing import Annotated
 
 import msgspec
@@ -17,7 +17,7 @@ from zlb.core.limits import ADDRESSES_TOLD_MAX, ENDPOINT_BYTES_MAX
 from zlb.wire.membership_messages import Public, SignedByGrid
 
 PREFIX = "zlb1:"
-INVITATION = re.compile(f"{PREFIX}[A-Za-z0-9_-]*")
+_FOREIGN = re.compile(r"[^A-Za-z0-9_:-]")
 CHECKSUM_BYTES = 4
 TEXT_MAX = 2_048
 """Some 270 characters are usual."""
@@ -46,21 +46,31 @@ def write_invitation(invitation: InvitationText) -> str:
 
 
 def read_invitation(text: str) -> InvitationText:
-    """Parse the line, whatever blanks and quotes it was copied with. Raises `ValueError` with one line for people."""
-    found = INVITATION.search("".join(text.split()))
-    if found is None:
+    """Return the first complete invitation in `text`, which may be a whole mail, wrapped and quoted.
+
+    Raises `ValueError` with one line for people.
+    """
+    candidates = _FOREIGN.sub("", text).split(PREFIX)[1:]
+    if not candidates:
+        if re.search(r"zlb[1-9][0-9]*:", text):
+            raise ValueError("this invitation was made by a newer zlb: upgrade zlb on this machine")
         raise ValueError(f"an invitation begins with {PREFIX}")
-    text = found[0]
-    damaged = "this invitation is not whole: copy all of it"
-    if len(text) > TEXT_MAX:
-        raise ValueError(damaged)
-    try:
-        packed = base64.b64decode(text[len(PREFIX) :] + "==", altchars=b"-_", validate=False)
-        if _checksum(packed[:-CHECKSUM_BYTES]) != packed[-CHECKSUM_BYTES:]:
-            raise ValueError(damaged)
-        return msgspec.msgpack.decode(packed[:-CHECKSUM_BYTES], type=InvitationText)
-    except (binascii.Error, msgspec.MsgspecError, UnicodeDecodeError):
-        raise ValueError(damaged) from None
+    for candidate in candidates:
+        if invitation := _decode_start(candidate[:TEXT_MAX].replace(":", "")):
+            return invitation
+    raise ValueError("this invitation is not whole: copy all of it")
+
+
+def _decode_start(digits: str) -> InvitationText | None:
+    """Words after an invitation look like more base64, so only the checksum shows where it ends."""
+    if len(digits) % 4 == 1:  # less than a byte
+        digits = digits[:-1]
+    packed = base64.urlsafe_b64decode(digits + "==")
+    for end in range(len(packed)):
+        if packed.startswith(_checksum(packed[:end]), end):
+            with suppress(msgspec.MsgspecError, UnicodeDecodeError):  # the checksum matched by chance
+                return msgspec.msgpack.decode(packed[:end], type=InvitationText)
+    return None
 
 
 def _checksum(packed: bytes) -> bytes:
