@@ -40,6 +40,18 @@ CAPABILITIES_MAX = 256
 NEIGHBOURS_TOLD_MAX = 16
 """Endpoints a Welcome names: as many as a node explores."""
 
+# Files that users supply.
+LINE_BYTES_MAX = 1 << 20
+"""One line of text: a task whose `PARAMS_BYTES_MAX` are all written as six-character JSON escapes still fits."""
+TASK_FILE_BYTES_MAX = 512 << 20
+"""A million tasks of 500 bytes. A task with a prefix, a digest and a range has about 170."""
+RECORDED_RUN_BYTES_MAX = 1 << 30
+"""A million tasks take about 200 MB; the rest is room for load reports."""
+BACKEND_FILE_BYTES_MAX = 4 << 20
+"""Tens of thousands of servers with comments. A running gateway rereads the file, so it must stay small."""
+PEM_BYTES_MAX = 1 << 20
+"""A certificate chain has a few KiB, and a bundle of all public root certificates about 250 KiB."""
+
 # What one node holds.
 EXPLORED_MAX = 16
 """Endpoints a node dials because neighbours mentioned them, unless it needs all: a full mesh above 16 nodes costs more
