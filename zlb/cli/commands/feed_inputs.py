@@ -32,15 +32,12 @@ _never = threading.Event()
 
 
 def publish_lines(publish: Publish) -> None:
-    """Publish each line of stdin, as it comes."""
-    # Not sys.stdin.buffer: Python aborts at exit if a thread is still blocked inside it.
-    with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
-        read_line = partial(stdin.readline, FEED_VALUE_BYTES_MAX + 1)
-        for number, line in enumerate(iter(read_line, b""), 1):
-            publish(line.removesuffix(b"\n"), number)
-            rest = line
-            while len(rest) > FEED_VALUE_BYTES_MAX and not rest.endswith(b"\n"):  # refused as too long
-                rest = read_line()
+    """Publish each line of stdin, as it comes. A line that is too long is refused, and the rest of it skipped."""
+    read_line = partial(sys.stdin.buffer.readline, FEED_VALUE_BYTES_MAX + 1)
+    for number, line in enumerate(iter(read_line, b""), 1):
+        publish(line.removesuffix(b"\n"), number)
+        while len(line) > FEED_VALUE_BYTES_MAX and not line.endswith(b"\n"):
+            line = read_line()
 
 
 def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> None:

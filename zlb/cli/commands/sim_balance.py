@@ -16,7 +16,9 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.status_line import StatusLine
 from zlb.cli.output.whole_files import prepare_directory, write_whole
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import MS, RECORDED_RUN_BYTES_MAX, SECOND
+from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.input_files import name_input, read_chunks
 
 if TYPE_CHECKING:
     from zlb.protocols.balancing.policy import Policy
@@ -174,10 +176,13 @@ def _set_up_replay(
             raise ValueError(
                 f"--{name.replace('_', '-')} does not go with --replay: the recorded run decides it"
             )
+    source = name_input(file)
     try:
-        run = read_run(file)
+        run = read_run(decode_lines(read_chunks(file, RECORDED_RUN_BYTES_MAX), source))
+    except InputError:
+        raise
     except ValueError as error:
-        raise ValueError(f"{file.name}: {error}") from None
+        raise InputError(source, str(error)) from None
     setting = make_settings(run, given["topology"], given["seed"], given["latency"])
     _check_neighbours(setting)
     rooms = [Replay(run, setting, name, policy) for name, policy in policies.items()]
