@@ -94,12 +94,12 @@ def test_a_wrong_line_is_named_and_nothing_runs(
 def test_a_task_saved_by_powershell_can_have_byte_parameters(
     call: Call, given: list[Task], tmp_path: Path
 ) -> None:
-    params = {"prefix": "é", "suffix": "hex:00ff", "target": "0f" * 16}
+    params = {"prefix": "é", "suffix": "hex:00ff", "at_least": "0f" * 16}
     line = json.dumps({"kernel": "md5", "params": params}, ensure_ascii=False)
     (tmp_path / "tasks").write_text(f"{line}\r\n", encoding="utf-16")
     assert call("tasks", str(tmp_path / "tasks")).exit_code == 0
     assert given[0].search.params == values.pack(
-        {"prefix": b"\xc3\xa9", "suffix": b"\0\xff", "target": b"\x0f" * 16}
+        {"prefix": b"\xc3\xa9", "suffix": b"\0\xff", "at_least": b"\x0f" * 16}
     )
 
 
@@ -129,7 +129,7 @@ def test_a_recorded_run_is_shown_and_simulated_again(
     )
     assert written[9].items() >= {"line": 1, "worker": "p-0", "busy_s": 0.02}.items()
 
-    record.write_text(record.read_text().replace("\n", " \r\n\r\n"), encoding="utf-16")
+    record.write_text(record.read_text().replace("\n", " \r\n"), encoding="utf-16")
     result = call("sim", "balance", "--replay", str(record), "--json", "--out", str(tmp_path))
     real, simulated = map(json.loads, result.stdout.splitlines())
     assert (real["policy"], real["finished"], real["messages_per_s"]) == ("recorded", 8, None)

@@ -124,11 +124,9 @@ def test_small_letters_for_capitals_and_other_blanks_are_refused(call: Call, fil
     signature = data.rindex(b'":"') + 3
     for other in (
         data[:signature] + data[signature:].replace(b"a", b"A"),
-        data.replace(b"\n", b"\r\n"),
-        data + b"\n",
-        data[:-1],
-        b" " + data,
-        b"\xef\xbb\xbf" + data,
+        data.replace(b",", b", "),
+        data + b"unsigned text\n",
+        data[:-2],
         data[: data.rindex(b"{")],
         data * 2,
     ):

@@ -126,10 +126,16 @@ def _read_certificate(path: Path) -> SignedCertificate:
     chunks = read_chunks(path, CERTIFICATE_BYTES_MAX)
     content, file_lines = bytearray(), list[int]()
     for number, line in enumerate(decode_lines(chunks, str(path), line_bytes_max=CERTIFICATE_BYTES_MAX), 1):
-        if line and (not content or content.endswith(b"\n")):
-            file_lines.append(number)
+        if not line:
+            continue
+        starts_record = not content or content.endswith(b"\n")
         content += line.encode()
-        if line.endswith("}"):  # otherwise the line was wrapped, or is blank
+        if starts_record:
+            file_lines.append(number)
+            if not line.startswith("{"):  # `decode` will refuse this line or an earlier one
+                content += b"\n"
+                break
+        if line.endswith("}"):  # otherwise it was wrapped
             content += b"\n"
     try:
         return decode(bytes(content))
