@@ -129,7 +129,7 @@ def test_a_recorded_run_is_shown_and_simulated_again(
     )
     assert written[9].items() >= {"line": 1, "worker": "p-0", "busy_s": 0.02}.items()
 
-    record.write_text(record.read_text().replace("\n", " \r\n"), encoding="utf-16")
+    record.write_text(record.read_text().replace("\n", " \r\n\r\n"), encoding="utf-16")
     result = call("sim", "balance", "--replay", str(record), "--json", "--out", str(tmp_path))
     real, simulated = map(json.loads, result.stdout.splitlines())
     assert (real["policy"], real["finished"], real["messages_per_s"]) == ("recorded", 8, None)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.text_input import decode_pem
 from zlb.drivers.secret_files import create_secret, read_secret
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ def _parse_key(path: Path, text: bytes) -> Ed25519PrivateKey:
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     try:
-        private = load_pem_private_key(text, None)
+        private = load_pem_private_key(decode_pem([text], str(path)), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         why = "damaged, or no key; restore it from a backup, or rename it to get a new key"
         raise ZlbError(f"key {path}: {why}", ExitCode.USAGE) from None

@@ -84,7 +84,8 @@ def parse_backends(text: str, source: str) -> BackendList:
             continue
         if not _is_server(words[0]) or words[1:] not in ([], ["drain"]):
             raise ZlbError(
-                f"{source}:{number}: {line.strip()[:100]!r} is no HOST:PORT or HOST:PORT drain", ExitCode.USAGE
+                f"{source}:{number}: {line.strip()[:100]!r} is no HOST:PORT or HOST:PORT drain",
+                ExitCode.USAGE,
             )
         addresses.append(words[0])
         draining += words[:1] if words[1:] else []

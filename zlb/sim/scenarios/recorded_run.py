@@ -136,6 +136,8 @@ def read_run(lines: Iterable[str | bytes]) -> RecordedRun:
     run = RecordedRun({}, {}, {}, 0.0)
     length_s = 0.0
     for number, line in enumerate(lines, 1):
+        if not line:
+            continue
         if not run.tasks:
             FORMAT.check_json(line, "the run")
         try:
