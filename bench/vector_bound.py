@@ -18,7 +18,8 @@ from llvmlite import binding, ir
 
 from zlb.kernels.hashes.compile_cache import machine_for
 from zlb.kernels.hashes.cpu_variants import CpuVariant
-from zlb.kernels.hashes.fips180 import BLOCK_WORDS, SHA256, compress
+from zlb.kernels.hashes.fips180 import SHA256
+from zlb.kernels.hashes.hash_function import BLOCK_WORDS, compress
 from zlb.kernels.hashes.llvm import I32, I64, declare, loop
 from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
 

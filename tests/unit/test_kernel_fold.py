@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512, HashFunction, compress
+from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.fips202 import SHA3_256
+from zlb.kernels.hashes.hash_function import HashFunction, compress
 from zlb.kernels.hashes.md5 import MD5
 from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
 from zlb.kernels.hashes.words import PLAIN, Plain

@@ -10,8 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512, HashFunction, compress
+from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.fips202 import SHA3_256
+from zlb.kernels.hashes.hash_function import HashFunction, compress
 from zlb.kernels.hashes.md5 import MD5
 from zlb.kernels.hashes.message_rows import (
     COLUMN_SLACK,

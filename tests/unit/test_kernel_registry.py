@@ -3,11 +3,13 @@
 from importlib.metadata import EntryPoint, EntryPoints
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import zlb.kernels
 from zlb.kernels import KernelError, UnknownKernel, kernel_names, load_kernel
 from zlb.kernels.hashes.kernel import SHA256, SHA256D
+from zlb.kernels.hashes.registry import HASHES
 
 
 def install(monkeypatch: pytest.MonkeyPatch, **kernels: str) -> None:
@@ -32,9 +34,7 @@ def test_a_kernel_is_called_by_its_name() -> None:
 
 def test_unknown_names_are_told_with_the_known(monkeypatch: pytest.MonkeyPatch) -> None:
     install(monkeypatch, b="some.module:B", a="some.module:A")
-    with pytest.raises(
-        UnknownKernel, match=r"'crc32'; installed kernels: a, b, blake2b, hash160, "
-    ) as refusal:
+    with pytest.raises(UnknownKernel, match=r"'crc32'; installed kernels: a, b, .*sha256, ") as refusal:
         load_kernel("crc32")
     assert (refusal.value.name, refusal.value.known_names) == ("crc32", kernel_names())
 
@@ -75,3 +75,14 @@ def test_two_packages_cannot_share_a_name(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_package_seen_twice_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
     install(monkeypatch, k="zlb.kernels.hashes.kernel:SHA256 zlb.kernels.hashes.kernel:SHA256")
     assert load_kernel("k") is SHA256
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", HASHES)
+def test_compiled_code_of_every_registered_hash_agrees_with_its_reference(name, monkeypatch):
+    monkeypatch.setenv("ZLB_SIMD", "generic")
+    kernel, params = load_kernel(name), {"difficulty": 2}
+    check = kernel.checker(params)
+    hits = kernel.prepare(params).search(100, 160, np.zeros(1, np.uint8), 100).hits
+    assert list(hits) == [(n, digest) for n in range(100, 160) if (digest := check(n))]
+    assert 8 * len(hits[0].digest) == HASHES[name].digest_bits

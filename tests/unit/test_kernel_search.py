@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from zlb.kernels.hashes import fips180
+from zlb.kernels.hashes import fips180, hash_function
 from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.bitcoin import header_params
 from zlb.kernels.hashes.blake2b import BLAKE2B as BLAKE2B_TEXT
@@ -161,9 +161,11 @@ def test_hash160_is_that_of_bitcoin() -> None:
 
 
 def test_blake2b_is_hashlibs() -> None:
-    assert fips180.digest(BLAKE2B_TEXT, b"abc").hex().startswith("ba80a53f981c4d0d")  # RFC 7693, appendix A
+    assert (
+        hash_function.digest(BLAKE2B_TEXT, b"abc").hex().startswith("ba80a53f981c4d0d")
+    )  # RFC 7693, appendix A
     for length in (0, 1, 8, 120, 121, 127, 128, 129, 256, 300):
-        assert fips180.digest(BLAKE2B_TEXT, bytes(length)) == blake2b(bytes(length)).digest()
+        assert hash_function.digest(BLAKE2B_TEXT, bytes(length)) == blake2b(bytes(length)).digest()
 
 
 # --- against hashlib -----------------------------------------------------------------------------------------------

@@ -1,7 +1,10 @@
-"""Finds kernels by name: zlb's own, and those that installed packages register as entry points in `zlb.kernels`.
+"""Kernels: the code that tests integers for hits. This module finds them by name.
 
-An entry point has the kernel's name and resolves to a `Kernel` (`zlb.kernels.interface`). So to add a kernel to a grid,
-install its package on the peers. Importing this module loads neither a compiler nor numpy.
+A job names a kernel and its parameters but carries no code, so peers can run searches for strangers. The package
+imports nothing else from zlb. Read `interface.py` first; `hashes/` has the built-in hash kernels.
+
+Other packages add kernels as entry points in the group `zlb.kernels`, each with the kernel's name and resolving to a
+`Kernel`. Importing this module loads neither a compiler nor numpy.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
+from zlb.kernels.hashes.registry import HASHES
 from zlb.kernels.interface import Found, Hit, Kernel, KernelError, Search
 
 if TYPE_CHECKING:
@@ -30,15 +34,7 @@ GROUP = "zlb.kernels"
 _registered: dict[str, Kernel] = {}
 """Kernels that `register_kernel` was given in this process."""
 OWN = {
-    "blake2b": "zlb.kernels.hashes.kernel",
-    "hash160": "zlb.kernels.hashes.kernel",
-    "keccak256": "zlb.kernels.hashes.kernel",
-    "md5": "zlb.kernels.hashes.kernel",
-    "sha1": "zlb.kernels.hashes.kernel",
-    "sha256": "zlb.kernels.hashes.kernel",
-    "sha256d": "zlb.kernels.hashes.kernel",
-    "sha3_256": "zlb.kernels.hashes.kernel",
-    "sha512": "zlb.kernels.hashes.kernel",
+    **dict.fromkeys(HASHES, "zlb.kernels.hashes.kernel"),
     "sleep": "zlb.kernels.dummy",
     "spin": "zlb.kernels.dummy",
 }

@@ -113,7 +113,7 @@ def power(a: Any, b: Any) -> Any:
 
 
 def _are_integers(a: Any, b: Any) -> bool:
-    return all(isinstance(one, types.Integer | types.Boolean) for one in (a, b))
+    return all(isinstance(operand, types.Integer | types.Boolean) for operand in (a, b))
 
 
 def _compile_plain(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:

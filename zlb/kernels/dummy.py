@@ -19,10 +19,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any
 
-from zlb.kernels.hashes.matching import PATTERNS_MAX, check_request
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern
+from zlb.kernels.validation import PATTERNS_MAX, check_names, check_range, check_request, is_between
 
 if TYPE_CHECKING:
     import numpy as np
@@ -68,7 +68,6 @@ class DummyKernel:
     spins: bool
 
     def validate(self, params: Mapping[str, object], ranges: Sequence[tuple[int, int]]) -> None:
-        """See `Kernel.validate`."""
         read_behaviour(params)
         for start, stop in ranges:
             _require_fit(start, stop)
@@ -83,21 +82,19 @@ class DummyKernel:
         return 1 / read_behaviour(params).seconds
 
     def checker(self, params: Mapping[str, object]) -> Callable[[int], bytes | None]:
-        """See `Kernel.checker`."""
         behaviour = read_behaviour(params)
         return lambda n: digest(n) if behaviour.is_hit(n) else None
 
     def sampler(self, params: Mapping[str, object]) -> Callable[[int], int]:
-        """See `SamplingKernel.sampler`."""
         read_behaviour(params)
         return sampled_word
 
     def prepare(self, params: Mapping[str, object]) -> DummySearch:
-        """See `Kernel.prepare`. The first call for `spin` in a process measures the speed of the core for 10 ms."""
+        """The first call for `spin` in a process measures the speed of the core for 10 ms."""
         behaviour = read_behaviour(params)
         if self.spins:
             measure_hash_rate()
-        return DummySearch(behaviour, SpinDelay if self.spins else SleepDelay)
+        return DummySearch(behaviour, self.spins)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,48 +140,28 @@ class Behaviour:
         return self.faults[at] if at < len(self.faults) and self.faults[at][0] < stop else None
 
 
-class Delay(Protocol):
-    """Lets time pass for one thread, and measures how much has passed since the instance was made."""
+class Delay:
+    """Passes time for one thread: CPU time, without the interpreter lock, if it `spins`; otherwise wall time."""
+
+    def __init__(self, spins: bool, stop_flag: npt.NDArray[np.uint8]) -> None:
+        self._spins, self._stop_flag = spins, stop_flag
+        self._clock = time.thread_time if spins else time.perf_counter
+        self._started = self._clock()
 
     def spent_s(self) -> float:
-        """Return the time that has passed, in seconds."""
-        ...
+        return self._clock() - self._started
 
-    def spend(self, seconds: float) -> None:
-        """Let about `seconds` pass, but no more than allowed between two reads of the stop flag."""
-        ...
-
-
-class SleepDelay:
-    """Waits, and measures wall time; implements `Delay`."""
-
-    def __init__(self) -> None:
-        self._begun = time.perf_counter()
-        self._never = threading.Event()
-
-    def spent_s(self) -> float:
-        """See `Delay.spent_s`."""
-        return time.perf_counter() - self._begun
-
-    def spend(self, seconds: float) -> None:
-        """See `Delay.spend`."""
-        self._never.wait(min(seconds, WAIT_S))
-
-
-class SpinDelay:
-    """Keeps a core busy without the interpreter lock, and measures CPU time; implements `Delay`."""
-
-    def __init__(self) -> None:
-        self._begun = time.thread_time()
-        self._rounds_per_s = measure_hash_rate()
-
-    def spent_s(self) -> float:
-        """See `Delay.spent_s`."""
-        return time.thread_time() - self._begun
-
-    def spend(self, seconds: float) -> None:
-        """See `Delay.spend`."""
-        hash_rounds(max(1, int(min(seconds, SPIN_S) * self._rounds_per_s)))
+    def wait_until(self, spent_s: float) -> bool:
+        """Return False if the stop flag is set first."""
+        while not self._stop_flag[0]:
+            left_s = spent_s - self.spent_s()
+            if left_s <= 0:
+                return True
+            if self._spins:
+                hash_rounds(max(1, int(min(left_s, SPIN_S) * measure_hash_rate())))
+            else:
+                threading.Event().wait(min(left_s, WAIT_S))
+        return False
 
 
 class DummySearch:
@@ -192,12 +169,11 @@ class DummySearch:
 
     patterns_max = PATTERNS_MAX
 
-    def __init__(self, behaviour: Behaviour, delay: Callable[[], Delay]) -> None:
+    def __init__(self, behaviour: Behaviour, spins: bool) -> None:
         self._behaviour = behaviour
-        self._delay = delay
+        self._spins = spins
 
     def sampled_word(self, digest: bytes) -> int:
-        """See `SamplingSearch.sampled_word`."""
         return int.from_bytes(digest[-4:], "big")
 
     def search(
@@ -211,7 +187,7 @@ class DummySearch:
         """See `SamplingSearch.search`. Also raises KernelError for an integer that is to fail."""
         _require_fit(start, stop)
         check_request(hits_max, patterns)
-        behaviour, delay = self._behaviour, self._delay()
+        behaviour, delay = self._behaviour, Delay(self._spins, stop_flag)
         wanted = behaviour.list_hits(start, stop)
         with suppress(IndexError):  # there are fewer hits than that
             stop = wanted[hits_max - 1] + 1
@@ -223,7 +199,7 @@ class DummySearch:
         at = start
         while at < end:
             goal = min(end, at + block)
-            in_time = _spend(delay, behaviour.estimate_s(start, goal), stop_flag)
+            in_time = delay.wait_until(behaviour.estimate_s(start, goal))
             reached = goal if in_time else min(max(behaviour.find_reached(start, delay.spent_s()), at), goal)
             hits += [Hit(n, digest(n)) for n in behaviour.list_hits(at, reached)]
             for some, more in zip(samples, _matching(at, reached, patterns), strict=True):
@@ -233,7 +209,7 @@ class DummySearch:
                 break
         else:
             if fault:
-                _perform_fault(*fault, delay, stop_flag)
+                _perform_fault(*fault, delay)
         return Found(at, tuple(hits), tuple(tuple(some) for some in samples))
 
 
@@ -243,14 +219,15 @@ def digest(n: int) -> bytes:
 
 
 def sampled_word(n: int) -> int:
-    """Return the low half of SplitMix64's output for the state `n` (Steele, Lea and Flood 2014), 32 bits.
-
-    Raises KernelError for an integer that cannot be searched.
-    """
     _require_fit(n, n + 1)
-    n = (n + 0x9E3779B97F4A7C15) % CAPACITY
-    n = (n ^ n >> 30) * 0xBF58476D1CE4E5B9 % CAPACITY
-    n = (n ^ n >> 27) * 0x94D049BB133111EB % CAPACITY
+    return _splitmix(n)
+
+
+def _splitmix(n: Any) -> Any:
+    """Return the low 32 bits of SplitMix64 (Steele, Lea and Flood 2014), of an integer or an array of uint64."""
+    n = (n + 0x9E3779B97F4A7C15) & (CAPACITY - 1)
+    n = (n ^ n >> 30) * 0xBF58476D1CE4E5B9 & (CAPACITY - 1)
+    n = (n ^ n >> 27) * 0x94D049BB133111EB & (CAPACITY - 1)
     return (n ^ n >> 31) & WORD_MAX
 
 
@@ -267,17 +244,11 @@ def measure_hash_rate() -> float:
 
 def read_behaviour(params: object) -> Behaviour:
     """Return what `params` ask for; raise KernelError if they are wrong."""
-    if not isinstance(params, Mapping):
-        raise KernelError("parameters are a map from names to values")
-    for key in params:
-        if not isinstance(key, str):
-            raise KernelError(f"parameter names are text, not {type(key).__name__}")
-        if key not in _KEYS:
-            raise KernelError(f"unknown parameter {key[:60]!a}; known: {', '.join(sorted(_KEYS))}")
+    params = check_names(params, _KEYS)
     if "hits" in params and "every" in params:
         raise KernelError("hits lists them, every says how far apart they are: only one of both")
     every = params.get("every", 0)
-    if "every" in params and not _is_integer(every, 1, CAPACITY):
+    if "every" in params and not is_between(every, 1, CAPACITY):
         raise KernelError("every is an integer from 1 to 2**64")
     seconds = _read_number("seconds", params.get("seconds", SECONDS_DEFAULT), SECONDS_MIN, SECONDS_MAX)
     faults = sorted((n, how) for how in _FAULTS for n in _read_integers(params, how))
@@ -286,10 +257,6 @@ def read_behaviour(params: object) -> Behaviour:
             raise KernelError(f"{n} cannot both {how} and {also}")
     slow_from, factor = _read_slow(params.get("slow"))
     return Behaviour(seconds, slow_from, factor, _read_integers(params, "hits"), every, tuple(faults))
-
-
-def _is_integer(value: object, least: int, most: int) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
 
 
 def _read_number(name: str, value: object, least: float, most: float) -> float:
@@ -311,7 +278,7 @@ def _read_integers(params: Mapping[str, object], name: str) -> tuple[int, ...]:
     numbers: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
     if len(numbers) > LISTED_MAX:
         raise KernelError(f"{name} lists {len(numbers)} integers, the limit is {LISTED_MAX}")
-    if not all(_is_integer(n, 0, CAPACITY - 1) for n in numbers):
+    if not all(is_between(n, 0, CAPACITY - 1) for n in numbers):
         raise KernelError(f"{name} is an integer from 0 to 2**64 - 1, or a list of such")
     return tuple(sorted(set(numbers)))
 
@@ -321,42 +288,23 @@ def _read_slow(value: object) -> tuple[int, float]:
         return CAPACITY, 1.0
     if not isinstance(value, Mapping) or {*value} != {"from", "factor"}:
         raise KernelError("slow is a map of two: from (an integer) and factor (a number)")
-    if not _is_integer(value["from"], 0, CAPACITY - 1):
+    if not is_between(value["from"], 0, CAPACITY - 1):
         raise KernelError("slow: from is an integer from 0 to 2**64 - 1")
     return value["from"], _read_number("slow: factor", value["factor"], FACTOR_MIN, FACTOR_MAX)
 
 
 def _require_fit(start: int, stop: int) -> None:
-    # The number itself is not printed: Python refuses to convert one with thousands of digits.
-    if not all(isinstance(end, int) and not isinstance(end, bool) for end in (start, stop)):
-        raise KernelError("the ends of a range are integers")
-    if start > stop:
-        raise KernelError("a range ends before it starts")
+    check_range(start, stop)
     if start < 0 or stop > CAPACITY:
         raise KernelError("integers from 0 to 2**64 can be searched")
 
 
-def _spend(delay: Delay, until_s: float, stop_flag: npt.NDArray[np.uint8]) -> bool:
-    """Let time pass until `until_s`. Return False if the stop flag is set before."""
-    while not stop_flag[0]:
-        left_s = until_s - delay.spent_s()
-        if left_s <= 0:
-            return True
-        delay.spend(left_s)
-    return False
-
-
-def _perform_fault(n: int, how: str, delay: Delay, stop_flag: npt.NDArray[np.uint8]) -> None:
-    """Fail, crash, or hang until the stop flag is set."""
+def _perform_fault(n: int, how: str, delay: Delay) -> None:
     if how == "hang":
-        _spend(delay, math.inf, stop_flag)
-    elif how == "crash":
-        _crash(n)
-    else:
+        delay.wait_until(math.inf)
+        return
+    if how == "fail":
         raise KernelError(f"integer {n} fails as asked")
-
-
-def _crash(n: int) -> NoReturn:
     if os.environ.get(MAY_CRASH_VARIABLE) != "1":
         raise KernelError(f"integer {n} is to crash this process, which takes {MAY_CRASH_VARIABLE}=1")
     print(f"zlb: integer {n} crashes this process as asked", file=sys.stderr, flush=True)
@@ -374,15 +322,8 @@ def _matching(start: int, stop: int, patterns: Sequence[Pattern]) -> list[list[i
         return []
     import numpy as np  # it was imported to make the stop flag
 
-    words = np.arange(stop - start, dtype=np.uint64) + np.uint64(start)
-    words += np.uint64(0x9E3779B97F4A7C15)
-    words = (words ^ words >> np.uint64(30)) * np.uint64(0xBF58476D1CE4E5B9)
-    words = (words ^ words >> np.uint64(27)) * np.uint64(0x94D049BB133111EB)
-    words = (words ^ words >> np.uint64(31)) & np.uint64(WORD_MAX)
-    return [
-        [start + at for at in np.flatnonzero((words & np.uint64(mask)) == np.uint64(value)).tolist()]
-        for mask, value in patterns
-    ]
+    words = _splitmix(np.arange(stop - start, dtype=np.uint64) + np.uint64(start))
+    return [[start + at for at in np.flatnonzero(words & mask == value).tolist()] for mask, value in patterns]
 
 
 SPIN = DummyKernel("spin", spins=True)

@@ -42,16 +42,18 @@ class FunctionKernel:
         self.__doc__ = function.__doc__
         self.__name__, self.__module__ = function.__name__, function.__module__
         parameters = list(inspect.signature(function).parameters.values())
-        if not parameters or any(one.kind is not one.POSITIONAL_OR_KEYWORD for one in parameters):
+        if not parameters or any(
+            parameter.kind is not parameter.POSITIONAL_OR_KEYWORD for parameter in parameters
+        ):
             raise TypeError(
                 f"kernel {self.name} needs parameters like (n: int, digits: int), without * and /"
             )
         first, *self._parameters = parameters
         self._takes_words = _name_type(first) == "bytes"
-        for one in self._parameters:
-            if self._kind(one) is None:
+        for parameter in self._parameters:
+            if self._kind(parameter) is None:
                 raise TypeError(
-                    f"parameter {one.name} of kernel {self.name} needs a type: {', '.join(self._kinds)}"
+                    f"parameter {parameter.name} of kernel {self.name} needs a type: {', '.join(self._kinds)}"
                 )
 
     def __call__(self, n: int, *args: Any, **kwargs: Any) -> int:
@@ -59,7 +61,6 @@ class FunctionKernel:
         return self.function(n, *args, **kwargs)
 
     def validate(self, params: Mapping[str, object], ranges: Sequence[tuple[int, int]]) -> None:
-        """See `Kernel.validate`."""
         if self._takes_words:
             raise KernelError(f"{self.name} searches words: give it words=FILE, not integers")
         self.read(params)
@@ -73,7 +74,6 @@ class FunctionKernel:
         return math.inf
 
     def checker(self, params: Mapping[str, object]) -> Callable[[int], bytes | None]:
-        """See `Kernel.checker`."""
         values = self.read(params)
 
         def check(n: int) -> bytes | None:
@@ -82,11 +82,9 @@ class FunctionKernel:
         return check
 
     def prepare(self, params: Mapping[str, object]) -> FunctionSearch:
-        """See `Kernel.prepare`."""
         return FunctionSearch(self, self.read(params))
 
     def find_words(self, params: Mapping[str, object], words: Sequence[bytes]) -> list[tuple[int, bytes]]:
-        """See `WordKernel.find_words`."""
         if not self._takes_words:
             raise KernelError(
                 f"{self.name} searches integers: for words its first parameter has the type bytes"
@@ -97,21 +95,21 @@ class FunctionKernel:
 
     def read(self, params: Mapping[str, object]) -> tuple[Any, ...]:
         """Return the arguments of the function after the first; raise `KernelError` if they are not as declared."""
-        names = [one.name for one in self._parameters]
+        names = [parameter.name for parameter in self._parameters]
         if unknown := [name for name in params if name not in names]:
             known = f"its parameters are {', '.join(names)}" if names else "it has no parameters"
             raise KernelError(f"{self.name} has no parameter {str(unknown[0])[:60]!a}: {known}")
         values = []
-        for one in self._parameters:
-            value, kind = params.get(one.name, one.default), self._kind(one)
-            if value is one.empty:
-                raise KernelError(f"{self.name} needs its parameter {one.name}")
+        for parameter in self._parameters:
+            value, kind = params.get(parameter.name, parameter.default), self._kind(parameter)
+            if value is parameter.empty:
+                raise KernelError(f"{self.name} needs its parameter {parameter.name}")
             if kind is float and type(value) is int and abs(value) < INTEGERS_MAX:
                 value = float(value)
             if type(value) is not kind or (
                 isinstance(value, int) and not -INTEGERS_MAX <= value < INTEGERS_MAX
             ):
-                raise KernelError(f"parameter {one.name} of {self.name} is {_describe_kind(kind)}")
+                raise KernelError(f"parameter {parameter.name} of {self.name} is {_describe_kind(kind)}")
             values.append(value)
         return tuple(values)
 
@@ -143,7 +141,7 @@ class FunctionSearch:
         self._find = compile_loop(kernel.function)
 
     def search(self, start: int, stop: int, stop_flag: npt.NDArray[np.uint8], hits_max: int) -> Found:
-        """See `Search.search`. The compiled loop returns at each hit, and is called again for the rest."""
+        """The compiled loop returns at each hit, and is called again for the rest."""
         import numpy as np
 
         if hits_max < 1 or not 0 <= start <= stop <= INTEGERS_MAX:

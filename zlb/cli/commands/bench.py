@@ -12,6 +12,7 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
+from zlb.kernels.hashes.registry import describe_hashes
 
 WHAT, OUTPUT = "What to measure", "Output"
 
@@ -33,7 +34,7 @@ WHAT, OUTPUT = "What to measure", "Output"
     "--algo",
     type=types.KernelType(),
     default="sha256",
-    help="A kernel that hashes: sha256, sha256d, sha1, md5, sha512, sha3_256, keccak256, blake2b, hash160.",
+    help=f"A kernel that hashes: {describe_hashes()}.",
 )
 @shared.state_dir_option(WHAT, "Compiled kernels, and the rate that --dry-run goes by.")
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object.")

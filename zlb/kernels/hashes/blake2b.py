@@ -7,7 +7,8 @@ has two more words after the hash values: the bytes hashed so far, and those of 
 from collections.abc import Sequence
 from typing import Any
 
-from zlb.kernels.hashes.fips180 import SHA512_H, HashFunction, State
+from zlb.kernels.hashes.fips180 import SHA512_H
+from zlb.kernels.hashes.hash_function import HashFunction, State
 
 SIGMA = (
     (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15),
@@ -71,5 +72,6 @@ BLAKE2B = HashFunction(
     repeats=False,
     byteorder="little",
     word_bits=64,
+    output_words=8,
     compress_block=compress_block,
 )

@@ -1,4 +1,4 @@
-"""Emits the compression function of MD5 and the SHA functions: one block, for a different message in each lane.
+"""Emits compression functions with ordinary vector instructions: one block, for a different message in each lane.
 
 The first rounds are unrolled, as parts of them can be computed before the loop over integers. The later rounds are a
 loop, with their schedule in memory. Unrolled, 64 rounds of two streams would be more than the few thousand decoded
@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 
 from llvmlite import ir
 
-from zlb.kernels.hashes.fips180 import BLOCK_WORDS, HashFunction, State
-from zlb.kernels.hashes.llvm import I32, I64, load, locate_word, loop, store
+from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction, State, absorb_block
+from zlb.kernels.hashes.llvm import I64, load, locate_word, loop, store, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 ROLLED_FROM = 32
@@ -171,11 +171,47 @@ class _ScheduleMemory(dict[int, Word]):
         ]
 
 
-def table(module: ir.Module, name: str, values: Sequence[int], word: ir.Type = I32) -> ir.GlobalVariable:
-    """Add a constant table of words to a module."""
-    kind = ir.ArrayType(word, len(values))
-    variable = ir.GlobalVariable(module, kind, name)
-    variable.initializer = ir.Constant(kind, values)
-    variable.global_constant = True
-    variable.linkage = "internal"
-    return variable
+class UnrolledCompressor:
+    """Emits the compression of blocks with all rounds unrolled. Has the methods of `LaneCompressor`."""
+
+    def __init__(self, e: Emitter, function: HashFunction) -> None:
+        self._e, self._function = e, function
+
+    def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
+        """Return the state after one more block. `whole` makes no difference: LLVM drops what is not used."""
+        assert self._function.compress_block is not None
+        return self._function.compress_block(self._e, tuple(state), block)
+
+    def compress_each(self, states: Sequence[Sequence[Word]], block: Sequence[Word]) -> list[State]:
+        """Return the state after one more block, for each of several."""
+        return [self.compress(state, block, whole=True) for state in states]
+
+    def compress_prepared(self, state: Sequence[Word], table: ir.Value, blocks: ir.Value) -> State:
+        """Return the state after `blocks` more, at least one, which are in `table`, the same for all messages."""
+        e, b, size = self._e, self._e.late, self._function.block_words
+        with loop(b, I64(0), blocks, 1, e.flatten(state)) as iteration:
+            first = b.mul(iteration.index, I64(size))
+            block = [e.load_for_all(table, b.add(first, I64(at))) for at in range(size)]
+            iteration.carried = e.flatten(self.compress(e.unflatten(iteration.carried), block, whole=True))
+        return e.unflatten(iteration.carried)
+
+
+class SpongeCompressor(UnrolledCompressor):
+    """Emits Keccak's absorption of blocks: each is added to the state, which is then permuted.
+
+    The first round is unrolled because parts of it can be hoisted, and the last because a digest needs little of it.
+    """
+
+    def __init__(self, e: Emitter, function: HashFunction) -> None:
+        super().__init__(e, function)
+        constants = table(e.late.module, "constants", function.constants, e.word)
+        self._constants = e.late.bitcast(constants, e.word.as_pointer())
+
+    def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
+        """Return the state after one more block; `whole` makes no difference here."""
+        e, function, last = self._e, self._function, len(self._function.constants) - 1
+        variables = function.round(e, absorb_block(e, state, block), function.constants[0], 0)
+        with loop(e.late, I64(1), I64(last), 1, e.flatten(variables)) as iteration:
+            constant = e.load_for_all(self._constants, iteration.index)
+            iteration.carried = e.flatten(function.round(e, e.unflatten(iteration.carried), constant, 1))
+        return function.round(e, e.unflatten(iteration.carried), function.constants[last], last)

@@ -12,11 +12,12 @@ import numpy.typing as npt
 from zlb.kernels.hashes import compile_cache, search_loop
 from zlb.kernels.hashes.candidates import Candidates
 from zlb.kernels.hashes.cpu_variants import CpuVariant
-from zlb.kernels.hashes.fips180 import HashFunction
-from zlb.kernels.hashes.matching import PATTERNS_MAX, WordTest
+from zlb.kernels.hashes.hash_function import HashFunction
+from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout, Rows
 from zlb.kernels.hashes.words import Words
 from zlb.kernels.interface import Pattern
+from zlb.kernels.validation import PATTERNS_MAX
 
 RECORDS_MAX = 512 + search_loop.BATCH_GROUPS
 """Groups of lanes that one call can report. Each has one candidate or more."""
@@ -40,7 +41,6 @@ class CompiledFinder:
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        """See `Finder.find`."""
         layout = self._layout
         spec = self._make_spec(test.word * 32 // layout.function.word_bits)
         loop = compile_cache.load(spec)

@@ -69,9 +69,9 @@ def directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "kernels"
 
 
-def make_frame(table: Words, row_count: int, **given: int) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
+def make_frame(table: Words, row_count: int, **arguments: int) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
     """Return the arguments of a loop as an array, see `search_loop.FRAME`. Those that are not given are 0."""
-    values = {"rows": table.ctypes.data, "row_count": row_count, **given}
+    values = {"rows": table.ctypes.data, "row_count": row_count, **arguments}
     return np.array([values.get(name, 0) for name in search_loop.FRAME], np.uint64)
 
 

@@ -4,14 +4,9 @@ Functions take the operations on words as their argument `ops` (`words.Operation
 one message, with those on arrays many, and with those of `partial_evaluation` they emit machine code.
 """
 
-from collections.abc import Callable, Sequence
 from typing import Any
 
-import numpy as np
-import numpy.typing as npt
-from msgspec import Struct
-
-from zlb.kernels.hashes.words import PLAIN, PLAIN64, ByteOrder, Plain, Words
+from zlb.kernels.hashes.hash_function import HashFunction, State, rotl
 
 # §4.2.2: first 32 bits of the fractional parts of the cube roots of the first 64 primes.
 SHA256_K = (
@@ -61,104 +56,6 @@ SHA512_H = (
 # §4.2.1 and §5.3.1.
 SHA1_K = (0x5A827999, 0x6ED9EBA1, 0x8F1BBCDC, 0xCA62C1D6)
 SHA1_H = (0x67452301, 0xEFCDAB89, 0x98BADCFE, 0x10325476, 0xC3D2E1F0)
-
-BLOCK_WORDS = 16
-
-SPONGE_DIGEST_WORDS = 4
-"""The number of 64-bit words in a digest of SHA3-256 or Keccak-256."""
-State = tuple[Any, ...]
-"""The working variables a, b, c … or the hash values H_0, H_1 …"""
-
-
-class HashFunction(Struct, frozen=True):
-    """The constants and operations of a hash function, for `compress` and for emitters of machine code."""
-
-    name: str
-    initial: tuple[int, ...]
-    """H^(0)."""
-    constants: tuple[int, ...]
-    """K_t of each round. There are as many rounds."""
-    schedule: Callable[[Any, Any, int], Any] | None
-    """`schedule(ops, w, t)` returns W_t for t >= 16, from the earlier words `w[t - 16]` to `w[t - 2]`. None for a
-    sponge and for BLAKE2b."""
-    round: Callable[[Any, State, Any, int], State]
-    """`round(ops, state, kw, t)` returns the working variables after round t, given K_t + W_t."""
-    repeats: bool
-    """Whether all rounds are the same, except for their constant."""
-    byteorder: ByteOrder = "big"
-    """The byte order of words in a block."""
-    streams: int | None = None
-    """How many vectors to hash at the same time, if not `CpuVariant.streams`."""
-    word_bits: int = 32
-    block_words: int = BLOCK_WORDS
-    sponge: int | None = None
-    """For a sponge function, the first byte of its padding; None for others."""
-
-    compress_block: Callable[[Any, State, Sequence[Any]], State] | None = None
-    """`compress_block(ops, state, block)` returns the state after one more block. For BLAKE2b, whose state ends with
-    two counters: the bytes hashed so far, and those of the message. Others use `round`."""
-    finish: Callable[[Any, Sequence[Any]], State] | None = None
-    """`finish(ops, digest)` returns the final digest, if the function has such a last step."""
-    digest_byteorder: ByteOrder | None = None
-    """The byte order of words in the digest, if it is not that of blocks."""
-
-    def __repr__(self) -> str:
-        """Return all fields that are not functions. It is the same in every process: files are named by its hash."""
-        values = [getattr(self, name) for name in self.__struct_fields__]
-        return f"HashFunction{[value for value in values if not callable(value)]}"
-
-    @property
-    def tested_byteorder(self) -> ByteOrder:
-        """The byte order of words in the digest."""
-        return self.digest_byteorder or self.byteorder
-
-    @property
-    def digest_words(self) -> int:
-        """The number of words in a digest."""
-        if self.sponge is not None:
-            return SPONGE_DIGEST_WORDS
-        return len(self.initial) - (2 if self.compress_block is not None else 0)
-
-    def note_length(self, state: State, message_bytes: int) -> State:
-        """Return the initial state for a message of that length, which only BLAKE2b's depends on."""
-        return state if self.compress_block is None else (*state[:-1], message_bytes)
-
-    @property
-    def word_bytes(self) -> int:
-        """The number of bytes in a word."""
-        return self.word_bits // 8
-
-    @property
-    def block_bytes(self) -> int:
-        """The number of bytes in a block."""
-        return self.block_words * self.word_bytes
-
-    @property
-    def plain(self) -> Plain:
-        """The operations on integers and arrays."""
-        return PLAIN if self.word_bits == 32 else PLAIN64
-
-    @property
-    def dtype(self) -> npt.DTypeLike:
-        """The numpy type of a word."""
-        return np.uint32 if self.word_bits == 32 else np.uint64
-
-    def read_words(self, data: bytes | npt.NDArray[np.uint8]) -> Words:
-        """Convert bytes to words (§3.1)."""
-        order = ">" if self.byteorder == "big" else "<"
-        words: Words = np.frombuffer(data, f"{order}u{self.word_bytes}").astype(self.dtype)
-        return words
-
-    def padding(self, message_bytes: int) -> bytes:
-        """Return what §5.1 appends to a message: a one bit, zeros, and the length in bits, in two words."""
-        if self.compress_block is not None:
-            return bytes(-message_bytes % self.block_bytes if message_bytes else self.block_bytes)
-        if self.sponge is not None:  # FIPS 202, §B.2
-            size = self.block_bytes - message_bytes % self.block_bytes
-            return (self.sponge | 0x80 << 8 * (size - 1)).to_bytes(size, "little")
-        length_bytes = 2 * self.word_bytes
-        zeros = -(message_bytes + 1 + length_bytes) % self.block_bytes
-        return b"\x80" + bytes(zeros) + (8 * message_bytes).to_bytes(length_bytes, self.byteorder)
 
 
 def sha512_schedule(ops: Any, w: Any, t: int) -> Any:
@@ -220,46 +117,8 @@ def sha1_round(ops: Any, state: State, kw: Any, t: int) -> State:
     return ops.add(e, kw, f, rotl(ops, a, 5)), a, rotl(ops, b, 30), c, d
 
 
-def rotl(ops: Any, x: Any, n: int) -> Any:
-    """ROTL^n(x) of §3.2."""
-    return ops.rotr(x, ops.bits - n)
-
-
 SHA256 = HashFunction("sha256", SHA256_H, SHA256_K, sha256_schedule, sha256_round, repeats=True)
 SHA512 = HashFunction("sha512", SHA512_H, SHA512_K, sha512_schedule, sha512_round, repeats=True, word_bits=64)
 SHA1 = HashFunction(
     "sha1", SHA1_H, tuple(k for k in SHA1_K for _ in range(20)), sha1_schedule, sha1_round, repeats=False
 )
-
-
-def compress(ops: Any, function: HashFunction, state: Sequence[Any], block: Sequence[Any]) -> State:
-    """Return the hash values after one more block (§6.1.2, §6.2.2)."""
-    if function.compress_block is not None:
-        return function.compress_block(ops, tuple(state), block)
-    if function.schedule is None:
-        variables = absorb_block(ops, state, block)
-        for t, k in enumerate(function.constants):
-            variables = function.round(ops, variables, k, t)
-        return variables
-    w, variables = list(block), tuple(state)
-    for t, k in enumerate(function.constants):
-        if t >= BLOCK_WORDS:
-            w.append(function.schedule(ops, w, t))
-        variables = function.round(ops, variables, ops.add(w[t], k), t)
-    return tuple(ops.add(h, variable) for h, variable in zip(state, variables, strict=True))
-
-
-def absorb_block(ops: Any, state: Sequence[Any], block: Sequence[Any]) -> State:
-    """Add a block to a sponge's state, without permuting it."""
-    mixed = [ops.parity(word, more, 0) for word, more in zip(state, block, strict=False)]
-    return (*mixed, *state[len(block) :])
-
-
-def digest(function: HashFunction, message: bytes) -> bytes:
-    """Return the digest of a message. This is slow, and for functions that hashlib lacks."""
-    state = function.note_length(function.initial, len(message))
-    words = function.read_words(message + function.padding(len(message))).tolist()
-    for at in range(0, len(words), function.block_words):
-        state = compress(function.plain, function, state, words[at : at + function.block_words])
-    words = state[: function.digest_words]
-    return b"".join(word.to_bytes(function.word_bytes, function.byteorder) for word in words)

@@ -7,7 +7,7 @@ padding.
 
 from typing import Any
 
-from zlb.kernels.hashes.fips180 import HashFunction, State, digest, rotl
+from zlb.kernels.hashes.hash_function import HashFunction, State, digest, rotl
 
 RATE_WORDS = 17
 """The number of words in a block: 1088 bits."""
@@ -63,6 +63,7 @@ def _sponge(name: str, padding: int) -> HashFunction:
         byteorder="little",
         word_bits=64,
         block_words=RATE_WORDS,
+        output_words=4,
         sponge=padding,
     )
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import Struct
 
 from zlb.kernels.hashes.puzzle import Algorithm, Puzzle, read_puzzle
+from zlb.kernels.hashes.registry import HASHES
 from zlb.kernels.interface import KernelError, SamplingSearch
 
 
@@ -15,7 +16,6 @@ class HashKernel(Struct, frozen=True):
     algorithm: Algorithm
 
     def validate(self, params: Mapping[str, object], ranges: Sequence[tuple[int, int]]) -> None:
-        """See `Kernel.validate`."""
         puzzle = self.puzzle(params)
         for start, stop in ranges:
             puzzle.require_fit(start, stop)
@@ -25,15 +25,13 @@ class HashKernel(Struct, frozen=True):
         return self.puzzle(params).rule.tests_per_hit()
 
     def checker(self, params: Mapping[str, object]) -> Callable[[int], bytes | None]:
-        """See `Kernel.checker`."""
         return self.puzzle(params).check
 
     def sampler(self, params: Mapping[str, object]) -> Callable[[int], int]:
-        """See `SamplingKernel.sampler`."""
         return self.puzzle(params).sampler()
 
     def prepare(self, params: Mapping[str, object]) -> SamplingSearch:
-        """See `Kernel.prepare`. Nothing is compiled before a search is long enough to gain from it."""
+        """Nothing is compiled before a search is long enough to gain from it."""
         puzzle = self.puzzle(params)
         # This imports llvmlite and numpy.
         from zlb.kernels.hashes.search import HashSearch
@@ -41,7 +39,7 @@ class HashKernel(Struct, frozen=True):
         return HashSearch(puzzle)
 
     def find_words(self, params: Mapping[str, object], words: Sequence[bytes]) -> list[tuple[int, bytes]]:
-        """See `WordKernel.find_words`. Messages have the word between prefix and suffix, in place of an integer."""
+        """Messages have the word between prefix and suffix, in place of an integer."""
         for name in ("encoding", "versions"):
             if name in params:
                 raise KernelError(f"{name} is for integers: words are hashed as they are")
@@ -52,12 +50,16 @@ class HashKernel(Struct, frozen=True):
         return read_puzzle(self.algorithm, params)
 
 
-MD5 = HashKernel("md5", Algorithm("md5", times=1, digest_bits=128))
-SHA1 = HashKernel("sha1", Algorithm("sha1", times=1, digest_bits=160))
-SHA256 = HashKernel("sha256", Algorithm("sha256", times=1, digest_bits=256))
-SHA256D = HashKernel("sha256d", Algorithm("sha256", times=2, digest_bits=256))
-SHA512 = HashKernel("sha512", Algorithm("sha512", times=1, digest_bits=512))
-SHA3_256 = HashKernel("sha3_256", Algorithm("sha3_256", times=1, digest_bits=256))
-KECCAK256 = HashKernel("keccak256", Algorithm("keccak256", times=1, digest_bits=256))
-BLAKE2B = HashKernel("blake2b", Algorithm("blake2b", times=1, digest_bits=512))
-HASH160 = HashKernel("hash160", Algorithm("hash160", times=1, digest_bits=160))
+_KERNELS = {
+    name.upper(): HashKernel(
+        name, Algorithm(entry.doubles or name, 2 if entry.doubles else 1, entry.digest_bits)
+    )
+    for name, entry in HASHES.items()
+}
+
+
+def __getattr__(name: str) -> HashKernel:
+    """Expose each hash of the registry as a constant, such as `SHA256`."""
+    if name not in _KERNELS:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return _KERNELS[name]

@@ -69,3 +69,13 @@ def resize(b: ir.IRBuilder, integer: ir.Value, kind: ir.IntType) -> ir.Value:
     if integer.type.width < kind.width:
         return b.zext(integer, kind)
     return b.trunc(integer, kind) if integer.type.width > kind.width else integer
+
+
+def table(module: ir.Module, name: str, values: Sequence[int], word: ir.Type = I32) -> ir.GlobalVariable:
+    """Add a constant table of words to a module."""
+    kind = ir.ArrayType(word, len(values))
+    variable = ir.GlobalVariable(module, kind, name)
+    variable.initializer = ir.Constant(kind, values)
+    variable.global_constant = True
+    variable.linkage = "internal"
+    return variable

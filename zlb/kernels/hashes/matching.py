@@ -15,20 +15,15 @@ A search first tests only one word of 32 bits: `Rule.word_test`.
 """
 
 import re
-from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
 from zlb.kernels.interface import KernelError, Pattern
 
-PATTERNS_MAX = 4
-"""The most patterns that a search can report samples for."""
-
 ByteOrder = Literal["big", "little"]
 MATCHES = ("trailing", "leading", "bitcoin")
 WORD_BYTES = 4
-ALL_ONES = 0xFFFFFFFF
 
 
 class WordTest(NamedTuple):
@@ -155,13 +150,3 @@ def rule_for_part(text: str, bits: int) -> Rule:
 
 def _byteorder(match: str) -> ByteOrder:
     return "little" if match == "bitcoin" else "big"
-
-
-def check_request(hits_max: int, patterns: Sequence[Pattern]) -> None:
-    """Raise KernelError if these arguments of `SamplingSearch.search` are wrong."""
-    if hits_max < 1:
-        raise KernelError("hits_max is at least 1")
-    if len(patterns) > PATTERNS_MAX:
-        raise KernelError(f"at most {PATTERNS_MAX} patterns")
-    if not all(0 <= word <= ALL_ONES for pattern in patterns for word in pattern):
-        raise KernelError("patterns are of 32 bits")

@@ -3,7 +3,7 @@
 from math import sin
 from typing import Any
 
-from zlb.kernels.hashes.fips180 import BLOCK_WORDS, HashFunction, State, rotl
+from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction, State, rotl
 
 MD5_T = tuple(int(2**32 * abs(sin(t))) for t in range(1, 65))
 MD5_H = (0x67452301, 0xEFCDAB89, 0x98BADCFE, 0x10325476)

@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from zlb.kernels.hashes.encoding import Encoding
-from zlb.kernels.hashes.fips180 import HashFunction, State, compress
+from zlb.kernels.hashes.hash_function import HashFunction, State, compress
 from zlb.kernels.hashes.words import Words
 
 ROW_MAX = 1 << 16

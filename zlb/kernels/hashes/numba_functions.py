@@ -21,8 +21,8 @@ from numba import types
 from numba.core import config
 from numba.extending import intrinsic, overload
 
-from zlb.kernels.hashes import cpu_variants, fips180, sha_ni
-from zlb.kernels.hashes.fips180 import BLOCK_WORDS, HashFunction
+from zlb.kernels.hashes import cpu_variants, fips180, hash_function, sha_ni
+from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction
 from zlb.kernels.hashes.llvm import I32, declare, load, locate_word
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes
 
@@ -106,7 +106,7 @@ def _emit_compression(module: ir.Module, function: HashFunction) -> ir.Function:
     if function is fips180.SHA256 and _has_sha_instructions():
         after = sha_ni.ShaCompressor(e).compress(before, words)
     else:
-        after = fips180.compress(e, function, before, words)
+        after = hash_function.compress(e, function, before, words)
     result = ir.Constant(state_type, ir.Undefined)
     for at, word in enumerate(after):
         result = b.insert_value(result, e.get_vector(word, 0), at)

@@ -105,7 +105,6 @@ class NumbaFinder:
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        """See `Finder.find`."""
         messages = [np.array(bytearray(message)) for message in self._messages]
         tests = np.array([test.pattern, *patterns], np.uint32)
         if test.byteorder == "little":

@@ -52,7 +52,7 @@ class PartialEvaluator:
         self.bits = plain.bits
 
     def add(self, *terms: Word) -> Word:
-        """See `Operations.add`. Integers and uniform words are added first, then lanes in the given order."""
+        """Integers and uniform words are added first, then lanes in the given order."""
         known = self._combine_known("add", [term for term in terms if not isinstance(term, Lanes)])
         lanes = [term for term in terms if isinstance(term, Lanes)]
         if not lanes:
@@ -63,7 +63,6 @@ class PartialEvaluator:
         return total
 
     def parity(self, x: Word, y: Word, z: Word) -> Word:
-        """See `Operations.parity`."""
         known = self._combine_known("xor", [term for term in (x, y, z) if not isinstance(term, Lanes)])
         lanes = [term for term in (x, y, z) if isinstance(term, Lanes)]
         match lanes:
@@ -71,26 +70,24 @@ class PartialEvaluator:
                 return known
             case [only]:
                 return only if known == 0 else self.vector("xor", only, known)
-            case [one, other]:
+            case [first, second]:
                 return (
-                    self.vector("xor", one, other) if known == 0 else self.vector("parity", one, other, known)
+                    self.vector("xor", first, second)
+                    if known == 0
+                    else self.vector("parity", first, second, known)
                 )
         return self.vector("parity", x, y, z)
 
     def ch(self, x: Word, y: Word, z: Word) -> Word:
-        """See `Operations.ch`."""
         return self._apply("ch", x, y, z)
 
     def maj(self, x: Word, y: Word, z: Word) -> Word:
-        """See `Operations.maj`."""
         return self._apply("maj", x, y, z)
 
     def rotr(self, x: Word, n: int) -> Word:
-        """See `Operations.rotr`."""
         return self._apply("rotr", x, n)
 
     def shr(self, x: Word, n: int) -> Word:
-        """See `Operations.shr`."""
         return self._apply("shr", x, n)
 
     def _apply(self, operation: str, *operands: Word) -> Word:
@@ -151,11 +148,9 @@ class Emitter(PartialEvaluator):
         self._constants: dict[int, ir.Constant] = {}
 
     def scalar(self, operation: str, *operands: Word) -> Uniform:
-        """See `PartialEvaluator.scalar`."""
         return Uniform(self._each(self.early, operation, operands, self._as_scalar))
 
     def vector(self, operation: str, *operands: Word) -> Lanes:
-        """See `PartialEvaluator.vector`."""
         return Lanes(self._each(self.late, operation, operands, self._as_vector))
 
     def get_vector(self, word: Word, stream: int) -> ir.Value:

@@ -6,6 +6,8 @@ imported only for that.
 
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from importlib import import_module
+from types import ModuleType
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -21,7 +23,9 @@ from zlb.kernels.hashes.matching import (
     rule_for_part,
     rule_for_target,
 )
+from zlb.kernels.hashes.registry import HASHES
 from zlb.kernels.interface import KernelError
+from zlb.kernels.validation import check_names, check_range, is_between
 
 AFFIX_BYTES_MAX = 64 * 1024
 """The longest prefix or suffix: a puzzle has to fit one message to a peer."""
@@ -36,7 +40,10 @@ TIMES_MAX = 1000
 
 
 class Algorithm(Struct, frozen=True):
-    """A hash function that is applied `times` times: to the message, then to the digest."""
+    """A hash function that is applied `times` times: to the message, then to the digest.
+
+    Word searches pickle it for peers of other releases, so its module and fields must stay as they are.
+    """
 
     function: str
     times: int
@@ -49,11 +56,15 @@ class Algorithm(Struct, frozen=True):
             self.function == "hash160" and "ripemd160" in hashlib.algorithms_available
         )
 
+    def load_module(self) -> ModuleType:
+        """Import zlb's own implementation of the function, and with it numpy."""
+        return import_module(f"zlb.kernels.hashes.{HASHES[self.function].module}")
+
     def digests(self, prefix: bytes, rests: Iterable[bytes]) -> list[bytes]:
         """Return the digests of the messages `prefix` + rest."""
         function = getattr(hashlib, self.function, None)
         if function is None:
-            hashed = _load_function(self.function)
+            hashed = getattr(self.load_module(), self.function)
             digests = [hashed(prefix + rest) for rest in rests]
             for _ in range(self.times - 1):
                 digests = list(map(hashed, digests))
@@ -69,17 +80,6 @@ class Algorithm(Struct, frozen=True):
         for _ in range(self.times - 1):
             digests = [function(digest).digest() for digest in digests]
         return digests
-
-
-def _load_function(name: str) -> Callable[[bytes], bytes]:
-    """Return our own implementation of a function that hashlib lacks."""
-    if name == "hash160":
-        from zlb.kernels.hashes.ripemd160 import hash160
-
-        return hash160
-    from zlb.kernels.hashes.fips202 import keccak256
-
-    return keccak256
 
 
 class Puzzle(Struct, frozen=True):
@@ -137,11 +137,7 @@ class Puzzle(Struct, frozen=True):
 
     def require_fit(self, start: int, stop: int) -> None:
         """Raise KernelError unless 0 <= start <= stop <= capacity."""
-        # The number itself is not printed: Python refuses to convert one with thousands of digits.
-        if not (_is_int(start) and _is_int(stop)):
-            raise KernelError("the ends of a range are integers")
-        if start > stop:
-            raise KernelError("a range ends before it starts")
+        check_range(start, stop)
         if start < 0 or stop > self.capacity:
             bits, what = self.capacity.bit_length() - 1, f'encoding "{self.encoding.name}"'
             end = f"2**{bits}" if self.capacity == 2**bits else str(self.capacity)
@@ -152,9 +148,7 @@ class Puzzle(Struct, frozen=True):
 
 def read_puzzle(algorithm: Algorithm, params: object) -> Puzzle:
     """Return the puzzle that `params` describe; raise KernelError if they are wrong."""
-    if not isinstance(params, Mapping):
-        raise KernelError("parameters are a map from names to values")
-    _refuse_unknown(params)
+    params = check_names(params, _KEYS)
     encoding = read_encoding(params.get("encoding", "dec"))
     prefix, suffix = _affix(params, "prefix"), _affix(params, "suffix")
     rule = _rule(params, algorithm.digest_bits)
@@ -168,19 +162,6 @@ def read_puzzle(algorithm: Algorithm, params: object) -> Puzzle:
     return Puzzle(algorithm, prefix, suffix, encoding, rule, versions)
 
 
-def _is_int(value: object) -> bool:
-    # To Python, True and False are integers.
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
-def _refuse_unknown(params: Mapping[str, object]) -> None:
-    for key in params:
-        if not isinstance(key, str):
-            raise KernelError(f"parameter names are text, not {type(key).__name__}")
-        if key not in _KEYS:
-            raise KernelError(f"unknown parameter {key[:60]!a}; known: {', '.join(sorted(_KEYS))}")
-
-
 def _affix(params: Mapping[str, object], key: str) -> bytes:
     value = params.get(key, b"")
     if not isinstance(value, bytes):
@@ -191,7 +172,7 @@ def _affix(params: Mapping[str, object], key: str) -> bytes:
 
 
 def _times(algorithm: Algorithm, times: object) -> int:
-    if not isinstance(times, int) or isinstance(times, bool) or not 1 <= times <= TIMES_MAX:
+    if not is_between(times, 1, TIMES_MAX):
         raise KernelError(f"times is an integer from 1 to {TIMES_MAX}")
     if algorithm.function == "hash160" and times > 1:
         raise KernelError("times cannot go with hash160")
@@ -209,9 +190,9 @@ def _rule(params: Mapping[str, object], bits: int) -> Rule:
     if "match" in params and goal in ("at_least", "digest"):
         raise KernelError(f"match cannot go with {goal}")
     if goal == "difficulty":
-        if not _is_int(value) or not 0 <= value <= bits:  # type: ignore[operator]
+        if not is_between(value, 0, bits):
             raise KernelError(f"difficulty is an integer from 0 to {bits}")
-        return rule_for_difficulty(match, value, bits)  # type: ignore[arg-type]
+        return rule_for_difficulty(match, value, bits)
     if goal == "digest" and isinstance(value, str):
         return rule_for_part(value, bits)
     if not isinstance(value, bytes) or len(value) != bits // 8:

@@ -10,7 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.fips180 import SHA256, State, rotl
+from zlb.kernels.hashes.fips180 import SHA256
+from zlb.kernels.hashes.hash_function import State, rotl
 
 H = (0x67452301, 0xEFCDAB89, 0x98BADCFE, 0x10325476, 0xC3D2E1F0)
 LINES = (

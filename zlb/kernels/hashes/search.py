@@ -19,21 +19,14 @@ from msgspec import Struct, field
 
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.bitcoin import NONCES
-from zlb.kernels.hashes.blake2b import BLAKE2B
 from zlb.kernels.hashes.candidates import Finder
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
-from zlb.kernels.hashes.fips202 import KECCAK256, SHA3_256
-from zlb.kernels.hashes.matching import PATTERNS_MAX, check_request
-from zlb.kernels.hashes.md5 import MD5
+from zlb.kernels.hashes.fips180 import SHA256
+from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
-from zlb.kernels.hashes.ripemd160 import HASH160
 from zlb.kernels.interface import Found, Hit, Pattern
-
-FUNCTIONS = {
-    function.name: function for function in (MD5, SHA1, SHA256, HASH160, SHA512, SHA3_256, KECCAK256, BLAKE2B)
-}
+from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 CALL_NUMBERS = 1 << 24
 """Integers in one call of compiled code, which reads the stop flag itself. With so many, the call costs nothing."""
@@ -82,7 +75,9 @@ class HashSearch:
 
     def __init__(self, puzzle: Puzzle) -> None:
         self._puzzle = puzzle
-        self._function = FUNCTIONS[puzzle.algorithm.function]
+        self._function: HashFunction = getattr(
+            puzzle.algorithm.load_module(), puzzle.algorithm.function.upper()
+        )
         self._test = puzzle.rule.word_test()
         block_bytes = self._function.block_bytes
         whole_blocks = len(puzzle.prefix) // block_bytes * block_bytes
@@ -107,7 +102,6 @@ class HashSearch:
         self._lock = threading.Lock()
 
     def sampled_word(self, digest: bytes) -> int:
-        """See `SamplingSearch.sampled_word`."""
         return self._test.word_of(digest)
 
     def search(
@@ -118,7 +112,6 @@ class HashSearch:
         hits_max: int,
         patterns: Sequence[Pattern] = (),
     ) -> Found:
-        """See `SamplingSearch.search`."""
         self._puzzle.require_fit(start, stop)
         check_request(hits_max, patterns)
         found = _Findings(hits_max, [[] for _ in patterns])

@@ -18,13 +18,12 @@ from llvmlite import ir
 from msgspec import Struct
 
 from zlb.kernels.hashes import sha_ni
-from zlb.kernels.hashes.blocks import LaneCompressor
+from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.cpu_variants import CpuVariant
-from zlb.kernels.hashes.fips180 import HashFunction, State
+from zlb.kernels.hashes.hash_function import HashFunction, State
 from zlb.kernels.hashes.llvm import I8, I32, I64, declare, load, locate_word, loop, resize, store
-from zlb.kernels.hashes.matching import PATTERNS_MAX
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
-from zlb.kernels.hashes.sponge import SpongeCompressor, UnrolledCompressor
+from zlb.kernels.validation import PATTERNS_MAX
 
 BATCH_GROUPS = 16
 """Groups in a batch. Their digests take 16 KiB with two streams of 512-bit vectors: half a first-level cache."""
@@ -138,7 +137,7 @@ class _LoopEmitter:
         self.b = b = ir.IRBuilder(search.append_basic_block("entry"))
         self.early = ir.IRBuilder(search.append_basic_block("row"))
         self.frame = search.args[0]
-        self.given = {name: b.load(b.gep(self.frame, [I64(at)]), name) for at, name in enumerate(FRAME)}
+        self.arguments = {name: b.load(b.gep(self.frame, [I64(at)]), name) for at, name in enumerate(FRAME)}
         variant = spec.variant
         bits = spec.function.word_bits
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
@@ -165,7 +164,7 @@ class _LoopEmitter:
         """Emit the whole function, whose outermost loop goes over the rows."""
         b, early, row_words = self.b, self.early, self.spec.row_words
         rows = self._get_pointer("rows")
-        with loop(b, I64(0), self.given["row_count"], 1) as iteration:
+        with loop(b, I64(0), self.arguments["row_count"], 1) as iteration:
             self.row = iteration.index
             row = locate_word(b, rows, b.mul(iteration.index, I64(row_words)))
             b.branch(early.block)
@@ -177,7 +176,7 @@ class _LoopEmitter:
             b.position_at_end(batches)
             self._emit_batches(first)
         early.branch(batches)
-        self._emit_return(self.given["row_count"], I64(0))
+        self._emit_return(self.arguments["row_count"], I64(0))
 
     def _read_row(self, words: list[ir.Value]) -> None:
         """Assign a row's words to the states of each set and to the blocks, and load the tests."""
@@ -219,13 +218,13 @@ class _LoopEmitter:
     def _must_return(self) -> ir.Value:
         """Return whether the stop flag is set, enough was found, or the records of one more batch might not fit."""
         b = self.b
-        flag = b.load_atomic(b.inttoptr(self.given["stop_flag"], I8.as_pointer()), "monotonic", 1)
+        flag = b.load_atomic(b.inttoptr(self.arguments["stop_flag"], I8.as_pointer()), "monotonic", 1)
         found = b.load(self._locate_argument("found"))
         room = b.add(b.load(self.records), I64(BATCH_GROUPS))
         reasons = (
             b.icmp_unsigned("!=", flag, I8(0)),
-            b.icmp_unsigned(">=", found, self.given["enough"]),
-            b.icmp_unsigned(">", room, self.given["records_max"]),
+            b.icmp_unsigned(">=", found, self.arguments["enough"]),
+            b.icmp_unsigned(">", room, self.arguments["records_max"]),
         )
         return reduce(b.or_, reasons)
 
@@ -299,10 +298,10 @@ class _LoopEmitter:
         return stage
 
     def _hash_tail(self, state: State, _index: ir.Value) -> State:
-        return self.blocks.compress_prepared(state, self._get_pointer("tail"), self.given["tail_blocks"])
+        return self.blocks.compress_prepared(state, self._get_pointer("tail"), self.arguments["tail_blocks"])
 
     def _hash_repeatedly(self, digest: State, _index: ir.Value) -> State:
-        with loop(self.b, I64(0), self.given["more_hashes"], 1, self.e.flatten(digest)) as iteration:
+        with loop(self.b, I64(0), self.arguments["more_hashes"], 1, self.e.flatten(digest)) as iteration:
             iteration.carried = self.e.flatten(
                 self._hash_digest(self.e.unflatten(iteration.carried), whole=True)
             )
@@ -333,7 +332,7 @@ class _LoopEmitter:
 
     def _load_column(self, number: int, index: ir.Value) -> Lanes:
         b, e = self.b, self.e
-        start = b.add(b.mul(self.given["column_words"], I64(number)), index)
+        start = b.add(b.mul(self.arguments["column_words"], I64(number)), index)
         places = [
             locate_word(b, self._get_pointer("columns"), b.add(start, I64(at)))
             for at in range(0, self.spec.step, e.lanes)
@@ -396,4 +395,4 @@ class _LoopEmitter:
         return self.b.gep(self.frame, [I64(FRAME.index(name))])
 
     def _get_pointer(self, name: str, builder: ir.IRBuilder | None = None) -> ir.Value:
-        return (builder or self.b).inttoptr(self.given[name], self.e.word.as_pointer())
+        return (builder or self.b).inttoptr(self.arguments[name], self.e.word.as_pointer())

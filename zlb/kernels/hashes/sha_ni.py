@@ -15,9 +15,10 @@ from typing import Any
 from llvmlite import ir
 from msgspec import Struct
 
-from zlb.kernels.hashes.blocks import PARTIAL, ROLLED_FROM, table
-from zlb.kernels.hashes.fips180 import BLOCK_WORDS, SHA256, State, sha256_schedule, sigma0, sigma1
-from zlb.kernels.hashes.llvm import I32, I64, WORD_BYTES, declare, load, locate_word, loop, store
+from zlb.kernels.hashes.blocks import PARTIAL, ROLLED_FROM
+from zlb.kernels.hashes.fips180 import SHA256, sha256_schedule, sigma0, sigma1
+from zlb.kernels.hashes.hash_function import BLOCK_WORDS, State
+from zlb.kernels.hashes.llvm import I32, I64, WORD_BYTES, declare, load, locate_word, loop, store, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 QUAD = ir.VectorType(I32, 4)
@@ -92,7 +93,6 @@ class ShaCompressor:
         return [self.compress(state, block) for state in states]
 
     def compress_prepared(self, state: Sequence[Word], table: ir.Value, blocks: ir.Value) -> State:
-        """See `blocks.LaneCompressor.compress_prepared`."""
         e, b = self._e, self._e.late
         with loop(b, I64(0), blocks, 1, e.flatten(state)) as iteration:
             before = e.unflatten(iteration.carried)

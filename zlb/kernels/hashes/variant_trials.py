@@ -10,7 +10,6 @@ import json
 import logging
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 import numpy as np
 
@@ -18,7 +17,7 @@ from zlb.kernels.hashes import compile_cache, cpu_variants
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.encoding import ENCODINGS
-from zlb.kernels.hashes.fips180 import HashFunction
+from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout
 from zlb.kernels.interface import Pattern
@@ -43,11 +42,10 @@ def find_fastest(function: HashFunction) -> CpuVariant:
         return VARIANTS[name]
     if len(variants) == 1:
         return variants[0]
-    # The file's name depends on this module's text: results of another way to measure do not count.
-    made_by = repr(compile_cache.host()) + Path(__file__).read_text()
+    made_by = repr(compile_cache.host())
     file = compile_cache.directory() / f"fastest-{function.name}-{compile_cache.fingerprint(made_by)}.json"
     try:
-        remembered = VARIANTS[json.loads(file.read_text())["variant"]]  # may be anything  # may be anything
+        remembered = VARIANTS[json.loads(file.read_text())["variant"]]
         if remembered in variants:
             return remembered
     except (OSError, ValueError, KeyError, TypeError):

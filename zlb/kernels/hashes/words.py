@@ -53,30 +53,24 @@ class Plain:
         self.all_ones = 2**bits - 1
 
     def add(self, *terms: Any) -> Any:
-        """See `Operations.add`."""
         total = terms[0]
         for term in terms[1:]:
             total = (total + term) & self.all_ones
         return total
 
     def rotr(self, x: Any, n: int) -> Any:
-        """See `Operations.rotr`."""
         return (x >> n | x << (self.bits - n)) & self.all_ones
 
     def shr(self, x: Any, n: int) -> Any:
-        """See `Operations.shr`."""
         return x >> n
 
     def parity(self, x: Any, y: Any, z: Any) -> Any:
-        """See `Operations.parity`."""
         return x ^ y ^ z
 
     def ch(self, x: Any, y: Any, z: Any) -> Any:
-        """See `Operations.ch`."""
         return z ^ (x & (y ^ z))
 
     def maj(self, x: Any, y: Any, z: Any) -> Any:
-        """See `Operations.maj`."""
         return (x & y) | (z & (x | y))
 
 
