@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from zlb.cli.options.puzzle_types import DigestType
 from zlb.cli.options.types import TextType
+from zlb.kernels.hashes.registry import HASHES
 
-HASHES = ("sha256", "sha256d", "sha1", "md5", "sha512", "sha3_256", "keccak256", "blake2b", "hash160")
 LETTERS = "[a-zA-Z0-9]"
 """What each X of `XXXX` stands for: contests mean these."""
 EXAMPLE = 'sha256(X + "YNT7") = "9a1f..."'
