@@ -1,7 +1,7 @@
 """Is the simulator awake? Each bug planted here must be found by its checkers, within a few hundred seeds.
 
-A tamper gets every node that boots and breaks one of its parts. Bugs that another mechanism mends (at the cost of
-work done twice) are not found yet: `ASLEEP` says what the simulator would need to see them.
+A tamper gets every node that boots and breaks one of its parts. `RECOVERY_BUGS` cost only time, because a timeout
+covers for them. They are found by faults aimed at lease holders.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -21,13 +21,14 @@ from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.protocols.scheduling.ledger import Lease, LedgerUpdate, UnverifiedWork
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, StartedRun
+from zlb.sim.engine.faults import LEASE_FAULTS
 from zlb.sim.scenarios import grid
 from zlb.sim.scenarios.grid import GridFailure, Tamper
 from zlb.wire.messages import ErrorReply, LeaseReport, TaskAck, TaskReport, TaskRequest, TaskShrink, to_wire
 
 SEEDS = 300
 BUGS: list[Tamper] = []
-ASLEEP: dict[Tamper, str] = {}
+RECOVERY_BUGS: dict[Tamper, str] = {}
 
 
 def bug(tamper: Tamper) -> Tamper:
@@ -35,11 +36,11 @@ def bug(tamper: Tamper) -> Tamper:
     return tamper
 
 
-def asleep(needs: str) -> Callable[[Tamper], Tamper]:
-    """A bug that is not found, and what it would take."""
+def recovery_bug(failure: str) -> Callable[[Tamper], Tamper]:
+    """Register a bug with part of the message of the check that must find it."""
 
     def mark(tamper: Tamper) -> Tamper:
-        ASLEEP[tamper] = needs
+        RECOVERY_BUGS[tamper] = failure
         return tamper
 
     return mark
@@ -92,7 +93,7 @@ def leases_do_not_expire_by_silence(node: Node) -> None:
         supervisor.config = replace(supervisor.config, silence_ns=NEVER // 2)
 
 
-@asleep("graceful stops, and a check that GOODBYE returns leases at once")
+@recovery_bug("without a link")
 def a_lost_neighbour_keeps_its_leases(node: Node) -> None:
     if isinstance(node, Submitter):
         node.coordinator.on_lost = lambda now, node: []  # type: ignore[method-assign]
@@ -262,7 +263,7 @@ def pieces_are_told_in_every_report(node: Node) -> None:
         node.coordinator.ledger.report = report  # type: ignore[method-assign]
 
 
-@asleep("faults that last as long as the job: HELLO, repeated on links that work, mends what this breaks")
+@recovery_bug("with NOT_LINKED")
 def not_linked_is_never_said(node: Node) -> None:
     def on_message(now: int, src: Any, message: Any) -> list[Any]:
         return [
@@ -343,7 +344,7 @@ def returned_spans_are_also_kept(node: Node) -> None:
         worker.on_task_shrink = on_task_shrink  # type: ignore[method-assign]
 
 
-@asleep("a check that nobody goes on with what is done; results are exact all the same")
+@recovery_bug("its twin is complete")
 def the_twin_of_a_backup_is_never_cancelled(node: Node) -> None:
     """What one of two has done the other goes on with."""
 
@@ -431,7 +432,13 @@ def test_rejected_work_that_stays_done_is_found() -> None:
     pytest.fail("not found in 200 seeds")
 
 
-@pytest.mark.xfail(strict=True)
-@pytest.mark.parametrize("tamper", ASLEEP, ids=lambda tamper: tamper.__name__)
-def test_would_be_found_if_the_simulator_were_awake(tamper: Tamper) -> None:
-    assert first_found(tamper, range(10)) is not None, ASLEEP[tamper]
+@pytest.mark.parametrize("first", [0, 1000, 2000])
+@pytest.mark.parametrize("tamper", RECOVERY_BUGS, ids=lambda tamper: tamper.__name__)
+def test_recovery_bugs_are_found_from_any_seed(tamper: Tamper, first: int) -> None:
+    with pytest.raises(GridFailure, match=RECOVERY_BUGS[tamper]):
+        for seed in range(first, first + SEEDS):
+            grid.run(seed, tamper, LEASE_FAULTS, grid.Topology.FULL)
+
+
+def test_correct_nodes_survive_lease_faults() -> None:
+    assert sum(grid.run(seed, faults=LEASE_FAULTS).recomputed for seed in range(20)) > 0

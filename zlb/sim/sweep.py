@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from zlb.sim.engine.faults import FAULT_MIX
+from zlb.sim.engine.faults import FAULT_MIX, LEASE_FAULTS
 from zlb.sim.scenarios import grid, raft, tracker, two_clusters
 
 FAILURES = grid.GridFailure, raft.ReplicasFailure, tracker.TrackedFailure, two_clusters.ClustersFailure
@@ -23,9 +23,9 @@ FAILURES = grid.GridFailure, raft.ReplicasFailure, tracker.TrackedFailure, two_c
 )
 @click.option(
     "--faults",
-    type=click.Choice(["seed", "mix"]),
+    type=click.Choice(["seed", "mix", "leases"]),
     default="seed",
-    help="For the grid: those of the seed, or 20 % each of all messages lost, doubled and late.",
+    help="For the grid: those of the seed; 20 % each of all messages lost, doubled and late; or failing lease holders.",
 )
 @click.option(
     "-v", "--verbose", is_flag=True, help="Write a line for each seed: digest, number of effects, results."
@@ -36,7 +36,7 @@ def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> N
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     scenarios = {"replicas": _replicas, "tracked": _tracked, "clusters": _clusters}
-    run = scenarios.get(scenario, _mixed if faults == "mix" else _grid)
+    run = scenarios.get(scenario, {"seed": _grid, "mix": _mixed, "leases": _leases}[faults])
     for seed in range(first, first + seeds):
         try:
             line = run(seed)
@@ -54,6 +54,10 @@ def _grid(seed: int) -> str:
 
 def _mixed(seed: int) -> str:
     return _describe(grid.run(seed, faults=FAULT_MIX))
+
+
+def _leases(seed: int) -> str:
+    return _describe(grid.run(seed, faults=LEASE_FAULTS))
 
 
 def _describe(outcome: grid.Outcome) -> str:

@@ -55,12 +55,14 @@ class Faults:
     late: float = 0.0
     """Probability that a message takes up to `late_ns_max` longer, so that later ones arrive before it."""
     late_ns_max: int = 0
+    lease_fault: float = 0.0
+    """Probability that a worker stops, restarts or stalls just after it has received a lease."""
 
     @property
     def need_no_recovery(self) -> bool:
         """Whether these faults are so mild that no work may be searched twice."""
         is_mild = not (self.crash or self.pause or self.submitter_dies or self.leaves or self.late)
-        return is_mild and self.delay_ns_max <= 200 * MS and self.loss <= 0.02
+        return is_mild and not self.lease_fault and self.delay_ns_max <= 200 * MS and self.loss <= 0.02
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -82,6 +84,11 @@ FAULT_MIX = Faults(
     end_ns=300_000 * MS,
 )
 """20 % each of all messages are lost, doubled or late, for as long as jobs last. There are no other faults."""
+
+LEASE_FAULTS = replace(
+    FAULT_MIX, loss=0.0, double=0.0, late=0.0, lease_fault=0.06, restart_ns_max=100 * MS, end_ns=10_000 * MS
+)
+"""Workers fail while they hold leases. The network is reliable, and restarts are faster than failure detection."""
 
 
 def draw_faults(seed: int) -> Faults:

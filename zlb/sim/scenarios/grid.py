@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig, WorkerConfig
+from zlb.core.effects import Effect
 from zlb.core.events import Event
 from zlb.core.ids import Endpoint, JobId, NodeId, Span
 from zlb.core.limits import MS, SECOND
@@ -25,8 +26,9 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import FAULT_MIX, Faults, draw_faults, stream
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.network import SimulatedConnection
-from zlb.sim.engine.world import World
-from zlb.sim.scenarios.grid_checks import GridChecks, JobChecker
+from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
+from zlb.sim.scenarios.grid_checks import GridChecks, JobChecker, RecoveryChecks
+from zlb.sim.scenarios.lease_faults import LeaseFaults
 
 RECOVERY_NS = 120 * SECOND
 """How long jobs may take after the last fault, in addition to their work: longer than any timeout."""
@@ -177,6 +179,21 @@ def run(
         ) from error
 
 
+class _Observers(WorldObserver):
+    """Passes messages and steps to several observers."""
+
+    def __init__(self, *observers: WorldObserver) -> None:
+        self._observers = observers
+
+    def on_message(self, machine: SimulatedMachine, src: NodeId, message: Message) -> None:
+        for observer in self._observers:
+            observer.on_message(machine, src, message)
+
+    def on_step(self, machine: SimulatedMachine, effects: list[Effect]) -> None:
+        for observer in self._observers:
+            observer.on_step(machine, effects)
+
+
 class _Grid:
     def __init__(
         self,
@@ -192,12 +209,14 @@ class _Grid:
         """Whether there are faults until all jobs have ended."""
         kind = ReorderingWorld if faults.late else World
         self.world = kind(seed, faults, self._on_event)
-        self.checks = self.world.observer = GridChecks(self.world, faults, honest)
+        self.checks = GridChecks(self.world, faults, honest)
         self.known_hits: dict[bytes, KnownHits] = {}
         rng = stream(seed, "grid")
         self.endpoints = [Endpoint(f"tcp://127.0.0.1:{7001 + i}") for i in range(rng.choice([1, 2, 3, 5]))]
         self.known_nodes = draw_known_nodes(seed, len(self.endpoints), topology)
         self.checking = draw_checking(seed, self.known_nodes) if checked else Checking()
+        permanent = [NodeId(f"p{i}") for i in range(self.checking.copies)]
+        self.world.observer = _Observers(self.checks, RecoveryChecks(), LeaseFaults(self.world, permanent))
         self._lasting_rate = 0.0
         for i, endpoint in enumerate(self.endpoints):
             known = [self.endpoints[other] for other in self.known_nodes.peers[i]]

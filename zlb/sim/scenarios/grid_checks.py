@@ -4,23 +4,27 @@
 * When a worker is told that its report is kept, the reported work is done in the ledger of the submitter, or waits for
   other results of a quorum. This is also true for subleases.
 * If nobody cheats, nobody is accused or banned.
+* Recovery is prompt, see `RecoveryChecks`.
 """
 
 from __future__ import annotations
 
-from zlb.core.events import Event, HitFound, JobEnded, Notice, WorkerAccused
-from zlb.core.ids import JobId, NodeId
+from zlb.core.effects import Effect, Emit, Send
+from zlb.core.errors import ErrorCode
+from zlb.core.events import Event, HitFound, JobEnded, NeighbourLost, Notice, WorkerAccused
+from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import MS
 from zlb.core.message import Message
 from zlb.core.work import SearchJob, StopRule
+from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.protocols.scheduling.quorum_ledger import QuorumLedger
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits, digest
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
-from zlb.wire.messages import TaskAck, TaskReport, TaskTransfer
+from zlb.wire.messages import ErrorReply, Hello, TaskAck, TaskReport, TaskTransfer, Welcome
 
 BAN_NOTICE = "is banned from"
 """Part of the notice about a banned worker."""
@@ -75,7 +79,7 @@ class GridChecks(WorldObserver):
     def __init__(self, world: World, faults: Faults, honest: bool) -> None:
         self.world, self.honest = world, honest
         self.jobs: dict[JobId, JobChecker] = {}
-        fails = faults.crash or faults.pause or faults.leaves or faults.submitter_dies
+        fails = faults.crash or faults.pause or faults.leaves or faults.submitter_dies or faults.lease_fault
         self.mild = not fails and faults.loss <= 0.1 and faults.delay_ns_max <= 200 * MS
         """Whether no peer is silent for so long that its leases expire. Others may then repeat its work, although it
         was told that its report is kept."""
@@ -120,3 +124,50 @@ class GridChecks(WorldObserver):
                     assert waits or ledger.done.covers(start, stop), (
                         f"{src} told {name} that {start} to {stop} of {job.id} are kept, and they are not done"
                     )
+
+
+class RecoveryChecks(WorldObserver):
+    """Checks the fast paths of recovery. Timeouts cover for them, so a job's result does not show that one is broken.
+
+    * A worker's leases end in the step in which its link does.
+    * A lease ends in the step in which its twin is reported complete.
+    * A message from a node without a link is answered with NOT_LINKED.
+    """
+
+    def __init__(self) -> None:
+        self._unlinked: NodeId | None = None
+        """The sender of this step's message, if the receiver has no link with it."""
+        self._redundant: list[LeaseId] = []
+        """The twins of the leases that this step's message completes."""
+
+    def on_message(self, machine: SimulatedMachine, src: NodeId, message: Message) -> None:
+        node = machine.node
+        if not isinstance(node, LinkedNode) or isinstance(message, Hello | Welcome | ErrorReply):
+            return
+        if not node.neighbours.is_linked(src):
+            self._unlinked = src
+        elif isinstance(node, Submitter) and isinstance(message, TaskReport):
+            for part in message.parts:
+                lease = node.coordinator.ledger.leases.get(LeaseId(part.lease))
+                if lease is not None and lease.twin is not None and lease.remaining:
+                    done = IntervalSet(piece.span for piece in part.done)
+                    if all(done.covers(*span) for span in lease.remaining):
+                        self._redundant.append(lease.twin)
+
+    def on_step(self, machine: SimulatedMachine, effects: list[Effect]) -> None:
+        unlinked, self._unlinked = self._unlinked, None
+        redundant, self._redundant = self._redundant, []
+        if unlinked is not None:
+            sent = [effect.message for effect in effects if isinstance(effect, Send)]
+            codes = [message.code for message in sent if isinstance(message, ErrorReply)]
+            assert ErrorCode.NOT_LINKED in codes, f"{machine.name} did not answer {unlinked} with NOT_LINKED"
+        node = machine.node
+        if not isinstance(node, Submitter) or node.coordinator.ended is not None:
+            return
+        events = [effect.event for effect in effects if isinstance(effect, Emit)]
+        lost = [event.node for event in events if isinstance(event, NeighbourLost)]
+        for lease in node.coordinator.ledger.leases.values():
+            assert lease.worker not in lost, f"{lease.worker} keeps lease {lease.id} without a link"
+            assert lease.remaining or lease.id not in redundant, (
+                f"{lease.worker} keeps lease {lease.id} although its twin is complete"
+            )
