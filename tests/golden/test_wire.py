@@ -59,6 +59,7 @@ SAMPLES: list[Message] = [
     m.Welcome("t2", 2, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7001", "", (), "main"),
     m.Welcome("t2", 2, "", "", "", (), "main", "0123456789ab.ba9876543210"),
     m.Hello("p1", 1, "inproc://a", "", "", software=Software("0.2.0", 2, 3, ("a", "b"))),
+    m.Hello("a", 1, "", "", "", "zlb", founders=(("a", "tcp://127.0.0.1:7101"), ("b", ""))),
     m.Welcome("p2", 2, "", "", "", (), software=Software("0.2.0", 2, 2)),
     m.Goodbye("stopped"),
     m.Goodbye(""),
@@ -258,8 +259,8 @@ def test_the_table_of_roles_has_every_kind() -> None:
 
 
 SHORTER = {
-    m.Hello: "cluster, history, software",
-    m.Welcome: "cluster, history, software",
+    m.Hello: "cluster, history, software, founders",
+    m.Welcome: "cluster, history, software, founders",
     m.JobAdvert: "epoch, priority, ancestors",
     m.TaskRequest: "epoch, slots, rtt_ns",
     m.TaskReport: "epoch",

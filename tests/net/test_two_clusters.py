@@ -60,7 +60,7 @@ def test_add_refuses_a_tracker_with_a_log_of_its_own(
     other = started(spawn, "d", cluster.directory / "d", where, "--bootstrap")
     theirs = zlb("submit", *JOB, "--detach", "--tracker", where).out.strip()
     refused = cluster("tracker", "add", f"d={where}")
-    assert refused.code == 6 and "d has to start with an empty --data" in refused.err
+    assert refused.code == 6 and "d has to start with a new --data" in refused.err
     assert [line["job"] for line in cluster("jobs", "--json").events] == [ours]
     assert [line["job"] for line in zlb("jobs", "--json", "--tracker", where).events] == [theirs]
     other.end(signal.SIGTERM)

@@ -384,11 +384,11 @@ def rejected_work_stays_done(node: Node) -> None:
         ledger.reject = reject  # type: ignore[method-assign]
 
 
-def first_found(tamper: Tamper, seeds: Iterable[int], honest: bool = True) -> tuple[int, str] | None:
+def first_found(tamper: Tamper, seeds: Iterable[int], **options: Any) -> tuple[int, str] | None:
     """The first of the seeds to which a checker objects; another error is one of this file, which is out of date."""
     for seed in seeds:
         try:
-            grid.run(seed, tamper, honest=honest)
+            grid.run(seed, tamper, **options)
         except GridFailure as failure:
             return seed, str(failure)
     return None
@@ -435,10 +435,11 @@ def test_rejected_work_that_stays_done_is_found() -> None:
 @pytest.mark.parametrize("first", [0, 1000, 2000])
 @pytest.mark.parametrize("tamper", RECOVERY_BUGS, ids=lambda tamper: tamper.__name__)
 def test_recovery_bugs_are_found_from_any_seed(tamper: Tamper, first: int) -> None:
-    with pytest.raises(GridFailure, match=RECOVERY_BUGS[tamper]):
-        for seed in range(first, first + SEEDS):
-            grid.run(seed, tamper, LEASE_FAULTS, grid.Topology.FULL)
+    found = first_found(tamper, range(first, first + SEEDS), faults=LEASE_FAULTS, topology=grid.Topology.FULL)
+    assert found is not None, f"not found in {SEEDS} seeds"
+    assert RECOVERY_BUGS[tamper] in found[1]
 
 
+@pytest.mark.slow
 def test_correct_nodes_survive_lease_faults() -> None:
     assert sum(grid.run(seed, faults=LEASE_FAULTS).recomputed for seed in range(20)) > 0

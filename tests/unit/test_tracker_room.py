@@ -18,7 +18,7 @@ from zlb.nodes.tracker import Tracker
 from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import admin, queries
 from zlb.protocols.tracker import commands as c
-from zlb.protocols.tracker.cluster_start import make_first_snapshot
+from zlb.protocols.tracker.cluster_start import list_founders, make_first_snapshot
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import Hello
 from zlb.wire.tracker_messages import Ask, AskKind, AskOutcome, Heartbeat, Reply, TrackerReply, TrackerRequest
@@ -66,7 +66,13 @@ class Room:
             self.start(name)
 
     def start(
-        self, name: str, listen: str = "", incarnation: int = 1, cluster: str = "main", told: str = ""
+        self,
+        name: str,
+        listen: str = "",
+        incarnation: int = 1,
+        cluster: str = "main",
+        told: str = "",
+        compares: bool = False,
     ) -> Tracker:
         """A process, with what its disk holds; it is told where all trackers listen, or only those named."""
         ends: Mapping[NodeId, Endpoint] = {NodeId(other): at(other) for other in told or self.names}
@@ -79,6 +85,7 @@ class Room:
             self.saved.setdefault(name, Saved()),
             RaftConfig(),
             random.Random(f"{name}:{incarnation}"),
+            list_founders(self.saved[name], NodeId(name), ends) if compares else None,
         )
         self.perform(name, node.on_start(self.now))
         return node

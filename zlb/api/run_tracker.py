@@ -18,6 +18,7 @@ from zlb.core.config import RaftConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, Notice
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import with_own_address
@@ -67,11 +68,14 @@ def run_tracker(
     from zlb.drivers.raft_store import Store
     from zlb.nodes.tracker import Tracker
     from zlb.protocols.raft.log import Log
-    from zlb.protocols.tracker.cluster_start import continue_alone
+    from zlb.protocols.raft.majority import members
+    from zlb.protocols.tracker.cluster_start import continue_alone, correct_founders, list_founders
 
     if not options.founders.voters and not options.endpoints and not Store.is_at(options.data):
         why = "a new tracker needs --cluster, or --bootstrap to start a cluster of its own"
         raise ZlbError(why, ExitCode.USAGE)
+    if len(options.founders.voters) > REPLICAS_MAX:
+        raise ZlbError(f"--cluster may list at most {REPLICAS_MAX} trackers", ExitCode.USAGE)
     # Before the directory is made: a refusal leaves none behind.
     first = None if Store.is_at(options.data) else _first_records(options)
     keys = _find_keys(options.me) if endpoints.needs_key(options.listen) else None
@@ -88,8 +92,19 @@ def run_tracker(
         records, line = first or _first_records(options)
         store.save(records)
         saved = store.load()
+    elif options.endpoints and (corrected := correct_founders(saved, options.founders)):
+        store.save([corrected])
+        saved = store.load()
+        line = f"{options.data} is not part of a cluster yet: using the new --cluster list"
     elif options.founders.voters == (options.me,):
         line = f"{options.data} already has a log: continuing with it, no new cluster is started"
+    elif missing := set(options.founders.voters) - set(
+        members(Log(saved, Configuration(())).configuration[1])
+    ):
+        line = (
+            f"--cluster differs from the members saved in {options.data}, which remain in effect: "
+            f"use 'zlb tracker add' to add {', '.join(sorted(missing))}"
+        )
     raft = RaftConfig(
         election_ns_min=options.election_ns,
         heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
@@ -103,6 +118,7 @@ def run_tracker(
         saved,
         raft,
         random.Random(),
+        list_founders(saved, options.me, options.endpoints),
     )
     on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
     if line:

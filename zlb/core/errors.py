@@ -23,6 +23,7 @@ class ErrorCode(IntEnum):
     REMOVED = 11
     NAME_TAKEN = 12
     DENIED = 13
+    WRONG_FOUNDERS = 14
 
     @property
     def definite(self) -> bool:

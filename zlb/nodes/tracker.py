@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
-from zlb.core.effects import Effect, Emit
+from zlb.core.effects import Effect, Emit, Send
 from zlb.core.endpoints import is_wildcard
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
@@ -35,6 +35,7 @@ from zlb.core.timers import Timers
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.cluster_identity import ClusterIdentity, draw_history
 from zlb.protocols.membership.dial_reasons import Reason
+from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import Gossip
 from zlb.protocols.raft.majority import members
@@ -44,11 +45,12 @@ from zlb.protocols.raft.state_machine import Refusal, Role
 from zlb.protocols.tracker import admin
 from zlb.protocols.tracker.cluster_start import read_endpoints
 from zlb.protocols.tracker.commands import Command, Establish, pack, unpack_result
+from zlb.protocols.tracker.founding import Founders, Founding
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import EndpointSampler, make_roster
-from zlb.wire.messages import ErrorReply, LoadUpdate
+from zlb.wire.messages import ErrorReply, Hello, LoadUpdate, Welcome
 from zlb.wire.raft_messages import RaftMessage
 from zlb.wire.tracker_messages import (
     Ask,
@@ -86,8 +88,8 @@ class JoiningTracker(NamedTuple):
 class Tracker(LinkedNode):
     """A member of `cluster`, or one that is to become one.
 
-    `saved` is what it persisted before, beginning with `founding.founded` if it is a founder; `endpoints` is where
-    others of the cluster listen, as far as it was told.
+    `saved` is what it persisted before, beginning with `make_first_snapshot` if it is a founder; `endpoints` is where
+    others of the cluster listen, as far as it was told; `founders` is the result of `list_founders`.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class Tracker(LinkedNode):
         saved: Saved,
         config: RaftConfig,
         rng: random.Random,
+        founders: Founders | None = None,
     ) -> None:
         super().__init__()
         self.me, self.listen = me, listen
@@ -109,6 +112,7 @@ class Tracker(LinkedNode):
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity)
+        self._founding = Founding(founders or {}, self.neighbours, self.replica, self.registry)
         self._rng = rng
         self._sampler = EndpointSampler(self.registry, random.Random(me))
         self.gossip = Gossip(me, incarnation, GossipConfig(hearsay=0))
@@ -183,6 +187,12 @@ class Tracker(LinkedNode):
 
     # -- messages
 
+    def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
+        effects = super().on_message(now, src, message)
+        if isinstance(message, Hello | Welcome) and not is_probe(message):
+            effects += self._founding.on_handshake(message)
+        return effects
+
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
             case TrackerRequest():
@@ -193,7 +203,7 @@ class Tracker(LinkedNode):
                 self._on_heartbeat(now, src, message)
             case LoadUpdate() if message.node == src:
                 self.gossip.on_load_update(now, message)
-            case _ if not self._shares_our_log(src):
+            case _ if not self._shares_our_log(src) or self._founding.excludes(src):
                 pass
             case Heartbeats():
                 if self.duties is not None:
@@ -216,6 +226,9 @@ class Tracker(LinkedNode):
         return blank and theirs.history != ""  # any log may become ours
 
     def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
+        if message.code == ErrorCode.WRONG_FOUNDERS:
+            self._absorb(now, self._founding.on_refused(NodeId(src), message.detail))
+            return
         if message.code != ErrorCode.REMOVED:
             super()._on_refused(now, src, message)
             return
@@ -281,13 +294,17 @@ class Tracker(LinkedNode):
         if known is None or known[:2] != (node, endpoint) or now >= known.until:
             known = JoiningTracker(node, endpoint, 0)
         if known.why:
-            return f"{known.why}; to change over, {node} has to start with an empty --data and --cluster"
+            return (
+                f"{known.why}; to change over, {node} has to start with a new --data directory and --cluster"
+            )
         self._candidate = known._replace(until=now + SECOND)
         self._absorb(now, self.neighbours.try_dialling(now, Endpoint(endpoint)))
         return admin.NOT_REACHED
 
     def _why_no_leader(self) -> str:
         """Return a line that says which members are missing."""
+        if obstacle := self._founding.obstacle:
+            return obstacle
         voters = self.replica.configuration.voters
         if not voters:
             return f"{self.me} is no member of the cluster yet"
@@ -407,7 +424,9 @@ class Tracker(LinkedNode):
         """Save the id of our cluster, which is committed now, and tell all neighbours."""
         snapshot = self.replica.log.snapshot
         if snapshot is None or snapshot.last_index < self.replica.committed:
-            self._absorb(now, self.replica.cut())  # a log does not tell, after a restart, what is committed
+            # A log does not tell, after a restart, what is committed. Without its first entry a late tracker needs the
+            # snapshot, whose configuration replaces the list that it was started with.
+            self._absorb(now, self.replica.cut(trim_to=1))
         cluster = self.neighbours.cluster._replace(history=self.registry.history)
         self._absorb(now, self.neighbours.join(now, cluster))
         for node in self.neighbours.linked:
@@ -426,6 +445,9 @@ class Tracker(LinkedNode):
 
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         for effect in effects:
+            if isinstance(effect, Send):
+                self._out += self._founding.filter(effect)
+                continue
             if not isinstance(effect, Emit):
                 self._out.append(effect)
                 continue
@@ -444,6 +466,7 @@ class Tracker(LinkedNode):
                         self._candidate = self._candidate._replace(why=why)
                     self._emit_once(why, f"{where} is kept apart: ")
                 case NeighbourLost(node, _):
+                    self._founding.on_lost(node)
                     self.gossip.on_lost(node)
                     self._here.pop(node, None)
                     self._beats.pop(node, None)

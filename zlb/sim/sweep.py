@@ -7,7 +7,7 @@ import sys
 import click
 
 from zlb.sim.engine.faults import FAULT_MIX, LEASE_FAULTS
-from zlb.sim.scenarios import grid, raft, tracker, two_clusters
+from zlb.sim.scenarios import founders, grid, raft, tracker, two_clusters
 
 FAILURES = grid.GridFailure, raft.ReplicasFailure, tracker.TrackedFailure, two_clusters.ClustersFailure
 
@@ -17,7 +17,7 @@ FAILURES = grid.GridFailure, raft.ReplicasFailure, tracker.TrackedFailure, two_c
 @click.option("--seeds", default=1000, help="How many seeds.")
 @click.option(
     "--scenario",
-    type=click.Choice(["grid", "replicas", "tracked", "clusters"]),
+    type=click.Choice(["grid", "replicas", "tracked", "clusters", "founders"]),
     default="grid",
     help="What is simulated.",
 )
@@ -31,11 +31,11 @@ FAILURES = grid.GridFailure, raft.ReplicasFailure, tracker.TrackedFailure, two_c
     "-v", "--verbose", is_flag=True, help="Write a line for each seed: digest, number of effects, results."
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
-    """Simulate peers and jobs, replicas of a log, both together, or two clusters that meet. Each seed has other faults,
-    and everything is checked."""
+    """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, or founders with different
+    lists. Each seed has other faults, and everything is checked."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
-    scenarios = {"replicas": _replicas, "tracked": _tracked, "clusters": _clusters}
+    scenarios = {"replicas": _replicas, "tracked": _tracked, "clusters": _clusters, "founders": _founders}
     run = scenarios.get(scenario, {"seed": _grid, "mix": _mixed, "leases": _leases}[faults])
     for seed in range(first, first + seeds):
         try:
@@ -81,8 +81,15 @@ def _tracked(seed: int) -> str:
 
 
 def _clusters(seed: int) -> str:
-    outcome = two_clusters.run(seed)
-    return f"{seed} {outcome.digest} {outcome.effects} {outcome.virtual_ns / 1e9:.1f}s"
+    return _describe_clusters(two_clusters.run(seed))
+
+
+def _founders(seed: int) -> str:
+    return _describe_clusters(founders.run(seed))
+
+
+def _describe_clusters(outcome: two_clusters.ClustersOutcome) -> str:
+    return f"{outcome.seed} {outcome.digest} {outcome.effects} {outcome.virtual_ns / 1e9:.1f}s"
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from zlb.wire.capabilities import UNANNOUNCED, Software
 from zlb.wire.tracker_messages import NodeOrNone, Where
 
 Text = Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
+FounderList = Annotated[tuple[tuple[Name, Where], ...], Meta(max_length=limits.REPLICAS_MAX)]
 Word = Annotated[int, Meta(ge=0, lt=1 << 32)]
 Samples = Annotated[tuple[Count, ...], Meta(max_length=limits.SAMPLES_PER_PART_MAX)]
 PerSecond = Annotated[float, Meta(ge=0, le=limits.RATE_MAX)]
@@ -33,6 +34,7 @@ class Hello(Message, frozen=True):
     cluster: NodeOrNone = ""
     history: NodeOrNone = ""
     software: Software = UNANNOUNCED
+    founders: FounderList = ()
 
 
 class Welcome(Message, frozen=True):
@@ -47,6 +49,7 @@ class Welcome(Message, frozen=True):
     cluster: NodeOrNone = ""
     history: NodeOrNone = ""
     software: Software = UNANNOUNCED
+    founders: FounderList = ()
 
 
 class Goodbye(Message, frozen=True):

@@ -189,9 +189,9 @@ class Replica(Core):
         self._timers.set("heartbeat", now)  # its reply tells whether the other has everything
         return None
 
-    def cut(self) -> list[Effect]:
-        """Replace all applied entries, at least one, by a snapshot."""
-        self._cut()
+    def cut(self, trim_to: Index = 0) -> list[Effect]:
+        """Replace all applied entries, at least one, by a snapshot. None up to `trim_to` is kept for slow followers."""
+        self._cut(trim_to)
         return self.flush()
 
     @property
@@ -481,10 +481,10 @@ class Replica(Core):
         if (grown or self._applied_bytes >= self.config.snapshot_bytes) and self._applied_bytes >= size:
             self._cut()
 
-    def _cut(self) -> None:
+    def _cut(self, trim_to: Index = 0) -> None:
         term = self.log.term_at(self.committed)
         assert term is not None
-        trimmed = max(self.log.first - 1, self.committed - self.config.trailing_entries)
+        trimmed = max(trim_to, self.log.first - 1, self.committed - self.config.trailing_entries)
         snapshot = Snapshot(
             self.committed,
             term,

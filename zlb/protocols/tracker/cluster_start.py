@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -26,6 +26,32 @@ def make_first_snapshot(founders: Configuration, history: str = "") -> Snapshot:
     registry, last = Registry(), 1 if history else 0
     registry.history = history
     return Snapshot(last, 0, 0, founders, Sessions(registry).snapshot(), last, bool(history))
+
+
+def correct_founders(saved: Saved, founders: Configuration) -> Snapshot | None:
+    """Return the record that replaces a founder's saved list; None if it is unchanged or the cluster has formed.
+
+    The term and vote are kept. Entries of an unfinished founding are dropped, as they belong to another majority.
+    """
+    snapshot = saved.snapshot
+    if snapshot is None or snapshot.last_index or snapshot.configuration == founders:
+        return None
+    # Jobs and membership changes prove that the cluster formed, even if we crashed before saving its id.
+    registry = Registry()
+    sessions = Sessions(registry)
+    for entry in saved.entries:
+        if entry.kind is EntryKind.COMMAND:
+            sessions.apply(entry.time_ns, entry.data)
+        if entry.kind is EntryKind.CONFIGURATION or registry.jobs:
+            return None
+    return make_first_snapshot(founders)._replace(replaces_log=True)
+
+
+def list_founders(saved: Saved, me: NodeId, listed: Mapping[NodeId, Endpoint]) -> dict[NodeId, str]:
+    """Return the list that `me` compares with other founders' lists; empty if it joins. `listed` is `--cluster`."""
+    if saved.snapshot is not None and not saved.snapshot.last_index:
+        return {node: listed.get(node, "") for node in saved.snapshot.configuration.voters}
+    return dict(listed) if me in listed else {}
 
 
 def read_endpoints(entries: Iterable[Entry]) -> dict[NodeId, Endpoint]:

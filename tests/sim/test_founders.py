@@ -1,0 +1,23 @@
+"""Founders with different `--cluster` lists, under faults."""
+
+from collections import Counter
+
+import pytest
+
+from zlb.protocols.tracker.founding import Founding
+from zlb.sim.scenarios import founders
+from zlb.sim.scenarios.two_clusters import ClustersFailure
+
+
+@pytest.mark.slow
+def test_a_wrong_list_is_reported_and_can_be_corrected() -> None:
+    counts = sum((founders.run(seed).faults for seed in range(40)), Counter[str]())
+    assert all(counts[kind] for kind in (*founders.MISTAKES, "formed first", "corrected first", "crashes")), (
+        counts
+    )
+
+
+def test_founders_that_ignore_the_difference_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Founding, "excludes", lambda self, node: False)
+    with pytest.raises(ClustersFailure, match=r"counts a majority|wrong list"):
+        list(map(founders.run, range(40)))

@@ -1,0 +1,181 @@
+"""Compares the `--cluster` lists of a cluster's founders.
+
+Each founder saves its own list as its first Raft configuration. With different lists they would share one log but
+count different majorities, and could lose committed jobs. So a founder sends its list in HELLO and WELCOME until its
+cluster has formed, that is, until it knows the cluster id.
+
+* A founder takes no part in elections while it is linked with a founder whose list differs.
+* A formed cluster refuses such a founder and continues.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zlb.core import endpoints
+from zlb.core.effects import Effect, Send
+from zlb.core.errors import ErrorCode
+from zlb.core.events import Notice
+from zlb.core.ids import NodeId
+from zlb.core.limits import TEXT_BYTES_MAX
+from zlb.core.node import Core
+from zlb.protocols.membership.links import Links
+from zlb.protocols.raft.majority import members
+from zlb.protocols.raft.replica import Replica
+from zlb.protocols.tracker.registry import Registry
+from zlb.wire.messages import ErrorReply, Hello, Welcome
+from zlb.wire.raft_messages import RaftMessage
+
+Founders = Mapping[NodeId, str]
+"""Endpoints by tracker name. An endpoint is empty if it is unknown."""
+
+ADVICE = "restart with the same --cluster everywhere, keeping --data"
+
+
+class Difference(NamedTuple):
+    """How two lists differ. It is no conflict if they may only spell the same hosts differently."""
+
+    text: str
+    is_conflict: bool
+
+
+def compare_lists(me: str, ours: Founders, other: str, theirs: Founders) -> Difference:
+    """Compare the lists of `me` and `other`, ignoring their order."""
+    parts, is_conflict = [], ours.keys() != theirs.keys()
+    for node in sorted({*ours, *theirs}):
+        if node not in ours or node not in theirs:
+            parts.append(
+                f"{me if node in ours else other} lists {node} but {other if node in ours else me} does not"
+            )
+            continue
+        # Keys are optional in a list, and the transport verifies them.
+        here, there = endpoints.shown(ours[node]), endpoints.shown(theirs[node])
+        if here and there and here != there:
+            parts.append(f"{me} lists {node}={here} but {other} lists {node}={there}")
+            is_conflict |= not _may_be_aliases(here, there)
+    return Difference(", ".join(parts), is_conflict)
+
+
+def _may_be_aliases(first: str, second: str) -> bool:
+    """Return whether the ports are equal, and a host is a DNS name or a wildcard, which a core cannot resolve."""
+    return first.rpartition(":")[2] == second.rpartition(":")[2] and any(
+        endpoints.is_wildcard(endpoint) or not re.fullmatch(r"tcp://([\d.]+|\[.*\]):\d+", endpoint)
+        for endpoint in (first, second)
+    )
+
+
+class Founding(Core):
+    """Decides with which trackers Raft messages must not be exchanged because their lists differ from `founders`."""
+
+    def __init__(self, founders: Founders, links: Links, replica: Replica, registry: Registry) -> None:
+        super().__init__()
+        self._founders, self._links, self._replica, self._registry = founders, links, replica, registry
+        self._incarnations: dict[NodeId, int] = {}
+        """Of linked trackers: a late handshake of a previous process may carry a list that was corrected since."""
+        self._conflicts: dict[NodeId, str] = {}
+        """Linked founders whose list differs, and how."""
+        self._refusals: dict[NodeId, str] = {}
+        """Linked members of a formed cluster that have refused our list, and why."""
+        self._reported: dict[NodeId, str] = {}
+
+    @property
+    def obstacle(self) -> str:
+        """Why this founder must not help to form a cluster; empty if it may."""
+        if self._registry.history or not (self._conflicts or self._refusals):
+            return ""
+        for node in self._replica.configuration.voters:
+            if self._has_formed(node) and node not in self._refusals:
+                return ""  # our cluster has formed, and may need us for its majority
+        return next(iter((self._refusals or self._conflicts).values()))
+
+    def excludes(self, node: NodeId) -> bool:
+        """Return whether Raft messages from and to `node` are dropped."""
+        if not (self._conflicts or self._refusals) or self._has_formed(node):
+            return False  # a formed cluster makes the decision itself
+        if node in self._replica.configuration.learners:
+            return False  # `zlb tracker add` overrides its list
+        return node in self._conflicts or bool(self.obstacle)
+
+    def filter(self, send: Send) -> list[Effect]:
+        """Add our list to an outgoing handshake, and drop Raft messages to excluded trackers."""
+        message = send.message
+        if isinstance(message, RaftMessage) and self.excludes(NodeId(send.to)):
+            return []
+        if not self._registry.history and isinstance(message, Hello | Welcome):
+            return [Send(send.to, replace(message, founders=tuple(sorted(self._founders.items()))))]
+        return [send]
+
+    def on_handshake(self, message: Hello | Welcome) -> list[Effect]:
+        """Compare lists, after `Links` has handled the message. Handshakes are repeated, and so are refusals."""
+        node = NodeId(message.node)
+        if not message.cluster or message.cluster != self._links.cluster_of(node):
+            return []
+        if message.incarnation < self._incarnations.get(node, 0):
+            return []
+        self._incarnations[node] = message.incarnation
+        self._conflicts.pop(node, None)
+        if not message.founders or self._has_formed(node) or node in self._replica.configuration.learners:
+            return []
+        theirs = {NodeId(name): endpoint for name, endpoint in message.founders}
+        if self._registry.history:
+            self._check_newcomer(node, theirs)
+        elif self._founders:
+            self._check_founder(node, theirs)
+        return self.flush()
+
+    def on_refused(self, node: NodeId, detail: str) -> list[Effect]:
+        if not self._registry.history and self._links.cluster_of(node):
+            is_first = not self._refusals
+            self._refusals[node] = detail
+            if is_first:
+                self._emit(Notice(f"{self._links.me} is refused and accepts no jobs: {detail}"))
+        return self.flush()
+
+    def on_lost(self, node: NodeId) -> None:
+        for by_node in (self._incarnations, self._conflicts, self._refusals, self._reported):
+            by_node.pop(node, None)
+
+    def _has_formed(self, node: NodeId) -> bool:
+        return bool(self._links.identity_of(node).history)
+
+    def _check_founder(self, node: NodeId, theirs: Founders) -> None:
+        text, is_conflict = compare_lists(self._links.me, self._founders, node, theirs)
+        if is_conflict:
+            why = self._conflicts[node] = f"the --cluster lists differ: {text}; {ADVICE}"
+            self._report(node, f"{self._links.me} accepts no jobs yet: {why}")
+        else:
+            self._warn_about_aliases(node, text)
+
+    def _check_newcomer(self, node: NodeId, theirs: Founders) -> None:
+        """Accept our own list or that of the current members, which may have changed since the cluster formed."""
+        current = {
+            member: self._founders.get(member) or self._registry.trackers.get(member, "")
+            for member in members(self._replica.configuration)
+        }
+        for ours in (self._founders, current | self._registry.trackers, current):
+            text, is_conflict = compare_lists("the running cluster", ours, node, theirs)
+            if not is_conflict:
+                self._warn_about_aliases(node, text)
+                return
+        advice = f"correct the --cluster of {node} and restart it, keeping --data"
+        if node not in current:
+            advice = f"'zlb tracker add {node}={self._links.listen_of(node)}' makes it a member"
+        why = self._conflicts[node] = f"the --cluster lists differ: {text}; {advice}"
+        self._report(node, f"{node} is refused: {why}")
+        detail = why.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
+        self._send(node, ErrorReply(ErrorCode.WRONG_FOUNDERS, detail))
+
+    def _warn_about_aliases(self, node: NodeId, difference: str) -> None:
+        if difference:
+            self._report(
+                node, f"the --cluster lists differ in host names, assumed to be aliases: {difference}"
+            )
+
+    def _report(self, node: NodeId, text: str) -> None:
+        if self._reported.get(node) != text:
+            self._reported[node] = text
+            self._emit(Notice(text))
