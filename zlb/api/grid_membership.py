@@ -195,11 +195,13 @@ def open_bus(
     grid: GridMembership | None = None,
     state_dir: Path | None = None,
     queue_max: int = SEND_QUEUE_MAX,
+    insecure: bool = False,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
     Links beyond this machine need a grid: if none is given, that in `state_dir`. In a grid the node is called `bus.me`
     instead of `me`. Raise `ZlbError` as `Bus` does, and (USAGE) if there is no grid for an endpoint with a key.
+    With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
     """
     try:
         dialled = tuple(dialled)
@@ -219,7 +221,7 @@ def open_bus(
     if any(endpoints.parse(one).key for one in others):
         why = f"only members of its grid can reach {endpoints.shown(others[0])}: see zlb grid join"
         raise ZlbError(why, ExitCode.USAGE)
-    return Bus(me, context, listen, publish, queue_max=queue_max)
+    return Bus(me, context, listen, publish, queue_max=queue_max, insecure=insecure)
 
 
 def _is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:

@@ -65,7 +65,7 @@ def survey(
     if not wanted:
         return []
     me = draw_node_id("u")
-    bus = open_bus(me, zmq.Context.instance(), wanted, grid=grid)
+    bus = open_bus(me, zmq.Context.instance(), wanted, grid=grid, insecure=True)
     node = Survey(bus.me, time.time_ns(), wanted, patience_ns, only_who)
     Reactor(node, bus, lambda event: None).run()
     by_node = {node.seen[one].node: node.seen[one] for one in reversed(wanted) if one in node.seen}

@@ -56,6 +56,7 @@ class PeerOptions:
     `policy`: which peer gets a single task; None is the usual one.
     `beacon`: whether peers of the grid on the local network find it, and it finds them, by UDP.
     In a `grid`, the peer dials that grid's peers, too, and may listen beyond this machine.
+    `insecure` (deprecated): it links with other machines without keys, and runs searches only.
     """
 
     listen: Endpoint
@@ -71,6 +72,7 @@ class PeerOptions:
     grid: GridMembership | None = None
     policy: Policy | None = None
     beacon: bool = False
+    insecure: bool = False
 
 
 class PeerStarted(NamedTuple):
@@ -141,7 +143,7 @@ def make_peer_reactor(
     )
     slots = config.worker.slots
     workers = FunctionRuns(Workers(slots, lending), slots, owners, lending.nice)
-    node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1)
+    node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1 and not config.searches_only)
     return Reactor(node, bus, on_event, workers, state.save)
 
 
@@ -182,8 +184,11 @@ def _run_as(
     if options.grid is not None:
         dialled += tuple(map(Endpoint, options.grid.record.peers))
         beside = options.grid.record.local  # the latest peer of this machine, which may still run
-    publish = options.publish or publish_beside(options.listen)
-    bus = open_bus(me.node, context, dialled, options.listen, publish, options.grid)
+    if options.insecure:  # it publishes over its links, which reach other machines
+        bus = Bus(me.node, context, options.listen, None, insecure=True)
+    else:
+        publish = options.publish or publish_beside(options.listen)
+        bus = open_bus(me.node, context, dialled, options.listen, publish, options.grid)
     assert bus.listen is not None
     slots = options.slots or count_cores()
     known = state.contacts()
@@ -232,6 +237,7 @@ def _configure(options: PeerOptions, slots: int) -> PeerConfig:
         worker=WorkerConfig(slots=slots, rtt_ns_max=options.rtt_ns_max),
         trackers=len(options.trackers),
         idle_ns_max=options.idle_ns_max,
+        searches_only=options.insecure,
     )
 
 
@@ -239,6 +245,8 @@ def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
     """Say whose Python functions run here."""
     from zlb.drivers.function_runs import FunctionOwners
 
+    if options.insecure:
+        return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
     if options.lending.share < 1:
         return FunctionOwners(
             refusal="it lends a part of its time only (--max-cpu), which functions would not keep to"
@@ -249,7 +257,8 @@ def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
 def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:
     """Return where others are told to dial a peer that listens there; empty if only this machine reaches it."""
     if options.grid is None:
-        return options.advertise or listen
+        dials_out = options.insecure and not all(map(endpoints.is_local, options.peers + options.trackers))
+        return options.advertise or (Endpoint("") if dials_out and endpoints.is_local(listen) else listen)
     if not endpoints.needs_key(listen):
         return Endpoint("")
     advertised = options.advertise or options.grid.record.advertise

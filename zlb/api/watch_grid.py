@@ -30,7 +30,7 @@ class GridWatch:
     """Asks an observer, which lives in a thread of its own."""
 
     def __init__(self, peers: tuple[Endpoint, ...]) -> None:
-        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), peers)
+        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), peers, insecure=True)
         self._observer = Observer(bus.me, time.time_ns(), peers, random.Random())
         self._reactor = Reactor(self._observer, bus, lambda _event: None)
         self._thread = ReactorThread(self._reactor, "observer")

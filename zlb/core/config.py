@@ -134,7 +134,8 @@ class CoordinatorConfig(Struct, frozen=True):
     split_ns: int = 20 * MS
     """The time between two looks for stragglers."""
     silence_ns: int = 3 * SECOND
-    """A lease not mentioned for this long expires: 3 reports of `WorkerConfig.report_ns`."""
+    """A lease not mentioned for this long expires: 3 reports of `WorkerConfig.report_ns`. It outlasts a link that
+    timed out, but ends at once when its worker leaves or restarts."""
     period_ns: int = 500 * MS
     """The time between job adverts."""
     progress_ns: int = 100 * MS
@@ -173,6 +174,8 @@ class PeerConfig(Struct, frozen=True):
     """Kernel measured at start; empty: none."""
     idle_ns_max: int | None = None
     """A peer that has had nothing to do for this long stops, as on a machine that is paid by the hour; None: never."""
+    searches_only: bool = False
+    """Whether to refuse Python calls, named tasks and their data, because neighbours are not authenticated."""
 
 
 class SubmitterConfig(Struct, frozen=True):

@@ -7,11 +7,13 @@ send is decoded or counted, never raised. See docs/protocol.md, "Links".
 
 from __future__ import annotations
 
+import logging
 import socket as posix
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 
 import msgspec
 import zmq
@@ -62,6 +64,7 @@ class Bus:
     With `keys`, links with endpoints beyond this machine are encrypted and authenticated; publications take these
     links, too. At most `queue_max` messages wait for each link. Raises `ZlbError` (BIND) when an endpoint cannot be
     bound, (USAGE) when it may not: without keys, nothing but this machine may reach us.
+    An `insecure` bus has no keys and links with other machines anyway. Only searches and trackers may use one.
     """
 
     def __init__(
@@ -72,8 +75,10 @@ class Bus:
         publish: Endpoint | None,
         keys: Keys | None = None,
         queue_max: int = limits.SEND_QUEUE_MAX,
+        insecure: bool = False,
     ) -> None:
         self.me, self._queue_max = me, queue_max
+        self._insecure = insecure and keys is None
         self.sent = self.received = 0
         self.counts: Counter[str] = Counter()
         """Counts errors: messages `lost` (they could not be sent), refused ones by their `ErrorCode`, and others."""
@@ -118,6 +123,8 @@ class Bus:
             self.close()
             raise
         self.listen, self.publish_endpoint = listen, publish
+        if self._insecure and listen is not None:
+            _warn_insecure()
 
     # -- sending
 
@@ -174,6 +181,8 @@ class Bus:
         if route is None:
             return
         self._routes.link(node, route)
+        if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
+            _warn_insecure()
         if self._guard is None or not self._guard.link(node, route):
             self._subscribe(node, publish)
         elif self._guard.keys.rules.revocation is not None:
@@ -362,7 +371,7 @@ class Bus:
             parts = endpoints.parse(endpoint)
         except ValueError as error:
             raise ZlbError(str(error), ExitCode.USAGE) from None
-        is_keyed = endpoints.needs_key(endpoint)
+        is_keyed = endpoints.needs_key(endpoint) and not self._waives_key(endpoint)
         if is_keyed and self._guard is None:
             why = f"only members of a grid can listen beyond this machine, as {endpoint} does"
             raise ZlbError(f"{why}: see zlb grid create, or listen on 127.0.0.1", ExitCode.USAGE)
@@ -388,6 +397,10 @@ class Bus:
         at = Endpoint(bound.rstrip(b"\0").decode())
         return self.add_key(at) if is_keyed else at
 
+    def _waives_key(self, endpoint: Endpoint) -> bool:
+        """Return whether to use plain text at `endpoint`, wherever it is. One that names a key is never downgraded."""
+        return self._insecure and not endpoints.parse(endpoint).key
+
     def _find_route(self, address: Address) -> Route | None:
         """Return the connection of that name; an endpoint is dialled first if needed."""
         if is_endpoint(address):
@@ -401,7 +414,7 @@ class Bus:
             where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
             if where is None:  # not known yet; HELLO is repeated
                 return None
-            key = find_key(self._guard, endpoint, where)
+            key = b"" if self._waives_key(endpoint) else find_key(self._guard, endpoint, where)
             dealer = self._socket(zmq.DEALER)
         except (ValueError, zmq.ZMQError):  # no endpoint; or as many sockets as there can be
             self.counts["undialled"] += 1
@@ -459,6 +472,13 @@ class Bus:
             self.sent += 1
         except zmq.ZMQError:  # queue full, or the dialler is gone
             self.counts["lost"] += 1
+
+
+@cache  # once per process
+def _warn_insecure() -> None:
+    logging.getLogger(__name__).warning(
+        "warning: --insecure is deprecated: anyone on the network can read, submit and change jobs; see zlb grid create"
+    )
 
 
 def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:

@@ -26,7 +26,18 @@ from zlb.core.limits import LOAD_NS_MAX, MS, NEIGHBOURS_MAX, SECOND
 from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
-from zlb.core.work import Called, Checker, Failed, Measure, Measured, Outcome, Rate, SearchRange, cannot_check
+from zlb.core.work import (
+    TASK_FAMILY,
+    Called,
+    Checker,
+    Failed,
+    Measure,
+    Measured,
+    Outcome,
+    Rate,
+    SearchRange,
+    cannot_check,
+)
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
@@ -60,6 +71,7 @@ from zlb.wire.function_messages import (
     FunctionsAnswer,
     FunctionsAsk,
 )
+from zlb.wire.function_messages import KERNEL as FUNCTION_KERNEL
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
@@ -272,6 +284,13 @@ class Peer(LinkedNode):
             case FunctionsAsk(key, python):
                 why = self._refuse_functions(key, python)
                 self._send(src, FunctionsAnswer(0 if why else self.config.worker.slots, why))
+            case DataRequest() | DataPiece() | DataAsk() | DataHeld() if self.config.searches_only:
+                self._send(src, ErrorReply(ErrorCode.DENIED, "this peer runs searches only"))
+            case TasksMove(tasks) if self.config.searches_only and any(
+                _calls_python(task.kernel) for task in tasks
+            ):
+                refused = tuple(task.task for task in tasks)
+                self._send(src, TasksMoved((), refused, self.tasks.estimate_wait_ns(now)))
             case DataRequest() | DataPiece() | DataAsk() | DataHeld():
                 self._absorb(now, self.data.on_message(now, src, message) or [])
             case TasksMove(tasks):
@@ -431,3 +450,7 @@ class Peer(LinkedNode):
                     self._leaving = -1
                 elif self.coordinators.on_answered(now, event):
                     self._absorb(now, self.coordinators.flush())
+
+
+def _calls_python(kernel: str) -> bool:
+    return kernel == FUNCTION_KERNEL or kernel.startswith(f"{TASK_FAMILY}:")

@@ -13,6 +13,7 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
+from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.options.invocation import suggest
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
@@ -55,6 +56,7 @@ Ctrl-C or SIGTERM hands back what is half done and says goodbye.
     show_default="a free port of the same host",
     help="Where it publishes its load.",
 )
+@insecure_option
 @shared.peer_option(WHERE, "A peer of the grid to join; one is enough. Repeatable.")
 @option(
     "--join",
@@ -143,6 +145,12 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
     invitation = given["join"]
     if invitation:
         hide_argument(invitation)
+    if given["insecure"]:
+        if invitation or given["functions_from"]:
+            raise click.UsageError(
+                "--insecure cannot be combined with --join or --functions-from, which need keys"
+            )
+        require_no_grid(state_dir)
     grid = join_grid(invitation, state_dir, given["name"]) if invitation else find_grid(state_dir)
     listen, peers, functions_from = given["listen"], given["peer"], given["functions_from"]
     if grid is not None and invitation:
@@ -179,6 +187,7 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
         functions_from=functions_from,
         grid=grid,
         beacon=given["beacon"],
+        insecure=given["insecure"],
     )
     serve(options, state_dir, given)
 
@@ -207,7 +216,7 @@ def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> N
     from zlb.drivers.idle_policy import lower_session_priority
     from zlb.drivers.state_dir import State
 
-    is_alone = not (options.grid or options.peers or options.trackers)
+    is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
     with (
         PeerJournal(output["json"], output["quiet"], output["verbose"], is_alone) as journal,
         shared.log_lines(journal.say, output["quiet"] or output["json"]),

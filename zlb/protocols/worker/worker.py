@@ -225,7 +225,10 @@ class Worker(Core):
         job = self._find_job(now, src, message.job)
         if job is None or job.request is None or job.request.message.sequence != message.sequence:
             return self.flush()
-        job.spec = message.spec or job.spec
+        if message.spec is not None and self.knows_kernel(
+            message.spec.kernel
+        ):  # it may differ from the advert
+            job.spec = message.spec
         if job.spec is None:  # a faulty coordinator: ask once more
             return self.flush()
         if job.request.wait_ns == RETRY_NS_MIN:
