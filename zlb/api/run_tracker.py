@@ -46,6 +46,8 @@ class TrackerOptions:
     advertise: Endpoint | None
     election_ns: int
     survivor: Path | None = None
+    insecure: bool = False
+    """Deprecated: link with other machines without keys."""
 
 
 class TrackerStarted(NamedTuple):
@@ -79,7 +81,7 @@ def run_tracker(
     # Before the directory is made: a refusal leaves none behind.
     first = None if Store.is_at(options.data) else _first_records(options)
     keys = _find_keys(options.me) if endpoints.needs_key(options.listen) else None
-    bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys)
+    bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys, insecure=options.insecure)
     assert bus.listen is not None
     store = Store(options.data, options.cluster, options.me, adopt=options.adopt)
     saved = store.load()

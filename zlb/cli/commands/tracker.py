@@ -13,6 +13,7 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
+from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -47,6 +48,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @shared.listen_options(
     WHERE, "Where peers, clients and the other trackers reach it.", default=types.DEFAULT_TRACKER
 )
+@insecure_option
 @option(
     "--cluster",
     heading=CLUSTER,
@@ -106,6 +108,8 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
     from zlb.api.process_setup import prepare_process
     from zlb.api.run_tracker import TrackerOptions, run_tracker
 
+    if given["insecure"]:
+        require_no_grid()
     founders, endpoints = _choose_founders(given)
     options = TrackerOptions(
         me=_choose_id(given),
@@ -118,6 +122,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         advertise=given["advertise"],
         election_ns=given["election_timeout"],
         survivor=given["new_cluster_from"],
+        insecure=given["insecure"],
     )
     with (
         TrackerJournal(given["json"], given["quiet"], given["verbose"]) as journal,
@@ -168,7 +173,7 @@ def _choose_id(given: dict[str, Any]) -> NodeId:
     for node, endpoint in others.items():
         if endpoint == given["listen"]:
             return node
-    if endpoints.needs_key(given["listen"]):
+    if endpoints.needs_key(given["listen"]) and not given["insecure"]:
         return _find_machine_name()
     if not others:
         return DEFAULT_ID
