@@ -371,6 +371,15 @@ def test_a_lost_child_s_unreported_part_is_ours_again() -> None:
     assert it.core.subleasing.count_slots(J) == 0
 
 
+def test_a_sublease_outlasts_a_link_that_timed_out() -> None:
+    it = bench()
+    it.ask()
+    it.do(it.core.on_lost(it.now, K, is_silent=True))
+    assert not any(start <= 1000 < stop for start, stop in it.todo)
+    it.tick(3600 * MS)
+    assert any(start <= 1000 < stop for start, stop in it.todo)
+
+
 def test_a_restarted_child_holds_nothing() -> None:
     it = bench()
     it.ask()

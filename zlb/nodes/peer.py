@@ -11,6 +11,7 @@ from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Run, Send, Stop
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
+    SILENT,
     Answered,
     DataFetched,
     EndpointSilent,
@@ -430,14 +431,14 @@ class Peer(LinkedNode):
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
                 self._absorb(now, self.worker.on_neighbour(now, node))
-            case NeighbourLost(node):
+            case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)
                 self._absorb(now, self.data.on_lost(now, node))
                 self._absorb(now, self.tasks.on_lost(now, node))
                 self._adverts.forget(node)
                 self._absorb(now, self.tracker_client.on_lost(now, node))
-                self._absorb(now, self.coordinators.on_lost(now, node))
-                self._absorb(now, self.worker.on_lost(now, node))
+                self._absorb(now, self.coordinators.on_lost(now, node, reason == SILENT))
+                self._absorb(now, self.worker.on_lost(now, node, reason == SILENT))
             case EndpointSilent(endpoint) if not self.config.trackers:
                 # else that is said of all of them
                 self._emit(Notice(f"no answer at {endpoint} yet; we go on trying"))

@@ -10,6 +10,7 @@ from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     INTERRUPTED,
+    SILENT,
     TIMEOUT,
     UNREACHABLE,
     JobEnded,
@@ -110,8 +111,8 @@ class Submitter(LinkedNode):
                 case NeighbourUp(node):
                     self.timers.cancel(UNREACHABLE)
                     self._absorb(now, self.coordinator.on_neighbour(now, node))
-                case NeighbourLost(node, _):
-                    self._absorb(now, self.coordinator.on_lost(now, node))
+                case NeighbourLost(node, reason):
+                    self._absorb(now, self.coordinator.on_lost(now, node, reason == SILENT))
                 case JobEnded() if not self._stopped:
                     self._stopped = True
                     # the last advert: nothing to lease any more

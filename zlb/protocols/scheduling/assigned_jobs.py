@@ -189,12 +189,12 @@ class AssignedJobs(Core):
                 self._absorb(now, job, assigned, assigned.coordinator.on_neighbour(now, node))
         return self.flush()
 
-    def on_lost(self, now: int, node: NodeId) -> list[Effect]:
+    def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
         """End the leases of a neighbour that is gone."""
         self._neighbours.pop(node, None)
         for job, assigned in self._assigned.items():
             if assigned.coordinator is not None:
-                self._absorb(now, job, assigned, assigned.coordinator.on_lost(now, node))
+                self._absorb(now, job, assigned, assigned.coordinator.on_lost(now, node, is_silent))
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:

@@ -156,11 +156,11 @@ class Coordinator(Core):
             self._send(node, self._advert(now))
         return self.flush()
 
-    def on_lost(self, now: int, node: NodeId) -> list[Effect]:
-        """End the leases of a worker that left or fell silent."""
+    def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
+        """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
         self.supervisor.neighbours.pop(node, None)
         if self.ended is None:
-            self.supervisor.lose_worker(now, node)
+            self.supervisor.lose_worker(now, node, is_silent)
             self._finish_step(now)
         return self.flush()
 

@@ -68,8 +68,8 @@ class LeaseServer(Core):
         self._send(record.node, TaskTransfer(self.job_id, message.sequence, grants, told))
         return is_new and bool(grants)
 
-    def lose_worker(self, now: int, node: NodeId) -> None:
-        """End the leases of a worker that left or fell silent."""
+    def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
+        """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
         raise NotImplementedError
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:

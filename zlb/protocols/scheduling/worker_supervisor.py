@@ -112,12 +112,13 @@ class WorkerSupervisor(LeaseServer):
 
     # -- who works for the job
 
-    def lose_worker(self, now: int, node: NodeId) -> None:
-        """End the leases of a worker that left or fell silent."""
+    def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
+        """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
         if node in self.workers:
             self.workers[node].is_lost = True
             self.scheduler.on_lost(node)
-            self._expire(now, self._find_leases(self.workers[node]))
+            if not is_silent:
+                self._expire(now, self._find_leases(self.workers[node]))
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
         return [lease.id for lease in self.scheduler.grant(now, record, want)]

@@ -135,14 +135,15 @@ class SubleaseServer(LeaseServer):
         for node, _, sequence in self.job.settle_receipts(receipts):
             self._send(node, TaskAck(self.job_id, sequence))
 
-    def lose_worker(self, _now: int, node: NodeId) -> None:
-        """Take back what a subworker holds: it left or fell silent."""
+    def lose_worker(self, _now: int, node: NodeId, is_silent: bool = False) -> None:
+        """Take back what a subworker holds. If it only `is_silent`, its subleases last until their own timeout."""
         record = self.workers.get(node)
         if record is not None:
             record.is_lost, record.slots = True, 0
             self._underserved.pop(node, None)
-            for lease_id in sorted(record.leases):
-                self._end(self._subleases[lease_id])
+            if not is_silent:
+                for lease_id in sorted(record.leases):
+                    self._end(self._subleases[lease_id])
 
     def cancel(self, lease: HeldLease) -> None:
         """Stop subworkers that search a part of this lease: nobody needs it any more."""

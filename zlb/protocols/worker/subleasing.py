@@ -98,11 +98,11 @@ class Subleasing(Core):
             if self._is_offered(now, job):
                 self._send(node, self._advert(job))
 
-    def on_lost(self, now: int, node: NodeId) -> None:
+    def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> None:
         """Take back what a subworker holds that is gone."""
         self._neighbours.pop(node, None)
         for server in self._servers.values():
-            server.lose_worker(now, node)
+            server.lose_worker(now, node, is_silent)
 
     def on_leases(self, now: int, job: HeldJob) -> None:
         """Offer a job to neighbours when we have held it for a while, and tell subworkers that there is more."""

@@ -279,9 +279,9 @@ class Worker(Core):
         self._collect_effects()
         return self.flush()
 
-    def on_lost(self, now: int, node: NodeId) -> list[Effect]:
+    def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
         """Take back the leases of a neighbour that is gone. If a job came from it, another peer may pass it on."""
-        self.subleasing.on_lost(now, node)
+        self.subleasing.on_lost(now, node, is_silent)
         for job in self._jobs.values():
             job.silent |= job.coordinator == node and bool(job.ancestors)
         self._start_runs()
