@@ -9,6 +9,9 @@ One server process and one client on loopback; the file is in memory. Each round
 * `hints`: reads of 4 KiB by the server's own storage, without any network, a second: with files that stay open between
   requests, and with every file opened and closed for each. This is what a server without any state would pay.
 
+With `--small-files 5000` it times `zlb files get` and `put` of that many 1 kB files against local `rsync -a` instead,
+process start included. `put` syncs to disk, so `rsync -a --fsync` is shown, too.
+
 CPU times of server and client are told beside, since they depend less on what else the machine does. Without nginx its
 row is left out.
 """
@@ -34,6 +37,7 @@ import common
 from zlb.core.files import Attributes, DescribeFiles, GetAttributes, Listing, Lookup, ReadFile
 from zlb.drivers.shared_directory import SharedDirectory
 from zlb.files import FileClient
+from zlb.files.address import show_address
 
 BUFFER_BYTES = 8 << 20
 NGINX = """
@@ -48,7 +52,17 @@ def serve(directory: Path, nginx: str | None) -> Iterator[tuple[FileClient, int,
     """Both servers: the client of zlb's, the port of nginx, and their process ids."""
     with ExitStack() as stack:
         where = "tcp://127.0.0.1:*"
-        command = [sys.executable, "-m", "zlb.cli.main", "files", "serve", str(directory), "--listen", where]
+        command = [
+            sys.executable,
+            "-m",
+            "zlb.cli.main",
+            "files",
+            "serve",
+            str(directory),
+            "--listen",
+            where,
+            "--writable",
+        ]
         zlb = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(zlb.terminate)
         assert zlb.stdout is not None
@@ -142,11 +156,47 @@ def read_storage(directory: Path, open_files: int) -> Callable[[], int]:
     return act
 
 
+def compare_directory_copies(count: int, rounds: int) -> dict[str, list[float]]:
+    """Print and return the seconds that each command takes to copy `count` files to a new directory."""
+    if not shutil.which("rsync"):
+        raise click.ClickException("rsync is not installed")
+    seconds: dict[str, list[float]] = {}
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as root, serve(Path(root), None) as (client, *_):
+        source, address = Path(root, "source"), show_address(client.endpoint)
+        source.mkdir()
+        for number in range(count):
+            (source / str(number)).write_bytes(os.urandom(1000))
+        zlb = sys.executable, "-m", "zlb", "files"
+        for number in range(rounds):
+            commands = {
+                "rsync -a": ["rsync", "-a", f"{source}/", f"{root}/rsync{number}"],
+                "rsync -a --fsync": ["rsync", "-a", "--fsync", f"{source}/", f"{root}/fsync{number}"],
+                "zlb files get": [*zlb, "get", f"{address}source", f"{root}/get{number}"],
+                "zlb files put": [*zlb, "put", str(source), f"{address}put{number}"],
+            }
+            for name, command in commands.items():
+                os.sync()
+                began = time.perf_counter()
+                subprocess.run(command, check=True, env=os.environ | {"XDG_CACHE_HOME": root})
+                seconds.setdefault(name, []).append(time.perf_counter() - began)
+                assert len(os.listdir(Path(root, command[-1].rpartition("/")[2]))) == count
+    medians = {name: common.median_spread(times)["median"] for name, times in seconds.items()}
+    rows = [(name, f"{took:.2f}", f"{took / medians['rsync -a']:.1f}") for name, took in medians.items()]
+    common.print_table(("", "median, s", "times rsync -a"), rows)
+    return seconds
+
+
 @click.command()
 @common.options(rounds=5, seconds=1.0, of="Of each measurement.")
 @click.option("--megabytes", default=512, show_default=True, help="Of the large file.")
-def main(rounds: int, seconds: float, save: bool, megabytes: int) -> None:
+@click.option("--small-files", default=0, help="Time directory copies of this many files instead.")
+def main(rounds: int, seconds: float, save: bool, megabytes: int, small_files: int) -> None:
     """Measure, and print a table."""
+    if small_files:
+        times = compare_directory_copies(small_files, rounds)
+        if save:
+            common.record("small_files", {"files": small_files}, {"seconds": times})
+        return
     nginx = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
     results: dict[str, list[Figure]] = {}
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name:  # a file system that can tell what is in memory

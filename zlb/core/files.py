@@ -62,6 +62,8 @@ class Listing(Struct, array_like=True, frozen=True, tag=2):
 
     entries: Annotated[tuple[NamedFile, ...], Meta(max_length=limits.LISTING_ENTRIES_MAX)]
     more: bool
+    batches: bool = False
+    """Announces that the server supports `ReadFiles`, `WriteFiles` and `SetModified`."""
 
 
 class Content(Struct, array_like=True, frozen=True, gc=False, tag=3):
@@ -75,7 +77,21 @@ class Content(Struct, array_like=True, frozen=True, gc=False, tag=3):
     size: Count
 
 
-FileResult = Attributes | Listing | Content
+class SmallFile(Struct, array_like=True, frozen=True, gc=False):
+    """A whole file in a batch."""
+
+    path: FilePath
+    data: Piece
+    modified_ns: int
+
+
+class FileBatch(Struct, array_like=True, frozen=True, tag=4):
+    """The result of `ReadFiles`."""
+
+    files: Annotated[tuple[SmallFile, ...], Meta(max_length=limits.FILE_BATCH_MAX)]
+
+
+FileResult = Attributes | Listing | Content | FileBatch
 
 
 class FileOperation(Struct, array_like=True, frozen=True, gc=False):
@@ -114,6 +130,12 @@ class DescribeFiles(FileOperation, frozen=True, tag=5):
     """Return the attributes of many files in the same order, without names. Files that are gone are left out."""
 
     handles: Annotated[tuple[Handle, ...], Meta(max_length=limits.LISTING_ENTRIES_MAX)]
+
+
+class ReadFiles(FileOperation, frozen=True, tag=6):
+    """Return whole files, given as path and size. Those that are unreadable or have another size are omitted."""
+
+    files: Annotated[tuple[tuple[FilePath, Count], ...], Meta(max_length=limits.FILE_BATCH_MAX)]
 
 
 class Mutation(FileOperation, frozen=True):
@@ -192,12 +214,27 @@ class RemoveNumber(Mutation, frozen=True, tag=25):
     handle: Handle
 
 
+class WriteFiles(Mutation, frozen=True, tag=26):
+    """Create or replace whole files, each atomically and durably. The random `nonce` names their temporary files."""
+
+    files: Annotated[tuple[SmallFile, ...], Meta(max_length=limits.FILE_BATCH_MAX)]
+    nonce: Count
+
+
+class SetModified(Mutation, frozen=True, tag=27):
+    """Set a file's modification time."""
+
+    handle: Handle
+    modified_ns: int
+
+
 Operation = (
     Lookup
     | ListDirectory
     | ReadFile
     | GetAttributes
     | DescribeFiles
+    | ReadFiles
     | CreateFile
     | MakeDirectory
     | RemoveName
@@ -208,6 +245,8 @@ Operation = (
     | SyncFile
     | CreateNumber
     | RemoveNumber
+    | WriteFiles
+    | SetModified
 )
 
 

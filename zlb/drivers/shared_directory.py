@@ -21,7 +21,9 @@ from typing import TypeVar
 from zlb.core import files
 from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile, split_names
 from zlb.core.limits import OPEN_FILES_MAX
+from zlb.drivers.file_batches import inherit_mode, read_batch, write_batch
 from zlb.drivers.file_contents import FileContents, describe, handle_key
+from zlb.drivers.file_names import check_name, is_partial
 from zlb.drivers.quota import Quota
 from zlb.drivers.system_calls import birth_time_ns, os_error
 
@@ -51,6 +53,8 @@ class SharedDirectory(FileContents):
         self._listings: OrderedDict[tuple[int, int], list[bytes]] = OrderedDict()
         self._renamed: OrderedDict[tuple[int, int], bytes] = OrderedDict()
         self._renames, self._renaming = 0, threading.Lock()
+        self._reading_batch, self._writing_batch = threading.Lock(), threading.Lock()
+        """Batches take turns: threads that make many short system calls only contend for the GIL."""
         found = os.fstat(self._root)
         identity = f"{found.st_dev} {found.st_ino} {birth_time_ns(self._root)}".encode()
         self.server = int.from_bytes(blake2b(identity, digest_size=8).digest())
@@ -72,6 +76,12 @@ class SharedDirectory(FileContents):
                 return self._look_up(path)
             case files.ListDirectory(path, after, count):
                 return self._list(path, after, count)
+            case files.ReadFiles() | files.WriteFiles():
+                return self._perform_batch(operation)
+            case files.SetModified(handle, modified_ns):
+                with self._file(handle, writing=True) as fd:
+                    os.utime(fd, ns=(modified_ns, modified_ns))
+                    return describe(os.fstat(fd), handle)
             case (
                 files.CreateFile()
                 | files.MakeDirectory()
@@ -81,6 +91,16 @@ class SharedDirectory(FileContents):
             ):
                 return self._change_names(operation)
         return super().perform(operation)
+
+    def _perform_batch(self, operation: files.ReadFiles | files.WriteFiles) -> FileResult | None:
+        if isinstance(operation, files.ReadFiles):
+            with self._reading_batch:
+                return read_batch(operation, lambda path: self._directory(split_path(path)))
+        if self.quota is not None:
+            self.quota.count_soon()
+        with self._writing_batch:
+            write_batch(operation, lambda path: self._directory(split_path(path)), self.quota)
+        return None
 
     # -- names
 
@@ -126,6 +146,8 @@ class SharedDirectory(FileContents):
             except FileNotFoundError:
                 self._require(new_parent, new_name, handle)  # done before a restart, or not found either
                 return
+            if is_partial(name) and split_path(path)[:-1] == split_path(to)[:-1]:
+                inherit_mode(parent, name, new_name)
             replaced = None
             with self._renaming:
                 with suppress(FileNotFoundError):
@@ -159,7 +181,9 @@ class SharedDirectory(FileContents):
         with self._directory(split_path(path)) as directory:
             found = os.fstat(directory)
             key = found.st_ino, found.st_mtime_ns
-            names = self._listings.get(key)
+            names = (
+                self._listings.get(key) if after else None
+            )  # the time stamp is too coarse for a new listing
             if names is None:
                 names = sorted(map(os.fsencode, os.listdir(directory)))
                 self._listings[key] = names
@@ -175,7 +199,7 @@ class SharedDirectory(FileContents):
                     )
                 except FileNotFoundError:  # removed since
                     continue
-            return Listing(tuple(entries), first + count < len(names))
+            return Listing(tuple(entries), first + count < len(names), batches=True)
 
     @contextmanager
     def _directory(self, names: list[bytes]) -> Iterator[int]:
@@ -252,5 +276,6 @@ def split_path(path: bytes) -> list[bytes]:
         if name == b"..":
             del names[-1:]
         else:
+            check_name(name)
             names.append(name)
     return names

@@ -5,11 +5,13 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
 
+CAN_SYNC_FILE_SYSTEM = sys.platform == "linux"
 AT_SYMLINK_NOFOLLOW, AT_EMPTY_PATH = 0x100, 0x1000
 STATX_BTIME = 0x800
 STATX_BYTES, BTIME_AT = 256, 80
@@ -48,6 +50,12 @@ def birth_time_ns(directory: int, name: bytes = b"") -> int:
 @cache
 def _find_statx() -> Any:
     return getattr(ctypes.CDLL(None, use_errno=True), "statx", None)
+
+
+def sync_file_system(fd: int) -> None:
+    """Flush the file system that holds `fd` to stable storage. Requires `CAN_SYNC_FILE_SYSTEM`."""
+    if ctypes.CDLL(None, use_errno=True).syncfs(fd) != 0:
+        raise os_error(ctypes.get_errno())
 
 
 def keep_freed_memory() -> None:

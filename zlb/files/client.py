@@ -7,25 +7,26 @@ import io
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from typing import IO, Any
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
 from zlb.core.limits import FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES, FILE_READ_BYTES_MAX, LISTING_ENTRIES_MAX
+from zlb.drivers.file_names import check_name
 from zlb.drivers.system_calls import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
 from zlb.files.read_ahead import ReadAhead
+from zlb.files.replacement import Replacement
 from zlb.files.stable_writer import StableWriter
 
 Path = str | bytes
 CREATION = {
     "r": 0,
-    "w": os.O_CREAT | os.O_TRUNC,
-    "x": os.O_CREAT | os.O_EXCL,
     "a": os.O_CREAT | os.O_APPEND,
 }
-"""Modes of the built-in `open`, and what they are to a UNIX system."""
+"""Modes of the built-in `open` that work in place, and their flags."""
 
 
 class FileClient:
@@ -66,14 +67,19 @@ class FileClient:
         """Return the attributes of a path."""
         return _attributes(self._ask(files.Lookup(_encode(path)), path))
 
-    def list(self, path: Path) -> Iterator[NamedFile]:
-        """Return the entries of a directory, sorted by name."""
-        after, more = b"", True
+    def list(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
+        """Return the entries of a directory whose names come after `after`, sorted by name."""
+        more = True
         while more:
             listing = self._ask(files.ListDirectory(_encode(path), after, LISTING_ENTRIES_MAX), path)
             assert isinstance(listing, Listing)
-            if any(entry.name in (b"", b".", b"..") or b"/" in entry.name for entry in listing.entries):
-                raise OSError(errno.EPROTO, "the server names files that cannot be in a directory", path)
+            try:
+                for entry in listing.entries:
+                    check_name(entry.name, windows=False)  # nothing is stored under it yet
+            except OSError:
+                raise OSError(
+                    errno.EPROTO, "the server names files that cannot be in a directory", path
+                ) from None
             yield from listing.entries
             more = listing.more and bool(listing.entries)
             after = listing.entries[-1].name if listing.entries else b""
@@ -116,19 +122,33 @@ class FileClient:
         return _attributes(self._ask(files.CreateFile(_encode(path), exclusive), shown or path))
 
     def open(self, path: Path, mode: str = "r", **text: Any) -> IO[Any]:
-        """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`."""
+        """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`.
+
+        With `w` and `x`, the content appears when the file is closed, and not at all if the writer fails.
+        """
         kind, updating = mode.replace("b", "").replace("t", "").replace("+", ""), "+" in mode
         if kind not in ("r", "w", "a", "x") or len(mode) != len(set(mode)):
             raise ValueError(f"invalid mode: {mode!r}")
         access = os.O_RDWR if updating else os.O_RDONLY if kind == "r" else os.O_WRONLY
-        raw = self.open_raw(path, access | CREATION[kind])
+        if kind in ("w", "x"):
+            raw = self._open_replacement(path, updating, exclusive=kind == "x")
+        else:
+            raw = self.open_raw(path, access | CREATION[kind])
         size = FILE_PIECE_BYTES
         buffered: Any
         if updating:
             buffered = io.BufferedRandom(raw, size)
         else:
             buffered = io.BufferedReader(raw, size) if kind == "r" else io.BufferedWriter(raw, size)
-        return buffered if "b" in mode else io.TextIOWrapper(buffered, **text)
+        with ExitStack() as on_error:  # an unknown encoding must not leave an empty file
+            on_error.enter_context(buffered)
+            opened: IO[Any] = buffered if "b" in mode else io.TextIOWrapper(buffered, **text)
+            on_error.pop_all()
+        return opened
+
+    def prepare_replacement(self, path: Path) -> Replacement:
+        """Return a replacement for the file at `path`. Nothing is created yet."""
+        return Replacement(_encode(path), path)
 
     def open_raw(self, path: Path, flags: int) -> RemoteFile:
         """Open a file without a buffer. `flags` are those of `os.open`."""
@@ -180,6 +200,20 @@ class FileClient:
     def get_attributes(self, handle: Handle, name: Path | None = None) -> Attributes:
         """Return the attributes of an open file."""
         return _attributes(self._ask(files.GetAttributes(handle), name))
+
+    def _open_replacement(self, path: Path, readable: bool, exclusive: bool) -> RemoteFile:
+        replacement = self.prepare_replacement(path)
+        if exclusive:
+            replacement.reserve(self.connection)
+        else:
+            with suppress(FileNotFoundError):
+                self.stat(path)
+                self.create(path)  # fails like `open` for a directory or a write-protected file
+        try:
+            return _ReplacingFile(self, replacement.begin(self.connection), path, readable, replacement)
+        except BaseException:
+            replacement.discard(self.connection)
+            raise
 
     def _ask(self, operation: files.Operation, name: Path | None) -> FileResult | None:
         return self.connection.ask(operation, name)
@@ -275,6 +309,33 @@ class RemoteFile(io.RawIOBase):
         self._ahead.stop()
         self._client.resize(self._handle, size, self.name)
         return size
+
+
+class _ReplacingFile(RemoteFile):
+    def __init__(
+        self, client: FileClient, handle: Handle, name: Path, readable: bool, replacement: Replacement
+    ) -> None:
+        super().__init__(client, handle, name, readable, writable=True, appends=False)
+        self._replacement = replacement
+
+    def write(self, data: Any) -> int:
+        try:
+            return super().write(data)
+        except BaseException:
+            self._replacement.is_incomplete = True
+            raise
+
+    def close(self) -> None:
+        if self.closed:
+            return
+        try:
+            if self._replacement.has_failed():
+                self._writer = None  # nothing needs syncing
+                self._replacement.discard(self._client.connection)
+            super().close()
+            self._replacement.commit(self._client.connection)
+        finally:
+            self._replacement.discard(self._client.connection)
 
 
 def _attributes(result: FileResult | None) -> Attributes:

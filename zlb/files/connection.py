@@ -7,7 +7,9 @@ import os
 import secrets
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
 
 import zmq
 
@@ -23,6 +25,7 @@ from zlb.protocols.files.calls import FileCalls, limit_in_flight
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import ErrorReply
 
+T = TypeVar("T")
 CONNECT_NS = 5 * SECOND
 """A server that has never answered is waited for this long."""
 PATIENCE_NS = 120 * SECOND
@@ -75,15 +78,46 @@ class FileConnection:
         self, operations: Iterable[Operation], name: str | bytes | None = None
     ) -> Iterator[FileResult | None]:
         """Have several operations performed at the same time. Return their results in order."""
+        return self._pipeline(operations, self._finish, name)
+
+    def try_all(self, operations: Iterable[Operation]) -> Iterator[FileResult | OSError | None]:
+        """Like `ask_all`, but yield the error of a failed operation and continue. Raises `NoFileServer`."""
+        return self._pipeline(operations, self._try_finish, None)
+
+    @contextmanager
+    def impatient(self) -> Iterator[None]:
+        """While entered, do not wait for a server to restart."""
+        usual_ns, self.patience_ns = self.patience_ns, min(self.patience_ns, CONNECT_NS)
+        try:
+            yield
+        finally:
+            self.patience_ns = usual_ns
+
+    def _try_finish(
+        self, endpoint: Endpoint, sequence: int, name: str | bytes | None
+    ) -> FileResult | OSError | None:
+        try:
+            return self._finish(endpoint, sequence, name)
+        except NoFileServer:
+            raise
+        except OSError as error:
+            return error
+
+    def _pipeline(
+        self,
+        operations: Iterable[Operation],
+        finish: Callable[[Endpoint, int, str | bytes | None], T],
+        name: str | bytes | None,
+    ) -> Iterator[T]:
         started: deque[tuple[Endpoint, int]] = deque()
         try:
             for operation in operations:
                 started.append(self._start(operation))
                 if len(started) >= (most := limit_in_flight(operation)):
                     while len(started) > most - most // 4:  # sent together, requests wake fewer threads
-                        yield self._finish(*started.popleft(), name)
+                        yield finish(*started.popleft(), name)
             while started:
-                yield self._finish(*started.popleft(), name)
+                yield finish(*started.popleft(), name)
         finally:
             self._unwanted.extend(started)
 

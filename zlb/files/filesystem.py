@@ -5,16 +5,18 @@ fsspec finds this class by its entry point; nobody needs to import it.
 
 from __future__ import annotations
 
+import io
 import os
-import secrets
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import urlsplit
 
 from fsspec import AbstractFileSystem
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile
 
-from zlb.core import files
 from zlb.core.files import Attributes, FileKind
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.files.address import SCHEME, show_address
@@ -22,6 +24,7 @@ from zlb.files.client import FileClient
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.read_ahead import ReadAhead
 from zlb.files.stable_writer import StableWriter
+from zlb.files.transfers import retry_if_replaced
 
 KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "link"}
 BLOCK_BYTES = 4 << 20
@@ -173,9 +176,39 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> bytes:
         """Return the bytes from `start` to `end`; negative ones count from the end of the file."""
         path = self._strip_protocol(path)
-        found = self.client.stat(path)
-        begin, stop, _ = slice(start, end).indices(found.size)
-        return self.client.read(found.handle, begin, max(stop - begin, 0), path)
+
+        def read() -> bytes:
+            found = self.client.stat(path)
+            begin, stop, _ = slice(start, end).indices(found.size)
+            return self.client.read(found.handle, begin, max(stop - begin, 0), path)
+
+        return retry_if_replaced(read)
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: dict[str, Any] | None = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        """Open a file. Unlike in fsspec, a written file never outlives its compressor or text wrapper.
+
+        The garbage collector would close it later, when it can no longer tell that its writer has failed.
+        """
+        if "r" in mode:
+            return super().open(path, mode, block_size, cache_options, compression, **options)
+        text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
+        binary_mode = mode if "b" in mode else mode.replace("t", "") + "b"
+        with ExitStack() as opened:
+            file = opened.enter_context(super().open(path, binary_mode, block_size, cache_options, **options))
+            if codec := get_compression(self._strip_protocol(path), compression):
+                file = _CompressedWriter(compr[codec](file, mode=mode[0]), file)
+            if "b" not in mode:
+                file = io.TextIOWrapper(file, **text)
+            opened.pop_all()
+        return file
 
     def _open(
         self,
@@ -205,7 +238,7 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
     """An open file. A written one gets its name when it is closed, so that others see the old or the new content."""
 
     def __init__(self, fs: ZlbFileSystem, path: str, mode: str, *arguments: Any, **options: Any) -> None:
-        self._client, self._partial = fs.client, ""
+        self._client, self._replacement = fs.client, fs.client.prepare_replacement(path)
         self._writer: StableWriter | None = None
         if mode in ("rb", "ab"):
             found = fs.client.stat(path) if mode == "rb" else fs.create(path)
@@ -213,8 +246,10 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
             if mode == "rb":
                 options["size"] = found.size
                 self._ahead = ReadAhead(fs.client, found.handle, path)
-        elif mode == "xb":
-            fs.create(path, exclusive=True)
+        elif fs.auto_mkdir:
+            fs.makedirs(fs._parent(path), exist_ok=True)
+        if mode == "xb":
+            self._replacement.reserve(fs.client.connection)
         super().__init__(fs, path, mode, *arguments, **options)
 
     def seek(self, loc: int, whence: int = os.SEEK_SET) -> int:
@@ -223,13 +258,25 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
             return loc
         return int(super().seek(loc, whence))
 
+    def flush(self, force: bool = False) -> None:
+        """Send a full buffer, or with `force` finish the file. If the writer has failed, discard the new content."""
+        if force and self.mode in ("wb", "xb") and self._replacement.has_failed():
+            self.discard()
+            return
+        try:
+            super().flush(force)
+        except ValueError:  # it is closed already, and may be waiting for its transaction
+            raise
+        except BaseException:
+            self.discard()
+            raise
+
     def _fetch_range(self, start: int, end: int) -> bytes:
         return b"".join(self._ahead.read(start, end - start))
 
     def _initiate_upload(self) -> None:
         if self.mode != "ab":
-            self._partial = f"{self.fs._parent(self.path)}/.zlb-{secrets.token_hex(8)}.part"
-            self._handle = self.fs.create(self._partial, exclusive=True).handle
+            self._handle = self._replacement.begin(self._client.connection)
             self._writer = StableWriter(self._client.connection, self._handle, self.path)
 
     def _upload_chunk(self, final: bool = False) -> None:
@@ -246,20 +293,36 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
 
     def commit(self) -> None:
         """Give the new content its name."""
-        if self._partial:
-            self._client.connection.ask(
-                files.RenameFile(
-                    os.fsencode(self._partial).strip(b"/"), os.fsencode(self.path).strip(b"/"), self._handle
-                ),
-                self.path,
-            )
-            self._partial = ""
+        self._replacement.commit(self._client.connection)
 
     def discard(self) -> None:
-        """Remove the new content."""
-        if self._partial:
-            self._client.remove(self._partial)
-            self._partial = ""
+        """Remove the new content, and close the file."""
+        self.closed = True
+        self._replacement.discard(self._client.connection)
+
+
+class _CompressedWriter(io.BufferedIOBase):
+    """Closes a file together with its compressor."""
+
+    def __init__(self, compressor: Any, file: ZlbFile) -> None:
+        self._compressor, self._file = compressor, file
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._compressor, name)
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> Any:
+        return self._compressor.write(data)
+
+    def tell(self) -> Any:
+        return self._compressor.tell()
+
+    def close(self) -> None:
+        super().close()
+        with self._file:
+            self._compressor.close()
 
 
 def _describe(path: str, found: Attributes) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from hashlib import blake2b
 from pathlib import Path
 
 from zlb.core.limits import FILE_COPIES_BYTES_MAX
+from zlb.drivers.file_names import check_name
 from zlb.files.address import parse_address
 from zlb.files.client import FileClient
 from zlb.files.transfers import download
@@ -25,7 +26,7 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
     `bytes_max`. Raises `OSError` as `open` does.
     """
     _, path = parse_address(address)
-    directory = directory or _default_directory()
+    directory = directory or cache_directory() / "files"
     directory.mkdir(parents=True, exist_ok=True)
     with FileClient(address) as client:
         try:
@@ -35,7 +36,9 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
             raise
         key = f"{found.handle.server} {found.handle.number} {found.handle.generation} {found.version} {found.size}"
         name = blake2b(key.encode(), digest_size=16).hexdigest()
-        copy = directory / name / os.fsdecode(path.rstrip(b"/").rpartition(b"/")[2])
+        file_name = path.rstrip(b"/").rpartition(b"/")[2]
+        check_name(file_name)
+        copy = directory / name / os.fsdecode(file_name)
         with _lock(directory / f"lock-{name[0]}"):
             if not copy.exists():
                 copy.parent.mkdir(exist_ok=True)
@@ -47,8 +50,9 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
     return copy
 
 
-def _default_directory() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "files"
+def cache_directory() -> Path:
+    """Return the directory for data that may be deleted at any time."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb"
 
 
 @contextmanager

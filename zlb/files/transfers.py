@@ -5,30 +5,37 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from hashlib import blake2b
 from pathlib import Path
+from typing import TypeVar
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content
-from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_BYTES_MAX
+from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_ATTEMPTS_MAX, FILE_READ_BYTES_MAX
 from zlb.drivers.file_contents import write_whole
+from zlb.drivers.file_names import partial_name
 from zlb.drivers.system_calls import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
+from zlb.files.replacement import remove_leftover
 from zlb.files.stable_writer import SYNC_BYTES, StableWriter
 
+T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
 """Called with the bytes that are there, and their number in the end."""
-NO_ROOM = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
 ZEROS = bytes(FILE_READ_BYTES_MAX)
 
 
-def upload(client: FileClient, source: Path, path: bytes, on_progress: OnProgress) -> None:
-    """Copy a local file to `path`, which keeps its old content until the new one is complete. Raises `OSError`."""
+def upload(
+    client: FileClient, source: Path, path: bytes, on_progress: OnProgress, keep_time: bool = False
+) -> None:
+    """Copy a local file to `path`, which keeps its old content until the new one is complete. Raises `OSError`.
+
+    `keep_time` copies the modification time, and requires a server that has announced `SetModified`.
+    """
     with source.open("rb") as file:
         found = os.fstat(file.fileno())
         key = f"{path!r} {source.resolve()} {found.st_size} {found.st_mtime_ns}"
-        partial = os.path.dirname(path) + b"/" + _partial_name(key).encode()
+        partial = os.path.dirname(path) + b"/" + partial_name(key)
         there = client.create(partial, shown=path)
         start = min(there.size, found.st_size) // SYNC_BYTES * SYNC_BYTES  # what is before it was synced
         writer, offset = StableWriter(client.connection, there.handle, path), start
@@ -48,34 +55,65 @@ def upload(client: FileClient, source: Path, path: bytes, on_progress: OnProgres
                 client.resize(there.handle, start, path)
             writer.write_all(pieces())
             client.resize(there.handle, offset, path)
+            if keep_time:
+                client.connection.ask(files.SetModified(there.handle, found.st_mtime_ns), path)
             writer.sync()
-        except OSError as error:
-            if error.errno in NO_ROOM:  # the file will never be whole there: leave the room to others
-                client.connection.ask(files.RemoveName(partial, False, there.handle), path)
+            client.connection.ask(files.RenameFile(partial, path, there.handle), path)
+        except NoFileServer:
             raise
-        client.connection.ask(files.RenameFile(partial, path, there.handle), path)
+        except BaseException as error:
+            # An interrupted copy is kept only if the next attempt can use a part of it.
+            if isinstance(error, OSError) or min(offset, found.st_size) < SYNC_BYTES:
+                remove_leftover(client.connection, partial, there.handle)
+            raise
+
+
+def has_same_content(client: FileClient, source: Path, path: bytes) -> bool:
+    """Return whether a local and a remote file are readable and equal."""
+    try:
+        remote = client.stat(path)
+        with source.open("rb") as file:
+            pieces = client.read_pieces(remote.handle, 0, remote.size, path)
+            return all(file.read(len(piece)) == bytes(piece) for piece in pieces) and not file.read(1)
+    except (PermissionError, FileNotFoundError):
+        return False
+
+
+def retry_if_replaced(read: Callable[[], T]) -> T:
+    """Call `read`, and start over if its file is replaced or changed meanwhile."""
+    for _ in range(FILE_READ_ATTEMPTS_MAX - 1):
+        try:
+            return read()
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                raise
+    return read()
 
 
 def download(client: FileClient, path: bytes, target: Path, on_progress: OnProgress) -> None:
     """Copy the file at `path` to `target`, which keeps its old content until the copy is complete. Raises `OSError`."""
+    retry_if_replaced(lambda: _download_once(client, path, target, on_progress))
+
+
+def _download_once(client: FileClient, path: bytes, target: Path, on_progress: OnProgress) -> None:
     there = client.stat(path)
     if there.kind is not files.FileKind.FILE:
         kinds = {files.FileKind.DIRECTORY: errno.EISDIR, files.FileKind.SYMLINK: errno.ELOOP}
         number = kinds.get(there.kind, errno.ENOTSUP)
         raise os_error(number, path)
     partial = target.with_name(
-        _partial_name(f"{client.endpoint} {there.handle} {there.version} {there.size}")
+        os.fsdecode(partial_name(f"{client.endpoint} {there.handle} {there.version} {there.size}"))
     )
     try:
         _fill(client, path, there, partial, on_progress)
+        os.utime(partial, ns=(there.modified_ns, there.modified_ns))
+        partial.replace(target)
     except NoFileServer:
         raise
     except OSError as error:
         error.filename = error.filename or str(target)
         partial.unlink(missing_ok=True)  # the next attempt begins anew
         raise
-    os.utime(partial, ns=(there.modified_ns, there.modified_ns))
-    partial.replace(target)
 
 
 def _fill(client: FileClient, path: bytes, there: Attributes, partial: Path, on_progress: OnProgress) -> None:
@@ -100,8 +138,3 @@ def is_hole(data: bytes | memoryview) -> bool:
     """Return whether there are only zeros, which need no room on a disk."""
     # views are compared octet by octet
     return not data[0] and not data[-1] and bytes(data) == ZEROS[: len(data)]
-
-
-def _partial_name(key: str) -> str:
-    """Return the name of an incomplete copy, which is the same in the next attempt."""
-    return f".zlb-{blake2b(os.fsencode(key), digest_size=8).hexdigest()}.part"

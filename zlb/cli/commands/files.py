@@ -9,7 +9,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -155,17 +154,17 @@ def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
 
     If a copy breaks off, the same command goes on where it was.
     """
+    from zlb.files import copying
+
     if len(addresses) > 1 and not target.is_dir():
         raise click.UsageError(f"{target} is no directory, and several files cannot have one name")
     if not target.parent.is_dir():
         raise ZlbError(f"there is no directory {target.parent}", ExitCode.USAGE)
-    left_out = 0
-    for address in addresses:
-        with _remote(address) as (client, path):
-            name = os.fsdecode(path.rstrip(b"/").rpartition(b"/")[2])
-            to = target / name if target.is_dir() else target
-            left_out += _get(client, path, _is_directory(client.stat(path)), to, quiet)
-    _end_with(left_out)
+    with _report_skipped() as on_skip:
+        for address in addresses:
+            name = address.rstrip("/").rpartition("/")[2]
+            with _remote(address) as (client, path), _progress(name, quiet) as on_progress:
+                copying.get(client, path, target, on_progress, on_skip, into=len(addresses) > 1)
 
 
 @files.command("put")
@@ -177,15 +176,15 @@ def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
 
     Others see the old file or the whole new one. If a copy breaks off, the same command goes on where it was.
     """
-    with _remote(address) as (client, path):
+    from zlb.files import copying
+
+    with _report_skipped() as on_skip, _remote(address) as (client, path):
         into = path.endswith(b"/") or not path or _is_remote_directory(client, path)
         if len(sources) > 1 and not into:
             raise click.UsageError(f"{address} is no directory, and several files cannot have one name")
-        left_out = 0
         for source in sources:
-            name = os.fsencode(source.resolve().name)
-            left_out += _put(client, source, path.rstrip(b"/") + b"/" + name if into else path, quiet)
-        _end_with(left_out)
+            with _progress(source.name, quiet) as on_progress:
+                copying.put(client, source, path, on_progress, on_skip, into=len(sources) > 1)
 
 
 @files.command("mkdir")
@@ -281,69 +280,22 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
             raise ZlbError(f"{humanize.text(str(name))}: {why}" if name else why, ExitCode.FAILED) from None
 
 
-def _get(client: FileClient, path: bytes, is_directory: bool, target: Path, quiet: bool) -> int:
-    """Copy a file, or a directory with all in it. Return how many below it the server cannot read."""
-    from zlb.files.transfers import download
+@contextmanager
+def _report_skipped() -> Iterator[Callable[[Path, OSError | None], None]]:
+    """Print each entry that a copy skips, and fail at the end if any was skipped because of an error."""
+    failures = 0
 
-    if not is_directory:
-        with _progress(target.name, quiet) as on_progress:
-            download(client, path, target, on_progress)
-        return 0
-    target.mkdir(exist_ok=True)
-    left_out = 0
-    for entry in client.list(path):
-        below, found = target / os.fsdecode(entry.name), entry.attributes
-        if found.kind.name not in ("FILE", "DIRECTORY"):
-            _tell_left_out(below)
-            continue
-        remote = path.rstrip(b"/") + b"/" + entry.name
-        copy = partial(_get, client, remote, _is_directory(found), below, quiet)
-        left_out += _try_to_copy(below, copy, bytes)
-    return left_out
+    def on_skip(path: Path, error: OSError | None) -> None:
+        nonlocal failures
+        failures += error is not None
+        why = "a link, a pipe or a device" if error is None else _explain(error)
+        click.echo(f"left out {humanize.text(str(path))}: {why}", err=True)
 
-
-def _put(client: FileClient, source: Path, path: bytes, quiet: bool) -> int:
-    """Copy a file, or a directory with all in it. Return how many below it cannot be read here."""
-    from zlb.files.transfers import upload
-
-    if not source.is_dir():
-        with _progress(source.name, quiet) as on_progress:
-            upload(client, source, path, on_progress)
-        return 0
-    if not _is_remote_directory(client, path):
-        client.make_directory(path)
-    left_out = 0
-    for below in sorted(source.iterdir()):
-        if not below.is_file() and (below.is_symlink() or not below.is_dir()):  # such a link may lead back up
-            _tell_left_out(below)
-            continue
-        copy = partial(_put, client, below, path + b"/" + os.fsencode(below.name), quiet)
-        left_out += _try_to_copy(below, copy, str)
-    return left_out
-
-
-def _try_to_copy(path: Path, copy: Callable[[], int], named_by: type) -> int:
-    """Copy what is in a directory. If it cannot be read, say so, and return 1.
-
-    Errors of where it is read name a file by `named_by`: servers by bytes, this machine by text.
-    """
-    try:
-        return copy()
-    except OSError as error:
-        if not isinstance(error.filename, named_by):
-            raise
-        _tell_left_out(path, _explain(error))
-        return 1
-
-
-def _tell_left_out(path: Path, why: str = "a link, a pipe or a device") -> None:
-    click.echo(f"left out {humanize.text(str(path))}: {why}", err=True)
-
-
-def _end_with(left_out: int) -> None:
-    if left_out:
-        text = f"{humanize.count(left_out, 'file')} could not be read; all others are copied"
-        raise ZlbError(text, ExitCode.FAILED)
+    yield on_skip
+    if failures:
+        raise ZlbError(
+            f"{humanize.count(failures, 'file')} could not be copied; all others were", ExitCode.FAILED
+        )
 
 
 def _explain(error: OSError) -> str:

@@ -1,0 +1,293 @@
+"""Copies files and directory trees to and from a server.
+
+The source is listed completely before anything is written, one level at a time with pipelined requests. Files whose
+size and modification time match the target's are skipped. Small files travel in batches; large ones, and any that a
+batch could not carry, are copied one by one, which also yields their exact error.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.files import FileKind, SmallFile
+from zlb.core.limits import FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
+from zlb.drivers.file_names import check_name, is_partial, partial_name
+from zlb.drivers.system_calls import os_error
+from zlb.files.client import FileClient
+from zlb.files.copy_targets import TargetRecord
+from zlb.files.transfers import OnProgress, download, has_same_content, upload
+from zlb.files.trees import Batch, Entry, LocalTree, RemoteTree
+
+OnSkip = Callable[[Path, OSError | None], None]
+"""Called with the local path of an entry that is not copied, and the error; None for a link, pipe or device."""
+Level = dict[bytes, dict[bytes, Entry]]
+"""The directories of one depth and their entries. A relative path is empty or begins with a slash."""
+
+
+def get(
+    client: FileClient,
+    path: bytes,
+    target: Path,
+    on_progress: OnProgress,
+    on_skip: OnSkip,
+    into: bool = False,
+) -> None:
+    """Copy a remote file or directory to `target`, or into it if it is a directory.
+
+    A directory that the same copy created earlier is updated instead, unless `into`. Raises `OSError`, or `ZlbError`
+    (USAGE) if the target lies inside the source.
+    """
+    path = posixpath.normpath(b"/" + path.lstrip(b"/")).lstrip(b"/")
+    if (name := posixpath.basename(path)) and target.is_dir():
+        check_name(name)
+    if client.stat(path).kind is FileKind.DIRECTORY:
+        _Download(client, path, os.fsencode(target.resolve()), on_progress, on_skip).run(name, into)
+    else:
+        download(client, path, target / os.fsdecode(name) if target.is_dir() else target, on_progress)
+
+
+def put(
+    client: FileClient,
+    source: Path,
+    path: bytes,
+    on_progress: OnProgress,
+    on_skip: OnSkip,
+    into: bool = False,
+) -> None:
+    """Copy a local file or directory to a server, like `get`. A trailing slash implies `into`."""
+    name, into = os.fsencode(source.resolve().name), into or path.endswith(b"/")
+    path = path.rstrip(b"/")
+    if source.is_dir():
+        _Upload(client, os.fsencode(source.resolve()), path, on_progress, on_skip).run(name, into)
+    else:
+        into = into or RemoteTree(client).identify(path) is not None
+        upload(client, source, path + b"/" + name if into else path, on_progress)
+
+
+class _TreeCopy(ABC):
+    def __init__(
+        self, client: FileClient, source: bytes, target: bytes, on_progress: OnProgress, on_skip: OnSkip
+    ) -> None:
+        self._client, self._source, self._target = client, source, target
+        self._on_progress, self._on_skip = on_progress, on_skip
+        self._remote = RemoteTree(client)
+        self._reader, self._writer = self._trees()
+        self._pending: dict[bytes, int] = {}
+        """Sizes of the files that remain to be copied, by relative path."""
+        self._done_bytes = self._total_bytes = 0
+
+    @abstractmethod
+    def _trees(self) -> tuple[LocalTree | RemoteTree, LocalTree | RemoteTree]:
+        """Return the trees of the source and the target."""
+
+    @abstractmethod
+    def _local_path(self, relative: bytes) -> Path: ...
+
+    @abstractmethod
+    def _copy_file(self, relative: bytes) -> None:
+        """Copy one file. An unreadable source is skipped; an error at the target ends the copy."""
+
+    def run(self, name: bytes, into: bool) -> None:
+        record = TargetRecord(repr((self._client.endpoint, self._source, self._target)))
+        existing = self._writer.identify(self._target)
+        into = into or (existing is not None and not record.matches(existing))
+        if into:
+            self._target = posixpath.join(self._target, name)
+            existing = self._writer.identify(self._target)
+        levels = self._scan(self._target if existing else posixpath.dirname(self._target))
+        if not existing and into:
+            self._writer.make_directories([self._target])
+        elif not existing:
+            self._create_target(record)
+        self._plan(levels)
+        self._total_bytes = sum(self._pending.values())
+        if self._remote.has_batches:
+            self._copy_batches()
+        for relative, size in self._pending.items():
+            self._copy_file(relative)
+            self._done_bytes += size
+
+    def _create_target(self, record: TargetRecord) -> None:
+        record.save(None)
+        try:
+            self._writer.make_directories([self._target])
+        except OSError:
+            record.forget()
+            raise
+        record.save(self._writer.identify(self._target))
+
+    def _scan(self, destination: bytes) -> list[Level]:
+        """List the source. Refuse it if it contains `destination`, the first directory that will be written to."""
+        root, forbidden = self._reader.identify(self._source), self._writer.identify(destination)
+        if root is None or forbidden is None:
+            raise os_error(errno.ENOENT, self._source if root is None else self._target)
+        levels: list[Level] = []
+        inodes = {b"": root[0]}
+        while inodes:
+            level: Level = {}
+            listings = self._reader.list_all([self._source + relative for relative in inodes])
+            for (relative, inode), listing in zip(inodes.items(), listings, strict=True):
+                if inode == forbidden[0]:
+                    self._refuse_same(self._source + relative, destination)
+                if not isinstance(listing, OSError):
+                    level[relative] = dict(self._select(relative, listing))
+                elif relative:
+                    self._on_skip(self._local_path(relative), listing)
+                else:
+                    raise listing
+            levels.append(level)
+            inodes = {
+                parent + b"/" + name: entry.inode
+                for parent, entries in level.items()
+                for name, entry in entries.items()
+                if entry.kind is FileKind.DIRECTORY
+            }
+        return levels
+
+    def _refuse_same(self, source: bytes, destination: bytes) -> None:
+        """Equal inodes prove nothing between machines, so create a file on one side and look on the other."""
+        name = b"/" + partial_name()
+        with self._writer.probe(destination + name):
+            if self._reader.exists(source + name):
+                raise ZlbError(
+                    f"cannot copy the directory {os.fsdecode(self._source or b'/')!r} into itself",
+                    ExitCode.USAGE,
+                )
+
+    def _select(self, parent: bytes, listing: dict[bytes, Entry]) -> Iterator[tuple[bytes, Entry]]:
+        room = FILE_PATH_BYTES_MAX - max(len(self._source), len(self._target)) - len(parent)
+        for name, entry in listing.items():
+            if entry.kind not in (FileKind.FILE, FileKind.DIRECTORY):
+                self._on_skip(self._local_path(parent + b"/" + name), None)
+            elif len(name) >= room:
+                self._on_skip(self._local_path(parent + b"/" + name), os_error(errno.ENAMETOOLONG))
+            elif not is_partial(name):
+                yield name, entry
+
+    def _plan(self, levels: list[Level]) -> None:
+        """Create the missing directories, and find the files to copy."""
+        probe = partial_name(repr(self._target))
+        with self._writer.probe(self._target + b"/" + probe):
+            ignores_case = self._writer.exists(self._target + b"/" + probe.upper())
+        existing, created = [b""], list[bytes]()
+        for level in levels:
+            listings = self._writer.list_all([self._target + relative for relative in existing])
+            targets = dict(zip(existing, listings, strict=True)) | {relative: {} for relative in created}
+            existing, created = [], []
+            for parent, present in targets.items():
+                if isinstance(present, OSError):
+                    raise present
+                for relative, entry, old in self._pair(parent, level.get(parent, {}), present, ignores_case):
+                    if entry.kind is FileKind.DIRECTORY:
+                        (existing if old else created).append(relative)
+                    elif old is None or not self._is_current(relative, entry, old):
+                        self._pending[relative] = entry.size
+            self._writer.make_directories([self._target + relative for relative in created])
+
+    def _pair(
+        self, parent: bytes, entries: dict[bytes, Entry], present: dict[bytes, Entry], ignores_case: bool
+    ) -> Iterator[tuple[bytes, Entry, Entry | None]]:
+        """Yield each entry that the target directory can safely take, and what has its name there."""
+        siblings = set[str]() if ignores_case else None
+        for name, entry in entries.items():
+            relative, old = parent + b"/" + name, present.get(name)
+            try:
+                check_name(name, siblings)
+            except OSError as error:
+                self._on_skip(self._local_path(relative), error)
+                continue
+            if old and (old.kind is FileKind.DIRECTORY) != (entry.kind is FileKind.DIRECTORY):
+                # This includes a link to a directory, which could lead out of the target.
+                number = errno.EISDIR if old.kind is FileKind.DIRECTORY else errno.ENOTDIR
+                self._on_skip(self._local_path(relative), os_error(number))
+            else:
+                yield relative, entry, old
+
+    def _is_current(self, relative: bytes, entry: Entry, old: Entry) -> bool:
+        return (old.kind, old.size, old.modified_ns) == (entry.kind, entry.size, entry.modified_ns)
+
+    def _make_batches(self) -> list[Batch]:
+        batches: list[Batch] = []
+        room, prefix = 0, max(len(self._source), len(self._target))
+        for relative, size in self._pending.items():
+            cost = size + prefix + len(relative)
+            if cost <= FILE_PIECE_BYTES:
+                if cost > room or len(batches[-1]) == FILE_BATCH_MAX:
+                    batches.append([])
+                    room = FILE_PIECE_BYTES
+                batches[-1].append((self._source + relative, size))
+                room -= cost
+        return batches
+
+    def _copy_batches(self) -> None:
+        in_flight: deque[list[bytes]] = deque()
+
+        def read() -> Iterator[list[SmallFile]]:
+            for batch in self._reader.read_batches(self._make_batches()):
+                # Only validated paths are pending, whatever a server returns.
+                wanted = {
+                    relative: file
+                    for file in batch
+                    if (relative := file.path.removeprefix(self._source)) in self._pending
+                }
+                in_flight.append(list(wanted))
+                yield [
+                    SmallFile(self._target + path, file.data, file.modified_ns)
+                    for path, file in wanted.items()
+                ]
+
+        for is_written in self._writer.write_batches(read()):
+            paths = in_flight.popleft()
+            if is_written:
+                self._done_bytes += sum(map(self._pending.pop, paths))
+                self._report(0, 0)
+
+    def _report(self, file_done: int, _file_size: int) -> None:
+        if done := self._done_bytes + file_done:
+            self._on_progress(done, max(done, self._total_bytes))
+
+
+class _Download(_TreeCopy):
+    def _trees(self) -> tuple[RemoteTree, LocalTree]:
+        return self._remote, LocalTree()
+
+    def _local_path(self, relative: bytes) -> Path:
+        return Path(os.fsdecode(self._target + relative))
+
+    def _copy_file(self, relative: bytes) -> None:
+        try:
+            download(self._client, self._source + relative, self._local_path(relative), self._report)
+        except OSError as error:
+            if not isinstance(error.filename, bytes):
+                raise
+            self._on_skip(self._local_path(relative), error)
+
+
+class _Upload(_TreeCopy):
+    def _trees(self) -> tuple[LocalTree, RemoteTree]:
+        return LocalTree(), self._remote
+
+    def _local_path(self, relative: bytes) -> Path:
+        return Path(os.fsdecode(self._source + relative))
+
+    def _is_current(self, relative: bytes, entry: Entry, old: Entry) -> bool:
+        if self._remote.has_batches or (old.kind, old.size) != (entry.kind, entry.size):
+            return super()._is_current(relative, entry, old)
+        # This server cannot set modification times.
+        return has_same_content(self._client, self._local_path(relative), self._target + relative)
+
+    def _copy_file(self, relative: bytes) -> None:
+        source = self._local_path(relative)
+        try:
+            upload(self._client, source, self._target + relative, self._report, self._remote.has_batches)
+        except OSError as error:
+            if not isinstance(error.filename, str):
+                raise
+            self._on_skip(source, error)

@@ -1,0 +1,174 @@
+"""Local and remote directory trees behind one interface, so that one algorithm copies in both directions."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from zlb.core import files
+from zlb.core.files import Attributes, FileBatch, FileKind, Listing, SmallFile
+from zlb.core.limits import LISTING_ENTRIES_MAX
+from zlb.drivers.file_batches import read_small_file, write_partial
+from zlb.drivers.file_contents import KINDS
+from zlb.drivers.file_names import partial_name
+from zlb.drivers.system_calls import birth_time_ns
+from zlb.files.client import FileClient
+from zlb.files.replacement import remove_leftover
+
+Batch = list[tuple[bytes, int]]
+"""Paths and sizes of small files that fit in one message."""
+
+
+class Entry(NamedTuple):
+    """What a copy needs to know about a file or directory."""
+
+    kind: FileKind
+    size: int
+    modified_ns: int
+    inode: int
+
+
+class LocalTree:
+    """This machine's files. Errors name paths as `str`; those of a server name them as `bytes`."""
+
+    def identify(self, path: bytes) -> tuple[int, int] | None:
+        """Return the inode and birth time of a directory, or None if `path` is not one."""
+        if not os.path.isdir(path):
+            return None
+        return os.stat(path).st_ino, birth_time_ns(-1, os.path.realpath(path))
+
+    def exists(self, path: bytes) -> bool:
+        """Return whether anything has that name."""
+        return os.path.lexists(path)
+
+    @contextmanager
+    def probe(self, path: bytes) -> Iterator[None]:
+        """Keep an empty file at `path` while entered."""
+        os.close(os.open(os.fsdecode(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+        try:
+            yield
+        finally:
+            with suppress(FileNotFoundError):  # a concurrent copy has removed it
+                os.unlink(path)
+
+    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, Entry] | OSError]:
+        """Yield each directory's entries. Only links to files are followed: others could form a cycle."""
+        for path in paths:
+            entries = {}
+            try:
+                with os.scandir(path) as listing:
+                    for item in listing:
+                        with suppress(FileNotFoundError):  # removed since
+                            found = item.stat(follow_symlinks=item.is_symlink() and os.path.isfile(item))
+                            kind = KINDS.get(stat.S_IFMT(found.st_mode), FileKind.OTHER)
+                            entries[item.name] = Entry(kind, found.st_size, found.st_mtime_ns, found.st_ino)
+            except OSError as error:
+                yield OSError(error.errno, error.strerror, os.fsdecode(path))
+            else:
+                yield dict(sorted(entries.items()))
+
+    def make_directories(self, paths: list[bytes]) -> None:
+        """Create directories whose parents exist."""
+        for path in paths:
+            os.mkdir(os.fsdecode(path))
+
+    def read_batches(self, batches: Iterable[Batch]) -> Iterator[Iterable[SmallFile]]:
+        """Yield the files of each batch, without those that have changed or cannot be read."""
+        for batch in batches:
+            yield [
+                SmallFile(path, *content) for path, size in batch if (content := read_small_file(path, size))
+            ]
+
+    def write_batches(self, batches: Iterable[list[SmallFile]]) -> Iterator[bool]:
+        """Replace each file atomically. Yield whether each batch was written."""
+        for batch in batches:
+            for file in batch:
+                parent, slash, name = file.path.rpartition(b"/")
+                partial = parent + slash + partial_name(f"{name!r} {len(file.data)} {file.modified_ns}")
+                try:
+                    write_partial(partial, file)
+                    os.replace(partial, file.path)
+                except BaseException as error:
+                    with suppress(OSError):  # it may not have been created
+                        os.unlink(partial)
+                    if isinstance(error, OSError):
+                        error.filename = os.fsdecode(file.path)
+                    raise
+            yield True
+
+
+class RemoteTree:
+    """A server's files. Requests are pipelined."""
+
+    def __init__(self, client: FileClient) -> None:
+        self._client = client
+        self.has_batches = False
+        """Whether a listing has announced `ReadFiles`, `WriteFiles` and `SetModified`."""
+
+    def identify(self, path: bytes) -> tuple[int, int] | None:
+        """Return the inode and birth time of a directory, or None if `path` is not one."""
+        found = self._find(path)
+        if found is None or found.kind is not FileKind.DIRECTORY:
+            return None
+        return found.handle.number, found.handle.generation
+
+    def exists(self, path: bytes) -> bool:
+        """Return whether anything has that name."""
+        return self._find(path) is not None
+
+    @contextmanager
+    def probe(self, path: bytes) -> Iterator[None]:
+        """Keep an empty file at `path` while entered."""
+        handle = self._client.create(path, shown=path.rpartition(b"/")[0]).handle
+        try:
+            yield
+        finally:
+            remove_leftover(self._client.connection, path, handle)
+
+    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, Entry] | OSError]:
+        """Yield each directory's entries. The caller has to validate their names."""
+        requests = (files.ListDirectory(path, b"", LISTING_ENTRIES_MAX) for path in paths)
+        for path, listing in zip(paths, self._client.connection.try_all(requests), strict=True):
+            if isinstance(listing, OSError):
+                listing.filename = path
+                yield listing
+                continue
+            assert isinstance(listing, Listing)
+            self.has_batches = listing.batches
+            items = list(listing.entries)
+            if listing.more:
+                items += self._client.list(path, after=items[-1].name if items else b"")
+            yield {item.name: _to_entry(item.attributes) for item in items}
+
+    def make_directories(self, paths: list[bytes]) -> None:
+        """Create directories whose parents exist."""
+        results = self._client.connection.try_all(map(files.MakeDirectory, paths))
+        for path, result in zip(paths, results, strict=True):
+            if isinstance(result, OSError) and not self.identify(path):  # a restarted server may have made it
+                result.filename = path
+                raise result
+
+    def read_batches(self, batches: Iterable[Batch]) -> Iterator[Iterable[SmallFile]]:
+        """Yield the files of each batch, without those that have changed or cannot be read."""
+        for result in self._client.connection.try_all(files.ReadFiles(tuple(batch)) for batch in batches):
+            yield result.files if isinstance(result, FileBatch) else ()
+
+    def write_batches(self, batches: Iterable[list[SmallFile]]) -> Iterator[bool]:
+        """Replace each file atomically. Yield whether each batch was written."""
+        requests = (files.WriteFiles(tuple(batch), secrets.randbits(63)) for batch in batches)
+        for result in self._client.connection.try_all(requests):
+            yield not isinstance(result, OSError)
+
+    def _find(self, path: bytes) -> Attributes | None:
+        try:
+            return self._client.stat(path)
+        except FileNotFoundError:
+            return None
+
+
+def _to_entry(found: Attributes) -> Entry:
+    return Entry(found.kind, found.size, found.modified_ns, found.handle.number)
