@@ -277,6 +277,12 @@ FILE_NAME_BYTES_MAX = 255
 """One name of a path."""
 LISTING_ENTRIES_MAX = 2_000
 """Entries of a directory in one answer: with the longest names 0.7 MB."""
+FILE_BATCH_MAX = 1_000
+"""Small files in one request: a server handles them well before its client takes it for silent."""
+FILE_READ_ATTEMPTS_MAX = 10
+"""A download starts over when its file changes, but must end if the file changes all the time."""
+COPY_TARGETS_MAX = 1_000
+"""Directory copies whose target is remembered so that they can resume; each takes a disk block."""
 FILE_REQUESTS_MAX = 2_048
 """Requests that a file server works on at the same time: `DRAIN_MAX` come at once. More are dropped, and come again."""
 FILE_READING_BYTES_MAX = 2 * FILE_READ_BYTES_MAX
