@@ -89,7 +89,15 @@ def _prepare_for_peers(
 
     peers, coordinator = options.peers, replace(options.coordinator, remembers=True)
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
-    bus = open_bus(draw_node_id("c"), zmq.Context.instance(), peers, publish=publish, state_dir=state.path)
+    insecure = publish is None and not _is_task(job)
+    bus = open_bus(
+        draw_node_id("c"),
+        zmq.Context.instance(),
+        peers,
+        publish=publish,
+        state_dir=state.path,
+        insecure=insecure,
+    )
     node = Submitter(
         bus.me,
         time.time_ns(),

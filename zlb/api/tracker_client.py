@@ -76,7 +76,7 @@ class Trackers:
         self.linked = False
         """Whether any has ever answered."""
         self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
-        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), endpoints)
+        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), endpoints, insecure=True)
         self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
         self._reactor = Reactor(self._client, bus, self._on_event)
         self._thread = ReactorThread(self._reactor, "trackers")
