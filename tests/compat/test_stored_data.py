@@ -1,0 +1,235 @@
+"""Data of earlier releases (see make_fixture.sh) opens whole, and data of later ones is refused and left unchanged."""
+
+import json
+import signal
+import sqlite3
+import subprocess
+import sys
+import tarfile
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+
+import msgspec
+import pytest
+from click.testing import CliRunner, Result
+
+from zlb.api.feed_records import FeedRecord
+from zlb.api.grid_membership import find_grid
+from zlb.cli.main import zlb
+from zlb.core import files
+from zlb.core.formats import NewerFormat
+from zlb.core.replica import EntryKind
+from zlb.core.work import Contacts, Rate
+from zlb.drivers.numbered_files import NumberedFiles
+from zlb.drivers.raft_store import Store
+from zlb.drivers.state_dir import State
+from zlb.protocols.files.directory_format import Directory, DirectoryEntry, pack_entry
+from zlb.protocols.membership.invitation_text import read_invitation
+from zlb.protocols.raft.sessions import Sessions
+from zlb.protocols.tracker.registry import Registry
+from zlb.sim.scenarios.recorded_run import read_run
+
+RELEASES = Path(__file__).with_name("releases")
+TRACKER = "tcp://127.0.0.1:7101"
+CLUSTER = "zlb"
+first_release = pytest.mark.parametrize("data", ["1415f22"], indirect=True)
+second_release = pytest.mark.parametrize("data", ["6cafd2f"], indirect=True)
+
+
+@pytest.fixture(params=sorted(path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")))
+def data(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Unpack a release's data into the working directory."""
+    with tarfile.open(RELEASES / f"{request.param}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ZLB_STATE_DIR", str(tmp_path / "state"))
+    return tmp_path
+
+
+def run(command: str) -> Result:
+    return CliRunner().invoke(zlb, command, catch_exceptions=False)
+
+
+def read_tree(root: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
+
+
+def assert_tracker_is_whole(data: Path, adopt: bool) -> None:
+    with closing(Store(data / "tracker", CLUSTER, "a", adopt=adopt)) as store:
+        saved = store.load()
+    sessions = Sessions(registry := Registry())
+    sessions.restore(saved.snapshot.data)
+    for index, entry in enumerate(saved.entries, saved.first):
+        if index > saved.snapshot[0] and entry.kind is EntryKind.COMMAND:
+            sessions.apply(entry.time_ns, entry.data)
+    listed = map(json.loads, (data / "jobs").read_text().splitlines())
+    assert {job: (entry.spec.name, entry.status, entry.priority) for job, entry in registry.jobs.items()} == {
+        job["job"]: (job["name"], job["status"], job["priority"]) for job in listed
+    }
+    hits = {entry.spec.name: entry.hits for entry in registry.jobs.values()}
+    for name in ("in-snapshot", "in-log"):
+        printed = set((data / f"{name}.hits").read_text().splitlines())
+        assert {f"{n}\t{digest.hex()}" for n, digest in hits[name].items()} == printed
+
+
+def test_a_tracker_keeps_its_jobs_and_hits(data: Path) -> None:
+    assert_tracker_is_whole(data, adopt=True)  # unpacking made a copy
+    assert_tracker_is_whole(data, adopt=False)
+
+
+KILLED_AT_STATEMENT = """
+import os, signal, sqlite3, sys
+from pathlib import Path
+from zlb.drivers.raft_store import Store
+
+statements, connect = [], sqlite3.connect
+def trace(statement):
+    if statements or statement.startswith("BEGIN"):
+        statements.append(statement)
+    if len(statements) == int(sys.argv[2]):
+        os.kill(os.getpid(), signal.SIGKILL)
+def connect_traced(*args, **kwargs):
+    db = connect(*args, **kwargs)
+    db.set_trace_callback(trace)
+    return db
+sqlite3.connect = connect_traced
+Store(Path("tracker"), sys.argv[1], "a").close()
+"""
+
+
+@pytest.mark.slow
+def test_the_migration_of_a_remounted_tracker_survives_a_kill_at_any_statement(data: Path) -> None:
+    log = data / "tracker/log.sqlite3"
+    with closing(sqlite3.connect(log, isolation_level=None)) as db:  # as if it had been written here, on XFS
+        db.execute("UPDATE owner SET device = '1', filesystem = '1', inode = ?", [str(log.stat().st_ino)])
+    original = read_tree(log.parent)
+    for statement in count(1):
+        for path, content in original.items():
+            path.write_bytes(content)
+        child = subprocess.run(
+            [sys.executable, "-c", KILLED_AT_STATEMENT, CLUSTER, str(statement)], check=False
+        )
+        assert_tracker_is_whole(data, adopt=False)
+        if child.returncode != -signal.SIGKILL:
+            break
+    assert child.returncode == 0 and statement > 1
+
+
+def test_a_peer_keeps_its_state(data: Path) -> None:
+    name = (data / "state/identity-0").read_text().split()[0]
+    with State(data / "state", [TRACKER]) as state:
+        assert state.claim_identity().node == name
+        assert state.rates()["sha256"] > 0
+        assert [standing.node for standing in state.standings()] == [name]
+        assert state.contacts().trackers == (TRACKER,)
+    assert json.loads((data / "state/format.json").read_text()) == {"format": 1}
+
+
+@first_release
+def test_the_first_release_listed_coordinators_as_peers(data: Path) -> None:
+    (path,) = data.glob("state/contacts-*")
+    path.write_text(json.dumps({"trackers": [TRACKER], "peers": ["tcp://127.0.0.1:1"]}))
+    assert State(data / "state", [TRACKER]).contacts() == Contacts((TRACKER,), ("tcp://127.0.0.1:1",))
+
+
+def test_a_certificate_verifies_with_the_stored_key(data: Path) -> None:
+    key = json.loads((data / "certificate").read_text().splitlines()[0])["key"]
+    assert key in run("keys show").stdout
+    assert run(f"verify certificate --key {key}").exit_code == 0
+
+
+@first_release
+def test_judge_reads_a_history(data: Path) -> None:
+    result = run("tracker judge history")
+    assert result.stdout == f"{len((data / 'history').read_text().splitlines())} operations: linearizable\n"
+    assert "deprecated" in result.stderr
+
+
+@second_release
+def test_a_grid_keeps_its_members_and_invitations(data: Path) -> None:
+    assert json.loads(run("grid members --json --state-dir grid").stdout)["name"] == "owner"
+    assert read_invitation((data / "invitation").read_text()).grid == find_grid(data / "grid").record.grid
+
+
+@second_release
+def test_feed_records_and_recorded_runs_open(data: Path) -> None:
+    assert FeedRecord("prices", data / "state").read()[1] == "tcp://127.0.0.1:7002"
+    assert sorted(read_run((data / "run").read_text().splitlines()).done) == [1, 2]
+
+
+@second_release
+def test_numbered_files_keep_their_names_and_content(data: Path) -> None:
+    with closing(NumberedFiles(data / "blocks")) as storage:
+
+        def read(handle: files.Handle) -> bytes:
+            return bytes(storage.perform(files.ReadFile(handle, 0, 1 << 16)).data)
+
+        root = storage.perform(files.Lookup(b"")).handle
+        entry = Directory(root, [read(root)]).entries[b"certificate"]
+        assert read(entry.handle) == (data / "certificate").read_bytes()
+
+
+def test_snapshots_keep_the_shape_that_old_trackers_require() -> None:
+    _, _, registry = msgspec.msgpack.decode(Sessions(Registry()).snapshot())
+    assert msgspec.msgpack.decode(registry) == [0, 0, {}, {}, {}, {}, {}, "", {}, {}]
+
+
+@pytest.mark.slow
+@second_release
+@pytest.mark.parametrize(
+    ("file", "command"),
+    [
+        ("state/format.json", "peer --listen tcp://127.0.0.1:*"),
+        ("state/format.json", "submit -d 1 -r :10"),
+        ("state/format.json", "keys show"),
+        ("state/format.json", "feed publish prices --command true"),
+        ("grid/grid.json", "grid invite --state-dir grid"),
+        ("grid/members.json", "grid invite --state-dir grid"),
+        ("blocks/format.json", "files serve-blocks blocks"),
+        ("run", "sim balance --replay run"),
+        ("history", "tracker judge history"),
+    ],
+)
+def test_newer_data_is_refused_and_left_unchanged(data: Path, file: str, command: str) -> None:
+    (data / file).write_text('{"format": 99, "unknown": []}\n')
+    before = read_tree(data)
+    result = subprocess.run(
+        [sys.executable, "-m", "zlb", *command.split()],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert result.returncode == 2 and "format 99" in result.stderr and "upgrade zlb" in result.stderr
+    assert read_tree(data) == before
+
+
+def test_a_newer_tracker_directory_keeps_even_its_wal(data: Path) -> None:
+    with (data / "tracker/log.sqlite3").open("r+b") as file:
+        file.seek(60)  # user_version
+        file.write((99).to_bytes(4))
+    before = read_tree(data)
+    with pytest.raises(NewerFormat, match="tracker directory format 99"):
+        Store(data / "tracker", CLUSTER, "a", adopt=True)
+    assert read_tree(data) == before
+
+
+def test_a_newer_snapshot_is_refused() -> None:
+    with pytest.raises(NewerFormat, match="snapshot format 99"):
+        Registry().restore(msgspec.msgpack.encode({"format": 99, "jobs": []}))
+
+
+def test_a_newer_directory_entry_is_not_mistaken_for_a_free_sector() -> None:
+    handle = files.Handle(1, 1, 1)
+    sector = pack_entry(DirectoryEntry(b"x" * 255, files.FileKind.FILE, handle))
+    with pytest.raises(NewerFormat, match="entry format 99"):
+        Directory(handle, [bytes(4) + sector[4:-1] + bytes([99])])
+
+
+def test_a_running_process_stops_writing_to_a_converted_state_directory(tmp_path: Path) -> None:
+    with State(tmp_path) as state:
+        (tmp_path / "format.json").write_text('{"format": 99}')
+        state.save([Rate("sha256", 1.0)])
+    assert [path.name for path in tmp_path.iterdir()] == ["format.json"]
