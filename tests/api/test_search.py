@@ -111,7 +111,7 @@ def test_trackers_keep_jobs_and_know_peers_that_run_functions(start_node, start_
     peer = start_peer("--slots", "1", "--tracker", tracker.endpoint)
     with zlb.Grid(tracker.endpoint) as grid:
         assert grid.submit(abs, -1).result(DEADLINE_S) == 1
-        job = grid.search("sha256", range(2**22), until="lowest", difficulty=20, name="mine")
+        job = grid.search("sha256", range(2**64), until="lowest", difficulty=20, name="mine")
         assert [hit.n for hit in job.result(DEADLINE_S)] == [LOWEST]
         assert [hit.n for hit in grid.job(job.id).result(DEADLINE_S)] == [LOWEST]
         assert [one.name for one in grid.peers()] == [peer.node]
@@ -130,3 +130,23 @@ def test_without_a_name_the_grid_is_that_of_the_environment_or_this_machine(
     with zlb.Grid(state_dir=tmp_path) as stranger:  # whom the peer refuses
         future = stranger.submit(abs, -1)
         assert (future.result(DEADLINE_S), future.where) == (1, "")
+
+
+@pytest.mark.parametrize("until", ["first", "lowest", "all", 3])
+def test_a_finished_checkpoint_gives_the_same_hits_without_any_peer(
+    grid, state_dir, tmp_path, until, monkeypatch
+):
+    options = {"until": until, "checkpoint": tmp_path / "c"}
+    hits = grid.search("sha256", range(10_000), difficulty=10, prefix=b"a", **options).result(DEADLINE_S)
+    monkeypatch.setenv("ZLB_PEERS", f"ipc://{tmp_path}/p")
+    with zlb.Grid(state_dir=state_dir) as empty:
+        again = empty.search("sha256", range(10_000), prefix=b"a", difficulty=10, **options)
+    assert again.result(DEADLINE_S) == hits != []
+    with pytest.raises(ValueError, match="another search"):
+        grid.search("sha256", range(10_000), difficulty=11, **options)
+
+
+def test_map_reads_a_range_too_long_for_len(grid):
+    results = grid.map(abs, range(2**64))
+    assert [next(results), next(results)] == [0, 1]
+    results.close()

@@ -1,5 +1,6 @@
 """`zlb submit --tracker`, on a registry in this process: what is put into the log, and how it is followed."""
 
+import hashlib
 import json
 import signal
 from collections.abc import Callable
@@ -230,7 +231,8 @@ def test_the_plan_as_json(call: Call, tracked: Any) -> None:
         ("--tracker ipc://t --priority -1", "'-1' is not a number from 0 to 9"),
         (f"--tracker ipc://t --name {'x' * 513}", "--name is too long: 512 characters at most"),
         ("--tracker ipc://t --name \x1b[31m", "contains characters that cannot be printed"),
-        ("--tracker ipc://t -e u64le -r 0:2^64", "--range: a job at trackers has fewer than 2**64 integers"),
+        ("--tracker ipc://t -e u64le -r 0:2^64 -d 0", "needs fewer than 2**64 integers"),
+        ("--tracker ipc://t --checkpoint c", "--checkpoint and --tracker cannot be combined"),
         ("--tracker nonsense", "is no endpoint"),
     ],
 )
@@ -279,3 +281,12 @@ def test_without_peers_that_answer_or_if_it_is_to_outlive_us_there_is_no_job(
 def test_peers_are_remembered_from_a_job_at_trackers(call: Call, tracked: Any, tmp_path: Path) -> None:
     assert call("submit", "-d", "20", *AT).exit_code == 0
     assert State(tmp_path, [Endpoint("ipc://t")]).find_peers() == ("tcp://127.0.0.1:7001",)
+
+
+def test_counts_of_2_to_the_64_fit_and_no_hit_is_left_out(call, tracked) -> None:
+    last = 2**64 - 1
+    digest = hashlib.sha256(str(last).encode()).hexdigest()
+    arguments = f"submit --tracker ipc://t --detach -r :2^64 -n 2^64 --chunk 2^64 --digest {digest}"
+    assert call(*arguments.split()).exit_code == 0
+    (entry,) = tracked.registry.jobs.values()
+    assert entry.spec.spans == ((0, last - 1), (last, 1))

@@ -196,6 +196,7 @@ class Grid(Executor):
         verify: str | None = None,
         timeout: float | None = None,
         name: str = "",
+        checkpoint: str | Path | None = None,
         **params: object,
     ) -> Job:
         """Find integers that a kernel takes for hits: `grid.search("sha256", range(2**32), difficulty=24)`.
@@ -207,6 +208,7 @@ class Grid(Executor):
 
         The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`.
         `verify` says how results of others are checked (docs/checking.md), `params` are the kernel's (docs/kernels.md).
+        Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for what makes no sense.
         """
         from zlb.api.search import Wish, choose_rule, start_search
@@ -217,8 +219,8 @@ class Grid(Executor):
             raise ValueError(f"{name_of(kernel)} is no kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)
         if words is not None:
-            if numbers is not None or verify is not None or name:
-                raise ValueError("words cannot be combined with numbers, verify or name")
+            if numbers is not None or verify is not None or name or checkpoint is not None:
+                raise ValueError("words cannot be combined with numbers, verify, name or checkpoint")
             from zlb.api.word_search import WordJob, start_word_search
 
             return WordJob(
@@ -226,7 +228,13 @@ class Grid(Executor):
             )
         if numbers is None:
             raise ValueError("what is searched? Give a range of integers, or words=FILE")
-        wish = Wish(rules.verify, rules.timeout, rules.priority, name)
+        wish = Wish(
+            rules.verify,
+            rules.timeout,
+            rules.priority,
+            name,
+            None if checkpoint is None else Path(checkpoint),
+        )
         return start_search(self._find_place(), kernel, numbers, until, wish, params)
 
     def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere

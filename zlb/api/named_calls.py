@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +11,7 @@ from zlb.api.future import Future
 from zlb.api.place import Place
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
+from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
     from zlb.api.task_job import TaskJob
@@ -54,6 +56,8 @@ def start_task(
     if not count:
         ended = JobEnded(JobId(""), "complete", "", 0, 0, 0, 0, 0, ())
         return TaskJob(ended.job, 0, lambda on_event, stop: ended)
+    if timeout is not None:  # as in `Executor.map`, any number is valid
+        timeout = min(max(timeout, 1 / SECOND), threading.TIMEOUT_MAX)
     wish = Wish(options.verify, timeout, options.priority, "")
     return start_search(place, f"task:{name}", range(count), "all", wish, params, TaskJob)
 

@@ -22,6 +22,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.state_dir import State, new_identity
+from zlb.protocols.scheduling.checkpoints import ResumedState
 
 ENGINE_SLICE_NS = 500 * MS
 """Of searches on somebody else's engine, where a call may take 10 ms beside its work."""
@@ -39,6 +40,7 @@ class SubmitterOptions(Struct, frozen=True):
     coordinator: CoordinatorConfig = field(default_factory=CoordinatorConfig)
     timeout_ns: int | None = None
     engine: object = None
+    resumed: ResumedState = field(default_factory=ResumedState)
 
 
 def run_submitter(
@@ -108,7 +110,9 @@ def _prepare_for_peers(
         SubmitterConfig(coordinator=coordinator, timeout_ns=options.timeout_ns),
         random.SystemRandom(),  # test samples must not be guessed
         {standing.node: read_standing(standing) for standing in state.standings()},
+        options.resumed,
     )
+    node.coordinator.emits_snapshots = True
     return Reactor(node, bus, watch, save=state.save)
 
 
@@ -128,8 +132,15 @@ def _prepare_alone(
     worker = Worker(me, incarnation, config, itertools.count(1))
     worker.rates.update(state.rates())
     coordinator = Coordinator(
-        draw_node_id("c"), incarnation, job, oracle, options.coordinator, random.SystemRandom()
+        draw_node_id("c"),
+        incarnation,
+        job,
+        oracle,
+        options.coordinator,
+        random.SystemRandom(),
+        resumed=options.resumed,
     )
+    coordinator.emits_snapshots = True
     node = LocalSearch(coordinator, worker, options.timeout_ns)
     return Reactor(node, None, watch, _choose_executor(slots, options.engine, _is_task(job)), state.save)
 

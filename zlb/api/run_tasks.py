@@ -15,7 +15,7 @@ from zlb.api.stop_token import StopToken
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Event, NeighbourRefused, TaskEnded
 from zlb.core.ids import Endpoint
-from zlb.core.limits import SECOND
+from zlb.core.limits import COUNT_MAX, SECOND
 from zlb.core.work import Task
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
@@ -36,6 +36,10 @@ def run_tasks(
     `on_event` gets a `TaskEnded` for each, in the order they end. Without `explore` only these peers are given tasks,
     which they share with others. Raise `ZlbError` (UNREACHABLE) when no peer answers.
     """
+    for task in tasks:
+        if max(task.search.stop - task.search.start, task.cost_ns) > COUNT_MAX:
+            why = "the size of its range and its cost in ns must be below 2**64"
+            raise ZlbError(f"task {task.id.rpartition('/')[2]}: {why}", ExitCode.USAGE)
     bus = open_bus(draw_node_id("t"), zmq.Context.instance(), peers)
     left = {task.id for task in tasks}
     refusals: list[str] = []

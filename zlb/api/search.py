@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from zlb.api.checkpoint_file import SearchCheckpoint
 from zlb.api.job import Job, explain
 from zlb.api.job_follower import JobFollower, describe
 from zlb.api.place import Place
@@ -14,13 +16,13 @@ from zlb.api.result_checker import make_oracle
 from zlb.api.run_submitter import SubmitterOptions, run_submitter
 from zlb.api.stop_token import StopToken
 from zlb.api.task_job import TaskJob
-from zlb.api.tracker_client import Trackers, describe_job
+from zlb.api.tracker_client import Trackers, describe_job, require_fit
 from zlb.core import work
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.errors import ZlbError
 from zlb.core.events import Event, JobEnded, JobWaits
 from zlb.core.ids import Endpoint, JobId
-from zlb.core.limits import COPIES_MAX, HITS_PER_JOB_MAX, INTEGERS_MAX, SECOND
+from zlb.core.limits import COPIES_MAX, COUNT_MAX, HITS_PER_JOB_MAX, INTEGERS_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.work import TASK_FAMILY, StopRule
 from zlb.drivers.random_names import draw_job_id
 from zlb.drivers.state_dir import State
@@ -29,6 +31,8 @@ from zlb.protocols.tracker.queries import JobLine
 from zlb.wire import values
 
 J = TypeVar("J", bound=Job)
+MISS_TRIES = 64
+"""Finds an integer that is not a hit even at a difficulty of one bit."""
 
 
 class Wish(NamedTuple):
@@ -38,6 +42,7 @@ class Wish(NamedTuple):
     timeout: float | None
     priority: int
     name: str
+    checkpoint: Path | None = None
 
 
 def start_search(
@@ -65,18 +70,28 @@ def start_search(
     checks = choose_checks(wish.verify, kernel)
     job_id = draw_job_id()
     job = work.SearchJob(job_id, name, values.pack(params), (span,), rule, hits_wanted)
+    oracle = make_oracle(kernel, params)
     if place.trackers:
+        if wish.checkpoint is not None:
+            raise ValueError(
+                "checkpoint is for searches without a tracker: trackers keep the progress themselves"
+            )
+        if not isinstance(wish.name, str) or len(wish.name) > TEXT_BYTES_MAX:
+            raise ValueError(f"name must be a string of at most {TEXT_BYTES_MAX} characters")
+        job = fit_to_trackers(job, oracle)
         _submit_to_trackers(place, job, checks, wish)
         return kind(job.id, job.size, partial(_follow, place.trackers, job.id), outlives_us=True)
-    oracle = make_oracle(kernel, params)
+    checkpoint = SearchCheckpoint(job, wish.checkpoint)
+    checkpoint.load(oracle)
+    checkpoint.save()
     timeout_ns = None if wish.timeout is None else int(wish.timeout * SECOND)
-    options = SubmitterOptions(place.peers, place.slots, checks, timeout_ns, engine=place.engine)
+    options = SubmitterOptions(place.peers, place.slots, checks, timeout_ns, place.engine, checkpoint.resumed)
 
     def run(on_event: Callable[[Event], None], stop: StopToken) -> JobEnded:
-        with State(place.state_dir) as state:
+        with State(place.state_dir) as state, checkpoint.record(on_event) as listen:
             if not place.peers:
                 keep_kernels_in(state.kernel_dir())
-            return run_submitter(job, oracle, options, state, on_event, stop)
+            return run_submitter(job, oracle, options, state, listen, stop)
 
     return kind(job_id, job.size, run)
 
@@ -125,6 +140,23 @@ def choose_checks(verify: str | None, kernel: Kernel) -> CoordinatorConfig:
     return CoordinatorConfig(verify=Method(method))
 
 
+def fit_to_trackers(job: work.SearchJob, oracle: work.Oracle) -> work.SearchJob:
+    """Return a job with the same hits whose counts fit 64 bits, as trackers require.
+
+    The full range has one integer too many, so one that is tested here and is not a hit is left out.
+    """
+    job = job._replace(hits_wanted=min(job.hits_wanted, COUNT_MAX))
+    if job.size <= COUNT_MAX:
+        return job
+    for n in range(COUNT_MAX, COUNT_MAX - MISS_TRIES, -1):
+        if oracle.check(n) is None:
+            above = ((n + 1, INTEGERS_MAX),) if n < COUNT_MAX else ()
+            return job._replace(spans=((0, n), *above))
+    raise ValueError(
+        "nearly every integer is a hit: at trackers such a search needs fewer than 2**64 integers"
+    )
+
+
 def _submit_to_trackers(place: Place, job: work.SearchJob, checks: CoordinatorConfig, wish: Wish) -> None:
     command = describe_job(
         job,
@@ -135,6 +167,7 @@ def _submit_to_trackers(place: Place, job: work.SearchJob, checks: CoordinatorCo
         copies=checks.copies,
     )
     try:
+        require_fit(command)
         with Trackers(place.trackers) as trackers:
             trackers.tell(command)
     except ZlbError as error:

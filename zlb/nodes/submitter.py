@@ -25,7 +25,8 @@ from zlb.core.timers import Timers
 from zlb.core.work import Oracle, SearchJob
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
-from zlb.protocols.scheduling.coordinator import Coordinator
+from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.protocols.scheduling.coordinator import NOTHING_DONE, Coordinator
 from zlb.protocols.verification.trust import Trust
 from zlb.wire.messages import ErrorReply, TaskReport, TaskRequest
 
@@ -44,13 +45,16 @@ class Submitter(LinkedNode):
         config: SubmitterConfig,
         rng: random.Random,
         trust: Mapping[NodeId, Trust] | None = None,
+        resumed: ResumedState = NOTHING_DONE,
     ) -> None:
         super().__init__()
         self.config = config
         self.neighbours = Links(
             me, incarnation, "", publish, endpoints, config.neighbours, rng, config.explore
         )
-        self.coordinator = Coordinator(me, incarnation, job, oracle, config.coordinator, rng, trust=trust)
+        self.coordinator = Coordinator(
+            me, incarnation, job, oracle, config.coordinator, rng, resumed=resumed, trust=trust
+        )
         self.timers = Timers()
         self._denied: set[str] = set()
         """Neighbours that take no jobs from this machine."""
@@ -72,13 +76,8 @@ class Submitter(LinkedNode):
     def on_tick(self, now: int) -> list[Effect]:
         """Do what is due."""
         for name in self.timers.due(now):
-            for node in (
-                self.neighbours.linked if name == UNREACHABLE else ()
-            ):  # they are not what was looked for
-                where = self.neighbours.listen_of(node) or node
-                self._emit(
-                    NeighbourRefused(where, ErrorCode.NOT_A_COORDINATOR, "is a tracker: see --tracker")
-                )
+            if name == UNREACHABLE:
+                self._report_trackers()
             self._absorb(now, self.coordinator.on_cancel(now, name))
         self._absorb(now, self.neighbours.on_tick(now))
         self._absorb(now, self.coordinator.on_tick(now))
@@ -88,6 +87,12 @@ class Submitter(LinkedNode):
         """Cancel the job if it has not ended, and leave."""
         self._absorb(now, self.coordinator.on_cancel(now, INTERRUPTED))
         return self.flush()
+
+    def _report_trackers(self) -> None:
+        """Explain why no peer was found: every node that answered is a tracker."""
+        for node in self.neighbours.linked:
+            where = self.neighbours.listen_of(node) or node
+            self._emit(NeighbourRefused(where, ErrorCode.NOT_A_COORDINATOR, "is a tracker: see --tracker"))
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, TaskRequest | TaskReport):

@@ -31,8 +31,9 @@ from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.cli.output.odds import warn_of_bad_odds
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.limits import INTEGERS_MAX, PRIORITY_MAX
+from zlb.core.limits import PRIORITY_MAX
 from zlb.core.work import Oracle
+from zlb.kernels.hashes.registry import describe_hashes
 
 if TYPE_CHECKING:
     from zlb.api.certificate_writer import CertificateWriter
@@ -113,8 +114,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     "--algo",
     type=types.KernelType(),
     show_default="sha256",
-    help="sha256, sha1, md5, sha512, sha3_256, keccak256, blake2b, sha256d (SHA-256 twice), hash160 (RIPEMD-160 of "
-    "SHA-256) or another installed kernel.",
+    help=f"{describe_hashes()} or another installed kernel.",
 )
 @option("--times", type=types.CountType(), help="Hash the digest again, until there were N hashes.")
 @option(
@@ -180,6 +180,11 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     "--certificate",
     type=types.FILE,
     help="Write a signed file that shows who searched what. zlb verify checks it.",
+)
+@option(
+    "--checkpoint",
+    type=types.FILE,
+    help="Without a tracker: save progress and hits to this file every second, and resume from it if it exists.",
 )
 @option(
     "--scheme",
@@ -256,10 +261,13 @@ def submit(ctx: click.Context, /, **given: Any) -> None:
     if options.dry_run:
         ctx.exit()
     if destination.trackers:
-        if request.search.size >= INTEGERS_MAX:  # what travels are counts, of 64 bits
-            raise click.UsageError("--range: a job at trackers has fewer than 2**64 integers")
+        from zlb.api.search import fit_to_trackers
         from zlb.api.tracker_client import TrackersUnreachable
 
+        try:
+            request = replace(request, job=fit_to_trackers(request.job, _oracle(request)))
+        except ValueError as error:
+            raise click.UsageError(f"--range: {error}") from None
         try:
             ctx.exit(_run_at_trackers(request, destination, options))
         except TrackersUnreachable as error:
@@ -365,6 +373,7 @@ def _run_at_trackers(request: JobRequest, destination: Destination, options: Sub
 
 def _run_here(request: JobRequest, destination: Destination, options: SubmitOptions) -> int:
     """Coordinate the job in this process, to its end; return the exit code."""
+    from zlb.api.checkpoint_file import SearchCheckpoint
     from zlb.api.process_setup import prepare_process
     from zlb.api.run_submitter import SubmitterOptions, run_submitter
     from zlb.cli.output.job_report import exit_code, name_cheats, open_report
@@ -372,16 +381,24 @@ def _run_here(request: JobRequest, destination: Destination, options: SubmitOpti
 
     state, oracle = _open_state(destination, options), _oracle(request)
     certificate = _open_certificate(request, state, options)
-    how = SubmitterOptions(destination.peers, destination.slots, options.coordinator, options.timeout)
+    checkpoint = SearchCheckpoint(request.job, options.checkpoint)
+    checkpoint.load(oracle)
+    checkpoint.save()
+    how = SubmitterOptions(
+        destination.peers, destination.slots, options.coordinator, options.timeout, resumed=checkpoint.resumed
+    )
     with open_screen(request, options.output) as screen:
         cheats = name_cheats(state) if destination.peers else {}
         report = open_report(request, screen, options.output, max(len(destination.peers), 1), cheats)
+        if checkpoint.done:
+            report.on_resumed(sum(stop - start for start, stop in checkpoint.done))
         listen = report.on_event if certificate is None else certificate.listen(report.on_event)
         log_warnings_only = options.quiet or options.json
         try:
             with shared.log_lines(screen.note, log_warnings_only), stop_on_signals() as stop, state:
                 prepare_process(None if destination.peers else state.kernel_dir())
-                ended = run_submitter(request.job, oracle, how, state, listen, stop)
+                with checkpoint.record(listen) as record:
+                    ended = run_submitter(request.job, oracle, how, state, record, stop)
         except ZlbError as error:
             if str(error) in report.refusals:  # it is on the screen already
                 return error.exit_code
@@ -391,6 +408,12 @@ def _run_here(request: JobRequest, destination: Destination, options: SubmitOpti
             certificate.write(ended)
             if not options.quiet:
                 screen.say(f"to check the certificate: {suggest('verify', certificate.path)}")
+    if ended.status == "cancelled" and not options.quiet:
+        from zlb.cli.output.resume_command import describe_resumption
+
+        # Not through the screen, which shortens the keys in endpoints.
+        if line := describe_resumption(click.get_current_context(), checkpoint, ended.hits):
+            click.echo(line, err=True)
     return exit_code(ended)
 
 

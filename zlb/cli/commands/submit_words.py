@@ -19,7 +19,7 @@ from zlb.core.work import SearchJob
 from zlb.drivers.task_processes import cores_here
 
 OF_INTEGERS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
-OF_JOBS = ("name", "detach", "priority", "deadline", "dry_run")
+OF_JOBS = ("name", "detach", "priority", "deadline", "dry_run", "checkpoint")
 
 
 def search_words(options: SubmitOptions, destination: Destination) -> int:

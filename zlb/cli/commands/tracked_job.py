@@ -25,7 +25,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import INTERRUPTED, TIMEOUT, Event, JobEnded
 from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.limits import PEERS_KNOWN_MAX, PRIORITY_DEFAULT
+from zlb.core.limits import COUNT_MAX, PEERS_KNOWN_MAX, PRIORITY_DEFAULT
 from zlb.core.work import Row
 from zlb.drivers.state_dir import State
 from zlb.protocols.tracker import commands, queries
@@ -148,7 +148,7 @@ def _make_command(request: JobRequest, options: SubmitOptions) -> commands.Submi
         priority=PRIORITY_DEFAULT if options.priority is None else options.priority,
         within_ns=options.deadline or 0,
         chunk_ns=chunk.time_ns or 0,
-        chunk_count=chunk.count or 0,
+        chunk_count=min(chunk.count or 0, COUNT_MAX),
         verify=options.verify.method,
         copies=options.verify.copies,
         certified=options.certificate is not None,

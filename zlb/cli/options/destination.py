@@ -54,6 +54,10 @@ def drop_inapplicable(
 
     Raise `click.UsageError` if the command line asks for such a thing.
     """
+    if destination.trackers and options.checkpoint is not None:
+        raise click.UsageError(
+            "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
+        )
     ignored: dict[str, str] = {}
     for name in () if destination.trackers else _OF_TRACKERS:
         if name in options.typed:
@@ -72,6 +76,10 @@ def require_sense(options: SubmitOptions) -> None:
     """Raise `click.UsageError` for options that contradict each other, or a name that cannot be shown."""
     if options.detach and options.timeout is not None:
         raise click.UsageError("--timeout and --detach cannot be combined; --deadline limits the job itself")
+    if options.checkpoint is not None and options.certificate is not None:
+        raise click.UsageError(
+            "--checkpoint and --certificate cannot be combined: a certificate covers one run"
+        )
     if options.scheme[0] is Scheme.SEED and options.chunk is not None:
         raise click.UsageError("--chunk and --scheme seed cannot be combined: that scheme sets the size")
     if options.name is not None:

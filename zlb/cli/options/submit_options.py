@@ -52,6 +52,7 @@ class SubmitOptions(Struct, frozen=True):
     chunk: ChunkSize | None = None
     verify: Verification = SHARES
     certificate: Path | None = None
+    checkpoint: Path | None = None
     scheme: tuple[Scheme, float] = (Scheme.FACTORING, 1.0)
     local: int | None = None
     name: str | None = None

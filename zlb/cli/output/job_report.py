@@ -86,6 +86,8 @@ class TextResults:
     def __init__(self, request: JobRequest, screen: Screen) -> None:
         self.request = request
         self.screen = screen
+        self.resumed = 0
+        """Integers that earlier runs searched. They do not count towards the hash rate."""
 
     def on_accepted(self, peers: int) -> None:
         """Peers have answered, and the job begins."""
@@ -163,7 +165,10 @@ class JsonResults(TextResults):
             "size": str(event.size),
             "hits": str(event.hits),
         }
-        fields |= {"elapsed_s": _seconds(event.elapsed_ns), "hashrate": per_s(event.done, event.elapsed_ns)}
+        fields |= {
+            "elapsed_s": _seconds(event.elapsed_ns),
+            "hashrate": per_s(event.done - self.resumed, event.elapsed_ns),
+        }
         self._write("progress", fields | ({} if self.request.tracked else {"peers": len(event.workers)}))
 
     def on_ended(self, event: JobEnded) -> None:
@@ -268,6 +273,12 @@ class Report:
             case JobEnded():
                 self._screen.close()
                 self._is_over = True
+
+    def on_resumed(self, done: int) -> None:
+        """Note that the job starts from a checkpoint with `done` integers."""
+        self._results.resumed = done
+        share = humanize.share(done, self._request.job.size)
+        self._tell(f"resuming from the checkpoint: {share} of the range is done")
 
     def accept(self, peers: int) -> None:
         """Say once that the job begins. `peers` know of it; if it is at trackers, they may hear of it."""

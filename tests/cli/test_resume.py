@@ -1,0 +1,129 @@
+"""An interrupted search continues from the printed command or from a checkpoint, with the same hits."""
+
+import hashlib
+import json
+import shlex
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+
+from zlb.api import run_submitter
+from zlb.core.events import HitFound, JobSnapshot
+from zlb.core.work import Hit
+
+REAL_SUBMITTER = run_submitter.run_submitter
+SEARCH = ("-d", "10", "-r", ":10000", "--local", "1")
+DIGESTS = (hashlib.sha256(b"%d" % n).digest() for n in range(10_000))
+HITS = [Hit(n, digest) for n, digest in enumerate(DIGESTS) if int.from_bytes(digest) % 1024 == 0]
+
+
+def split(command):
+    words = shlex.split(command)
+    return words[words.index("submit") :]
+
+
+def numbers(output):
+    return sorted(int(line.split()[0]) for line in output.splitlines())
+
+
+@pytest.fixture
+def interrupt(submit, grid, monkeypatch):
+    """Interrupt a search in a given state and return the printed command. Later searches are real."""
+
+    def run(*arguments, done=((0, 5),), hits=(), lowest=None, env=None):
+        grid.script = lambda job: [
+            *(HitFound(job, *hit, "p") for hit in hits),
+            JobSnapshot(job, done, lowest),
+        ]
+        grid.ending = lambda job: grid.ended(job, "cancelled", "interrupted")._replace(hits=len(hits))
+        result = submit(*arguments, env=env)
+        assert result.exit_code == 130, result.stderr
+        monkeypatch.setattr(run_submitter, "run_submitter", REAL_SUBMITTER)
+        return result.stderr.splitlines()[-1].removeprefix("to continue: ")
+
+    return run
+
+
+@pytest.mark.parametrize("saved", [False, True])
+@pytest.mark.parametrize(("rule", "total"), [("--all", len(HITS)), ("-n5", 5)])
+def test_every_hit_comes_once(interrupt, call, tmp_path, rule, total, saved):
+    checkpoint = ("--checkpoint", str(tmp_path / "c")) if saved else ()
+    # The second hit was printed, but its range has to be searched again.
+    command = interrupt(*SEARCH, rule, *checkpoint, done=((0, HITS[1].n),), hits=HITS[:2])
+    found = numbers(call(*split(command)).stdout)
+    assert found == [hit.n for hit in HITS[0 if saved else 2 : total]]
+
+
+@pytest.mark.parametrize("saved", [False, True])
+@pytest.mark.parametrize("candidate", HITS[:2])
+def test_an_unproven_lowest_hit_is_confirmed_or_beaten(interrupt, call, tmp_path, candidate, saved):
+    checkpoint = ("--checkpoint", str(tmp_path / "c")) if saved else ()
+    command = interrupt(*SEARCH, *checkpoint, done=((candidate.n - 1, candidate.n + 1),), lowest=candidate)
+    assert numbers(call(*split(command)).stdout) == [HITS[0].n]
+
+
+def test_a_shell_reads_the_command_back(interrupt, tmp_path):
+    prefix, state = "-it's $HOME *", f"{tmp_path}/a\x1b'b"
+    arguments = ("-r:9", f"--prefix={prefix}", "--suffix", "\n", "--first", "--local", "--state-dir", state)
+    command = interrupt(*arguments, env={"ZLB_DIFFICULTY": "1"})
+    assert command.isprintable()
+    script = f'zlb() {{ printf "%s|" "$ZLB_DIFFICULTY" "$@"; }}; {command}'
+    assert subprocess.check_output(["bash", "-c", script], text=True) == (
+        f"1|submit|--range|5:9|--prefix|{prefix}|--suffix|hex:0a|--first|--local|cores|--state-dir|{state}|"
+    )
+
+
+def test_a_fragmented_range_continues_from_an_automatic_checkpoint(interrupt, call):
+    command = interrupt(*SEARCH, "--all", done=tuple((n, n + 1) for n in range(0, 140, 2)))
+    result = call(*split(command))
+    assert "resuming from" in result.stderr
+    assert numbers(result.stdout) == [hit.n for hit in HITS]
+
+
+def test_rolled_versions_keep_their_range_of_nonces(interrupt):
+    command = interrupt(*SEARCH, "--header", "00" * 80, "--roll-version", "4")
+    assert "--range :10000" in command and "--checkpoint" in command
+
+
+@pytest.mark.parametrize(
+    ("arguments", "old", "new", "reason"),
+    [
+        (("--prefix", "a"), "", "", "different parameters"),
+        (("-a", "md5"), "", "", "different kernel"),
+        (("-r", ":20000"), "", "", "different range"),
+        (("--all",), "", "", "different stop rule"),
+        ((), '"format":1', '"format":2', "a newer zlb"),
+        ((), "zlb-checkpoint", "notes", "not a zlb checkpoint"),
+        ((), "]}", "", "damaged"),
+        ((), '"5"', '"50000"', "outside the search"),
+        ((), '"hits":[]', '"hits":[["1","00"]]', "1 is not a hit"),
+    ],
+)
+def test_an_unfit_file_is_refused_and_kept(interrupt, call, tmp_path, arguments, old, new, reason):
+    file = tmp_path / "c"
+    command = interrupt(*SEARCH, "--checkpoint", str(file))
+    file.write_text(content := file.read_text().replace(old, new))
+    result = call(*split(command), *arguments)
+    assert (result.exit_code, file.read_text()) == (2, content)
+    assert reason in result.stderr
+
+
+@pytest.mark.slow
+def test_a_checkpoint_survives_sigkill(call, tmp_path):
+    file = tmp_path / "c"
+    arguments = ["submit", "-d", "20", "-r", ":2^60", "--all", "--local", "1", "--checkpoint", str(file)]
+    with subprocess.Popen([sys.executable, "-m", "zlb", *arguments], stdout=subprocess.DEVNULL) as process:
+        try:
+            deadline = time.monotonic() + 120
+            while not (file.exists() and (saved := json.loads(file.read_text()))["hits"] and saved["done"]):
+                assert time.monotonic() < deadline and process.poll() is None
+                threading.Event().wait(0.05)
+        finally:
+            process.kill()
+    result = call(*arguments, "--timeout", "1ms")
+    assert "resuming from" in result.stderr
+    assert numbers(result.stdout).count(828028) == 1
+    assert int(json.loads(file.read_text())["done"][0][1]) >= int(saved["done"][0][1])

@@ -1,0 +1,238 @@
+"""The state from which a search without a tracker resumes, in memory and in a checkpoint file.
+
+The file is one JSON object and is replaced atomically, so a crash leaves the previous checkpoint. Integers are decimal
+strings, as in all JSON that zlb writes.
+"""
+
+from __future__ import annotations
+
+import codecs
+import hashlib
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+
+import msgspec
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import UNREACHABLE, Event, HitFound, JobEnded, JobSnapshot, NeighbourUp
+from zlb.core.formats import StoredFormat
+from zlb.core.ids import NodeId, Span
+from zlb.core.interval_set import IntervalSet
+from zlb.core.limits import HITS_PER_JOB_MAX
+from zlb.core.work import Hit, Oracle, SearchJob, StopRule
+from zlb.drivers.durable_files import replace_file
+from zlb.kernels import load_kernel
+from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.wire import values
+
+FORMAT = StoredFormat("checkpoint", 1)
+KIND = "zlb-checkpoint"
+HEAD_BYTES = 4096
+"""A file that does not name its kind within this many bytes is refused without being read whole."""
+SAVE_INTERVAL_S = 1.0
+SAVE_SHARE = 0.05
+"""The share of the time that saving may take: a checkpoint with millions of hits is saved less often."""
+
+
+class CheckpointError(ZlbError, ValueError):
+    """The file cannot be used, and was left as it is."""
+
+    def __init__(self, path: Path, reason: str) -> None:
+        super().__init__(f"checkpoint {path}: {reason}", ExitCode.USAGE)
+
+
+class _CheckpointContent(msgspec.Struct):
+    kind: str
+    search: dict[str, str]
+    done: list[tuple[str, str]]
+    hits: list[tuple[str, str]]
+
+
+class SearchCheckpoint:
+    """Tracks what is done of `job` from its events, and saves that to `path` if there is one."""
+
+    def __init__(self, job: SearchJob, path: Path | None = None) -> None:
+        self.job = job
+        self.path = None if path is None else Path(os.path.realpath(path))
+        self.done: tuple[Span, ...] = ()
+        self.hits: list[Hit] = []
+        """Under `StopRule.LOWEST` only the best candidate. Updated before `done`, so it never lacks a hit in there."""
+        self.has_all_hits = True
+        """False once hits within `done` were dropped to bound memory, which happens only without a file."""
+        self._to_replay: list[Hit] = []
+        self._save_failed = False
+
+    @property
+    def remaining(self) -> tuple[Span, ...]:
+        """The ranges that a new search needs to finish this one. They include an unproven lowest hit."""
+        remaining = IntervalSet(self.job.spans)
+        remaining.take_out(IntervalSet(self.done))
+        for n, _ in self.hits:
+            if self.job.rule is StopRule.LOWEST:
+                remaining.remove(n, self.job.spans[-1][1])
+                remaining.add(n, n + 1)
+            else:
+                remaining.remove(n, n + 1)
+        return tuple(remaining)
+
+    @property
+    def resumed(self) -> ResumedState:
+        """The state that a coordinator starts from."""
+        if self.job.rule is StopRule.LOWEST:
+            return ResumedState(self.done, lowest=min(self.hits, default=None))
+        done = IntervalSet(self.done)
+        return ResumedState(self.done, len(self.hits), loose=tuple(n for n, _ in self.hits if n not in done))
+
+    def load(self, oracle: Oracle) -> None:
+        """Read the file if it exists. Raise `CheckpointError` unless it is an intact checkpoint of this search."""
+        if self.path is None:
+            return
+        try:
+            content = _read(self.path)
+            if content is None:
+                return
+            for aspect, value in self._identity.items():
+                if content.search.get(aspect) != value:
+                    reason = f"it belongs to another search (different {aspect}); choose another file"
+                    raise CheckpointError(self.path, reason)
+            self._restore(content, oracle)
+        except CheckpointError:
+            raise
+        except OSError as error:
+            raise CheckpointError(self.path, error.strerror or str(error)) from None
+        except (ValueError, msgspec.DecodeError, RecursionError) as error:
+            raise CheckpointError(self.path, f"the file is damaged: {error}") from None
+
+    def save(self) -> None:
+        """Write the file, from any thread. Raise `CheckpointError` if that fails."""
+        if self.path is None:
+            return
+        done = [(str(start), str(stop)) for start, stop in self.done]  # before `hits`, see there
+        hits = [(str(n), digest.hex()) for n, digest in self.hits.copy()]
+        content = _CheckpointContent(KIND, self._identity, done, hits)
+        try:
+            replace_file(self.path, FORMAT.encode_json(content) + b"\n", 0o600)
+        except OSError as error:
+            raise CheckpointError(self.path, f"cannot write it: {error.strerror}") from None
+
+    @contextmanager
+    def record(self, on_event: Callable[[Event], None]) -> Iterator[Callable[[Event], None]]:
+        """Yield a listener that passes events on, and adds the hits of earlier runs once the job has started.
+
+        A separate thread saves meanwhile: a slow disk in the coordinator's thread would let leases expire.
+        """
+
+        def listen(event: Event) -> None:
+            if isinstance(event, JobEnded) and event.detail != UNREACHABLE:
+                self._replay(on_event)
+            self._update(event)
+            on_event(event)
+            if isinstance(event, NeighbourUp):
+                self._replay(on_event)
+
+        if self.path is None:
+            yield listen
+            return
+        finished = threading.Event()
+        saver = threading.Thread(target=self._save_until, args=(finished,), name="zlb-checkpoint")
+        saver.start()
+        try:
+            yield listen
+        finally:
+            finished.set()
+            saver.join()
+            self._save_or_warn()
+
+    @cached_property
+    def _identity(self) -> dict[str, str]:
+        return _identify(self.job)
+
+    def _restore(self, content: _CheckpointContent, oracle: Oracle) -> None:
+        wanted = IntervalSet(self.job.spans)
+        done = [(int(start), int(stop)) for start, stop in content.done]
+        if not all(start < stop and wanted.covers(start, stop) for start, stop in done):
+            raise ValueError("a finished range is outside the search")
+        hits = sorted({Hit(int(n), bytes.fromhex(digest)) for n, digest in content.hits})
+        for n, digest in hits:
+            if n not in wanted or not (oracle.by_vote or oracle.check(n) == digest):
+                raise ValueError(f"{n} is not a hit")
+        self.done, self.hits = tuple(IntervalSet(done)), hits
+        if self.job.rule is not StopRule.LOWEST:  # the coordinator emits that one when it is proven
+            self._to_replay = hits.copy()
+
+    def _update(self, event: Event) -> None:
+        match event:
+            case HitFound(_, n, digest) if self.job.rule is StopRule.LOWEST:
+                self.hits = [Hit(n, digest)]
+            case HitFound(_, n, digest):
+                self.hits.append(Hit(n, digest))
+            case JobSnapshot(_, done, lowest):
+                if lowest is not None:
+                    self.hits = [lowest]
+                self.done = done
+                if self.path is None and len(self.hits) > HITS_PER_JOB_MAX:
+                    finished = IntervalSet(done)
+                    self.hits = [hit for hit in self.hits if hit.n not in finished]
+                    self.has_all_hits = False
+
+    def _replay(self, on_event: Callable[[Event], None]) -> None:
+        hits, self._to_replay = self._to_replay, []
+        for n, digest in hits:
+            on_event(HitFound(self.job.id, n, digest, NodeId("")))
+
+    def _save_until(self, finished: threading.Event) -> None:
+        interval_s = SAVE_INTERVAL_S
+        while not finished.wait(interval_s):
+            started = time.monotonic()
+            self._save_or_warn()
+            interval_s = max(SAVE_INTERVAL_S, (time.monotonic() - started) / SAVE_SHARE)
+
+    def _save_or_warn(self) -> None:
+        """A full disk does not end the search: the previous checkpoint stays valid."""
+        try:
+            self.save()
+            self._save_failed = False
+        except CheckpointError as error:
+            if not self._save_failed:
+                logging.getLogger("zlb").warning("%s; progress is not being saved", error)
+            self._save_failed = True
+
+
+def _read(path: Path) -> _CheckpointContent | None:
+    """Return None if the file is missing or empty, as `mktemp` leaves it."""
+    if not path.exists():
+        return None
+    if not path.is_file():
+        raise CheckpointError(path, "not a regular file")
+    with path.open("rb") as file:
+        data = file.read(HEAD_BYTES)
+        if not data:
+            return None
+        if f'"{KIND}"'.encode() not in data:
+            raise CheckpointError(path, "the file exists and is not a zlb checkpoint; choose another file")
+        data = data.removeprefix(codecs.BOM_UTF8) + file.read()
+    FORMAT.check_json(data, path)
+    return msgspec.json.decode(data, type=_CheckpointContent)
+
+
+def _identify(job: SearchJob) -> dict[str, str]:
+    """Return everything that decides the result. Where and how fast the search runs may change between runs."""
+    import inspect
+
+    kernel = job.kernel
+    if (function := getattr(load_kernel(kernel), "function", None)) is not None:
+        with suppress(OSError, TypeError):  # a function typed into the interpreter has only its name
+            kernel += f" {hashlib.sha256(inspect.getsource(function).encode()).hexdigest()}"
+    params = values.pack(dict(sorted(values.unpack(job.params).items())))
+    return {
+        "kernel": kernel,
+        "parameters": hashlib.sha256(params).hexdigest(),
+        "range": " ".join(f"{start}:{stop}" for start, stop in job.spans),
+        "stop rule": f"{job.rule} {job.hits_wanted}",
+    }

@@ -1,0 +1,93 @@
+"""Builds the command that continues an interrupted search."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from zlb.api.checkpoint_file import CheckpointError, SearchCheckpoint
+from zlb.cli.options.command import RAW_VALUES
+from zlb.cli.options.invocation import quote, suggest
+from zlb.core.limits import RESUME_RANGES_MAX
+from zlb.core.work import StopRule
+
+
+def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: int) -> str:
+    """Return a line with the command that continues after `hits` were printed; empty if nothing is left.
+
+    If `--range` cannot express what is left, save a checkpoint in the state directory and name that.
+    """
+    job, remaining = checkpoint.job, checkpoint.remaining
+    changes: dict[str, object] = {}
+    if checkpoint.path is not None:
+        return f"to continue: {_rebuild_command(ctx, changes)}"
+    if not remaining:
+        return ""
+    # With rolled versions, --range means nonces rather than the job's integers.
+    is_rolled = ctx.params["roll_version"] is not None
+    if checkpoint.has_all_hits and (is_rolled or len(remaining) > RESUME_RANGES_MAX):
+        checkpoint.path = ctx.params["state_dir"] / f"{job.id}.checkpoint"
+        try:
+            ctx.params["state_dir"].mkdir(0o700, parents=True, exist_ok=True)
+            checkpoint.save()
+        except (CheckpointError, OSError) as error:
+            return f"the search cannot be continued: {error}"
+        changes = {"checkpoint": checkpoint.path, "certificate": None}
+    elif is_rolled:
+        return (
+            "a search with --roll-version and this many hits can only be continued if it has a --checkpoint"
+        )
+    else:
+        changes["range"] = [f"{start}:{stop}" for start, stop in remaining]
+        if job.rule is StopRule.COUNT:
+            changes["count"] = job.hits_wanted - hits
+        if ctx.params["certificate"] is not None:  # it covers the first part and must not be overwritten
+            changes["certificate"] = _find_unused_name(ctx.params["certificate"])
+    return f"to continue: {_rebuild_command(ctx, changes)}"
+
+
+def _find_unused_name(path: Path) -> Path:
+    names = (path.with_stem(f"{path.stem}-{number}") for number in itertools.count(2))
+    return next(name for name in names if not name.exists())
+
+
+def _rebuild_command(ctx: click.Context, changes: dict[str, object]) -> str:
+    """Return the running command with some options replaced, or removed by None.
+
+    Variables are repeated as assignments, since they may have been set for this command alone.
+    """
+    variables, arguments = [], []
+    for param in ctx.command.params:
+        assert isinstance(param, click.Option)
+        name = param.name or ""
+        source = ctx.get_parameter_source(name)
+        if source is ParameterSource.ENVIRONMENT:
+            text = "" if name in changes else param.resolve_envvar_value(ctx) or ""
+            variables.append(f"{param.envvar or f'ZLB_{name.upper()}'}={quote(text)}")
+        if name in changes:
+            arguments += _spell(param, changes[name])
+        elif source is ParameterSource.COMMANDLINE:
+            raw = ctx.meta[RAW_VALUES][name]
+            if name in ("prefix", "suffix") and not _can_be_repeated(raw):
+                raw = f"hex:{ctx.params[name].hex()}"
+            arguments += _spell(param, raw)
+    return " ".join((*variables, suggest("submit", *arguments)))
+
+
+def _can_be_repeated(text: str) -> bool:
+    """Return False for control characters, and for `@FILE` of a stream that has been consumed."""
+    is_stream = text.startswith("@/dev/") or (text.startswith("@") and not Path(text[1:]).is_file())
+    return text.isprintable() and not is_stream
+
+
+def _spell(option: click.Option, value: Any) -> list[str]:
+    flag = option.opts[-1]
+    if value is None:
+        return []
+    if option.is_flag:
+        return [flag] if value else option.secondary_opts
+    return [word for item in (value if option.multiple else [value]) for word in (flag, str(item))]
