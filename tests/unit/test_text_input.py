@@ -47,6 +47,7 @@ def test_words_equal_those_of_the_clean_file(encoding, end):
         (b"b\rc", "carriage return"),
         (b"caf\xe9", "not UTF-8"),
         (b"", "blank line"),
+        (b"e\xcc\x81", "NFD"),
     ],
 )
 @pytest.mark.parametrize("line", [1, 3])
@@ -71,6 +72,12 @@ def test_suspect_words_are_kept_with_one_warning(word, cause, line):
 def test_bad_or_endless_input_is_refused(chunks, message):
     with pytest.raises(InputError, match=message):
         list(decode_lines(chunks, "f", lines_max=2, line_bytes_max=10))
+
+
+def test_a_code_fence_is_dropped_and_a_decomposed_accent_is_reported():
+    warnings = []
+    assert list(decode_lines([b"```json\ne\xcc\x81\n```"], "f", warn=warnings.append)) == ["", "e\u0301", ""]
+    assert len(warnings) == 1 and warnings[0].startswith("f: line 2: an accent")
 
 
 def test_reading_stops_at_the_limit(tmp_path):
@@ -114,6 +121,7 @@ def test_a_server_list_may_have_a_bom_but_no_spreadsheet_rows(tmp_path):
     ("content", "warning"),
     [
         (b"salt", ""),
+        (b"", "empty"),
         (b"\x01\xff\n", ""),
         (b"salt\n", "line end"),
         (b"salt ", "trailing blank"),

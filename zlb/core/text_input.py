@@ -41,6 +41,9 @@ _SUSPECT_IN_WORDS = {
     "zero byte": (b"\0",),
     "DOS end-of-file mark": (b"\x1a\n",),
 }
+_COMBINING = re.compile(rb"\xcc[\x80-\xbf]")
+_DECOMPOSED = "an accent is a separate character (Unicode NFD), which hashes differently from a typed one"
+_CODE_FENCE = re.compile(r"```\w*")
 _PEM_BOUNDARY = re.compile(r"(-----(?:BEGIN|END) [A-Z0-9 ]+-----)")
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=\s]")
 
@@ -64,7 +67,7 @@ def decode_lines(
     """Yield each line without surrounding blanks and mail quoting. Blank lines are yielded too, to keep the numbering.
 
     All chunks are consumed before the first line is yielded, so no time is spent parsing input that is too long.
-    `warn` is called once if the encoding had to be guessed.
+    `warn` is called for the first line whose characters may not be the intended ones.
     """
     too_long = f"longer than the limit of {line_bytes_max:,} bytes per line"
     content, newlines = io.BytesIO(), io.IncrementalNewlineDecoder(None, translate=True)
@@ -91,7 +94,11 @@ def decode_lines(
             if warn is not None:
                 warn(f"{source}: line {number}: not UTF-8; read as Latin-1 (Windows-1252)")
                 warn = None
-        yield text.rstrip(_BLANKS).lstrip(_BLANKS + ">")
+        if warn is not None and _COMBINING.search(line):
+            warn(f"{source}: line {number}: {_DECOMPOSED}")
+            warn = None
+        text = text.rstrip(_BLANKS).lstrip(_BLANKS + ">")
+        yield "" if _CODE_FENCE.fullmatch(text) else text
 
 
 def decode_pem(chunks: Iterable[bytes], source: str) -> bytes:
@@ -146,6 +153,10 @@ def decode_words(chunks: Iterable[bytes], source: str, warn: Warn) -> bytes:
         report(min(lines, default=None), f"the {name} is part of the word, here and in any later line")
     report(_find_line(content, b"\n\n"), "a blank line is searched as the empty word")
     report(_find_non_utf8_line(content), "not UTF-8 (Latin-1?); words are searched with the bytes they have")
+    if accent := _COMBINING.search(content):
+        report(content.count(b"\n", 0, accent.start()) + 1, _DECOMPOSED)
+    if not content:
+        warn(f"{source}: the list is empty")
     return content
 
 
@@ -161,6 +172,7 @@ def list_suspect_bytes(content: bytes) -> list[str]:
         "the mail quoting ('>')": text.startswith(b"> "),
         "the leading blank": text[:1].isspace(),
         "characters that are not UTF-8": _find_non_utf8_line(text) is not None,
+        "decomposed accents (Unicode NFD)": _COMBINING.search(text) is not None,
         "carriage returns": b"\r" in text,
         "the trailing blank": text.endswith((b" ", b"\t", b"\xc2\xa0")),
         "the DOS end-of-file mark": text.endswith(b"\x1a"),

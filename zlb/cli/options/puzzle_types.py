@@ -116,6 +116,8 @@ def _read_content(name: str) -> bytes:
     except ValueError as error:
         why = error.cause if isinstance(error, InputError) else "no file has such a name"
         raise ValueError(f"file {name!r}: {why} (text:@... is text)") from None
+    if not content:
+        _warn(f"file {name!r} is empty")
     if suspects := list_suspect_bytes(content):
         _warn(f"file {name!r} is used byte for byte, including {' and '.join(suspects)}")
     return content
