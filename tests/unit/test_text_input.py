@@ -64,6 +64,7 @@ def test_suspect_words_are_kept_with_one_warning(word, cause, line):
         (repeat(bytes(4096)), "f: line 1: not plain text"),
         (repeat(b"a" * 4096), "f: line 1: longer than the limit of 10 bytes"),
         ([b"a\n12345678901\n"], "f: line 2: longer than the limit of 10 bytes"),
+        (repeat(b"\n"), "f: more than the limit of 2 lines"),
         (repeat(b"a\r"), "f: more than the limit of 2 lines"),
         ([b"a\nb\nc"], "f: more than the limit of 2 lines"),
         (["a\nb".encode("utf-16")[:-1]], "f: line 2: not valid UTF-16"),

@@ -74,10 +74,12 @@ def decode_lines(
     complete_lines = last_line_bytes = 0
     for chunk in _transcode(chunks, source):
         chunk = newlines.decode(chunk.decode("latin-1")).encode("latin-1")
-        filled = chunk.rstrip()
-        if lines_max is not None and filled and complete_lines + filled.count(b"\n") >= lines_max:
-            raise InputError(source, f"more than the limit of {lines_max:,} lines: split it")
         complete_lines += chunk.count(b"\n")
+        if lines_max is not None and complete_lines >= lines_max:
+            excess = chunk.split(b"\n")[lines_max - complete_lines - 1 :]
+            # Blank lines may follow the last permitted line, but not endlessly.
+            if b"".join(excess).strip() or complete_lines > 2 * lines_max:
+                raise InputError(source, f"more than the limit of {lines_max:,} lines: split it")
         _, line_end, rest = chunk.rpartition(b"\n")
         last_line_bytes = len(rest) + (0 if line_end else last_line_bytes)
         if last_line_bytes > line_bytes_max:
