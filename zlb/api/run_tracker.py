@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
 
@@ -26,6 +26,9 @@ from zlb.drivers.incarnation import next_incarnation
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor
 from zlb.protocols.membership.admission import GridRole
+
+if TYPE_CHECKING:
+    from zlb.drivers.raft_store import Store
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +72,7 @@ def run_tracker(
     """
     from zlb.drivers.raft_store import Store
     from zlb.nodes.tracker import Tracker
-    from zlb.protocols.raft.log import Log
-    from zlb.protocols.raft.majority import members
-    from zlb.protocols.tracker.cluster_start import continue_alone, correct_founders, list_founders
+    from zlb.protocols.tracker.cluster_start import list_founders
 
     if not options.founders.voters and not options.endpoints and not Store.is_at(options.data):
         why = "a new tracker needs --cluster, or --bootstrap to start a cluster of its own"
@@ -84,6 +85,39 @@ def run_tracker(
     bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys, insecure=options.insecure)
     assert bus.listen is not None
     store = Store(options.data, options.cluster, options.me, adopt=options.adopt)
+    saved, is_new, line = _load_state(store, options, first)
+    raft = RaftConfig(
+        election_ns_min=options.election_ns,
+        heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
+    )
+    node = Tracker(
+        options.me,
+        next_incarnation(options.data),
+        options.advertise or options.endpoints.get(options.me) or with_own_address(bus.listen),
+        options.cluster,
+        options.endpoints,
+        saved,
+        raft,
+        random.Random(),
+        list_founders(saved, options.me, options.endpoints),
+    )
+    on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
+    if line:
+        on_event(Notice(line))
+    try:
+        run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
+    finally:
+        store.close()
+
+
+def _load_state(
+    store: Store, options: TrackerOptions, first: tuple[list[ReplicaRecord], str] | None
+) -> tuple[Saved, bool, str]:
+    """Apply the options to the store. Return its state, whether it was empty, and a notice for the user, if any."""
+    from zlb.protocols.raft.log import Log
+    from zlb.protocols.raft.majority import members
+    from zlb.protocols.tracker.cluster_start import continue_alone, correct_founders
+
     saved = store.load()
     if store.adopted and Log(saved, Configuration(())).configuration[1].voters == (options.me,):
         # Perhaps an old backup: peers, which may have seen a later state, take it for a new cluster that goes on.
@@ -107,28 +141,7 @@ def run_tracker(
             f"--cluster differs from the members saved in {options.data}, which remain in effect: "
             f"use 'zlb tracker add' to add {', '.join(sorted(missing))}"
         )
-    raft = RaftConfig(
-        election_ns_min=options.election_ns,
-        heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
-    )
-    node = Tracker(
-        options.me,
-        next_incarnation(options.data),
-        options.advertise or options.endpoints.get(options.me) or with_own_address(bus.listen),
-        options.cluster,
-        options.endpoints,
-        saved,
-        raft,
-        random.Random(),
-        list_founders(saved, options.me, options.endpoints),
-    )
-    on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
-    if line:
-        on_event(Notice(line))
-    try:
-        run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
-    finally:
-        store.close()
+    return saved, is_new, line
 
 
 def _find_keys(me: NodeId) -> Keys | None:
