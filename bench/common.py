@@ -26,8 +26,7 @@ os.environ["PYTHONPATH"] = os.pathsep.join(
 from zlb.api.runtime import count_cores
 
 HERE = Path(__file__).resolve().parent
-RESULTS = HERE / "results"
-FIGURES = HERE / "figures"
+RESULTS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "bench"
 LIBRARIES = ("pyzmq", "msgpack", "msgspec", "numpy", "numba", "llvmlite")
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -36,7 +35,7 @@ def options(rounds: int, seconds: float, of: str) -> Callable[[F], F]:
     """Add `--rounds`, `--seconds` and `--no-save`, which every script has. `of` is what lasts so many seconds."""
 
     def add(command: F) -> F:
-        save = "Append to results/*.jsonl and replace the figure."
+        save = f"Keep all rounds and the plot in {RESULTS}."
         command = click.option("--save/--no-save", default=True, show_default=True, help=save)(command)
         command = click.option("--seconds", default=seconds, show_default=True, help=of)(command)
         return click.option("--rounds", default=rounds, show_default=True, type=click.IntRange(1))(command)
@@ -80,8 +79,8 @@ def summarize_rounds(
 
 
 def record(name: str, parameters: Mapping[str, Any], result: Mapping[str, Any]) -> None:
-    """Append one line to results/NAME.jsonl: when, what, where, how, and every round."""
-    RESULTS.mkdir(exist_ok=True)
+    """Append one line to NAME.jsonl in `RESULTS`: when, what, where, how, and every round."""
+    RESULTS.mkdir(parents=True, exist_ok=True)
     line = {
         "at": datetime.now(UTC).isoformat(timespec="seconds"),
         "commit": commit(),
@@ -94,7 +93,7 @@ def record(name: str, parameters: Mapping[str, Any], result: Mapping[str, Any]) 
 
 
 def print_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """A Markdown table that lines up: fit for a terminal and for RESULTS.md alike."""
+    """A Markdown table that lines up: fit for a terminal and for docs/performance.md alike."""
     table = [tuple(head), *(tuple(row) for row in rows)]
     widths = [max(len(row[column]) for row in table) for column in range(len(head))]
     table.insert(1, tuple("-" * width for width in widths))
@@ -111,8 +110,8 @@ def draw(name: str, save: bool, fill: Callable[[Any], Any]) -> None:
         print("no figure: matplotlib is missing (pip install 'zlb[bench]')")
         return
     mpl.use("Agg")
-    folder = FIGURES if save else Path(tempfile.gettempdir())
-    folder.mkdir(exist_ok=True)
+    folder = RESULTS if save else Path(tempfile.gettempdir())
+    folder.mkdir(parents=True, exist_ok=True)
     fill(plt).savefig(folder / f"{name}.png", dpi=130)
     print(f"figure: {folder / name}.png")
 

@@ -116,8 +116,8 @@ def test_a_share_is_what_sha256sum_says() -> None:
 
 
 def test_the_manual_reckons_right(root: Path) -> None:
-    """docs/certificate.md, "By hand"."""
-    manual = " ".join((root / "docs" / "certificate.md").read_text().split())  # however its lines break
+    """docs/reference/certificate.md, "Verify without zlb"."""
+    manual = " ".join((root / "docs/reference/certificate.md").read_text().split())  # however its lines break
     packed = values.pack({"difficulty": 20})
     word = sha256(b"zlb share word\0" + b"j-7Q2MXK" + b"\0" + packed)
     assert f"echo {packed.hex()} | xxd" in manual and f"{word.hexdigest()} - " in manual
@@ -126,8 +126,8 @@ def test_the_manual_reckons_right(root: Path) -> None:
     assert f"{SAMPLER(937):08x}" == "c3963881" and 0xC3963881 & 0xFFF == 0x881
     assert f"{digest.hexdigest()} - " in manual and "backwards are c3963881" in manual
     assert '"mask":"00000fff","value":"00000881","shares":["937",' in manual
-    for expected, part in ((256, "a third"), (1000, "some 18 %"), (4096, "some 9 %")):
-        assert f"{expected:,} {part}" in manual
+    for expected, part in ((256, 33), (1000, 18), (4096, 9)):
+        assert f"{part} % with {expected:,}" in manual
     assert [round(100 * skipped_max(n, n)) for n in (256, 1000, 4096)] == [33, 18, 9]
 
 

@@ -1,7 +1,5 @@
-"""The examples of docs/writing-kernels.md do what the page says."""
+"""The examples of docs/guides/writing-kernels.md do what the page says."""
 
-import ast
-import importlib.util
 import os
 import re
 import subprocess
@@ -19,7 +17,7 @@ from zlb.kernels import KernelError
 
 def block(root: Path, language: str, containing: str) -> str:
     """The one example in a language with this text in it."""
-    page = (root / "docs" / "writing-kernels.md").read_text()
+    page = (root / "docs/guides/writing-kernels.md").read_text()
     (code,) = (
         code for code in re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL) if containing in code
     )
@@ -29,16 +27,8 @@ def block(root: Path, language: str, containing: str) -> str:
 def example(root: Path, containing: str) -> dict[str, Any]:
     """The names after running the one Python example with this text in it."""
     names: dict[str, Any] = {}
-    exec(compile(block(root, "python", containing), "docs/writing-kernels.md", "exec"), names)
+    exec(compile(block(root, "python", containing), "docs/guides/writing-kernels.md", "exec"), names)
     return names
-
-
-def test_first_example(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    example(root, "load_kernel(")
-    n, digest = capsys.readouterr().out.split()
-    assert n == "828028"
-    assert digest.startswith("d95f19b5")
-    assert digest.endswith("5c100000")
 
 
 def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -80,21 +70,3 @@ def test_a_kernel_of_ones_own_is_submitted_to(root: Path, tmp_path: Path) -> Non
     said = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=60, check=False)
     lowest = next(n for n in range(100_000) if crc32(b"%d" % n) % 2**12 == 0)
     assert said.stdout == f"{lowest}\t{crc32(b'%d' % lowest):08x}\n", said.stderr
-
-
-def test_the_compiled_example_is_quoted_as_it_is(root: Path) -> None:
-    loop = (root / "examples" / "collatz" / "zlb_collatz_loop.py").read_text()
-    code = re.sub(r' *""".*?"""\n+| *#.*?\n', "", loop, flags=re.DOTALL)
-    for containing in ("def candidate", "def _peek"):
-        assert re.sub(r"\n+", "\n", block(root, "python", containing)) in re.sub(r"\n+", "\n", code)
-
-
-def test_what_the_compiled_example_is_said_to_find(root: Path) -> None:
-    path = root / "examples" / "collatz" / "zlb_collatz.py"
-    spec = importlib.util.spec_from_file_location("zlb_collatz", path)
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    said = ast.literal_eval(block(root, "console", 'load_kernel("collatz")').splitlines()[-1])
-    check = module.COLLATZ.checker({"steps": 500})
-    assert said == [(n, int.from_bytes(check(n), "big")) for n, _ in said]

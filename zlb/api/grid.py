@@ -207,7 +207,8 @@ class Grid(Executor):
         digest=…)`. Hits then have a `word`. This runs where functions of yours do, and ends with this program.
 
         The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`.
-        `verify` says how results of others are checked (docs/checking.md), `params` are the kernel's (docs/kernels.md).
+        `verify` says how results of others are checked (docs/guides/checking.md).
+        `params` are the kernel's parameters (docs/reference/kernels.md).
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for what makes no sense.
         """

@@ -164,7 +164,7 @@ def join_grid(text: str, state_dir: Path | None = None, name: str | None = None)
     answers = call_peers(curve, invitation.endpoints, [request], (JoinReply, ErrorReply), JOIN_S)
     if not answers:
         where = " or ".join(invitation.addresses)
-        why = f"nobody answers at {where}: is the peer there running, and its port open? See docs/two-computers.md"
+        why = f"nobody answers at {where}: is the peer there running, and its port open? See docs/guides/machines.md"
         raise ZlbError(why, ExitCode.UNREACHABLE)
     endpoint, answer = next(iter(answers.items()))
     certificate = member = revocation = None

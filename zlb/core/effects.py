@@ -2,7 +2,7 @@
 
 The law of the list: nothing after a `Persist` happens before that record is durable. Messages may be lost, late,
 doubled or reordered. Each `Run` is answered by exactly one `on_done`, also when a `Stop` cut it short. An `Emit` stays
-inside the process. See docs/architecture.md.
+inside the process. See docs/internals/architecture.md.
 """
 
 from collections.abc import Sequence

@@ -49,7 +49,7 @@ class ZlbError(Exception):
 
 
 class ExitCode(IntEnum):
-    """Exit codes of commands (docs/cli.md)."""
+    """Exit codes of commands (docs/reference/cli.md)."""
 
     FOUND = 0
     USAGE = 2

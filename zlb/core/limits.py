@@ -101,7 +101,7 @@ ENDED_JOBS_MAX = 1_024
 
 # Single tasks that move between peers.
 TASK_HOPS_MAX = 4
-"""Moves of one task. Two choices need one, the best threshold rule two on average (docs/balancing.md)."""
+"""Moves of one task. Two choices need one, the best threshold rule two on average (docs/guides/tasks.md)."""
 TASK_VALUE_BYTES_MAX = 160 * 1024
 """The result of a task's functions that fits a message: as long as their parameters may be."""
 TASK_DATA_BYTES_MAX = 1 << 30

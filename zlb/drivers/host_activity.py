@@ -1,7 +1,7 @@
 """Reads from plain files of the system, without special rights, how busy the owner of this machine is.
 
 Each function takes the folder it looks into and gives None where the system does not tell. Linux tells most; elsewhere
-only terminals do. docs/peer.md says the same to people.
+only terminals do. docs/guides/peer.md says the same to people.
 """
 
 from __future__ import annotations

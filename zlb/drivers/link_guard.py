@@ -1,7 +1,7 @@
 """Encrypts links (CURVE), authenticates both ends (ZAP), and checks by the rules of the grid which messages may pass.
 
 libzmq asks for each incoming connection at an `inproc` endpoint whether its key may connect (ZeroMQ RFC 27). The answer
-names the key, which then comes with every message of that connection. See docs/security.md.
+names the key, which then comes with every message of that connection. See docs/reference/security.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The interface of kernels: `Kernel` describes a kind of puzzle, `Search` finds its hits in a range of integers.
 
-`docs/writing-kernels.md` explains how to write one. llvmlite, numba and numpy are imported only to search: a client can
-describe a puzzle and verify a hit without them.
+`docs/guides/writing-kernels.md` explains how to write one. llvmlite, numba and numpy are imported only to search: a
+client can describe a puzzle and verify a hit without them.
 """
 
 from collections.abc import Callable, Mapping, Sequence

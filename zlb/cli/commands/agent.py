@@ -27,13 +27,11 @@ Examples:
 @shared.command("agent", variables="ZLB_AGENT", epilog=EPILOG)
 @click.argument("server", type=types.AddressType(), metavar="HOST:PORT")
 @shared.peer_option(
-    "Where", "A gateway, as it says at its start; repeatable. It names the rest.", envvar=None
+    "Where", "Gossip endpoint of any gateway; the others are discovered. Repeatable.", envvar=None
 )
-@shared.tracker_option(
-    "Where", "A tracker that gateways name, too: it knows where they are; repeatable.", envvar=None
-)
+@shared.tracker_option("Where", "A tracker through which to discover gateways; repeatable.", envvar=None)
 @shared.common_options(
-    "Output", quiet="Only say what went wrong.", verbose="Say each second what gateways are told."
+    "Output", quiet="Print only warnings and errors.", verbose="Log the reported load every second."
 )
 def agent(
     server: tuple[str, int],
@@ -42,10 +40,10 @@ def agent(
     quiet: bool,
     verbose: bool,
 ) -> None:
-    """Tell gateways how busy the server at HOST:PORT of this machine is, until Ctrl-C.
+    """Report the load of the local backend HOST:PORT to gateways.
 
-    HOST:PORT is what gateways call it. They are told ten times a second the share of CPU time and memory that is in
-    use, and how many requests the server has, also those of other clients.
+    HOST:PORT must be the address that gateways use for it. Ten times a second the agent reports CPU use, memory use
+    and the number of requests in flight, including those of other clients.
     """
     if not peer and not tracker:
         raise click.UsageError("name a gateway by --peer, or a tracker that gateways name by --tracker")

@@ -24,11 +24,9 @@ WHAT, OUTPUT = "What to measure", "Output"
     heading=WHAT,
     type=types.DurationType(),
     default="1s",
-    help="For how long: 5, 100ms, 1m.",
+    help="Duration of the measurement: 5, 100ms, 1m.",
 )
-@option(
-    "-t", "--threads", type=types.SlotsType(), show_default="one per core", help="On so many threads at once."
-)
+@option("-t", "--threads", type=types.SlotsType(), show_default="one per core", help="Number of threads.")
 @option(
     "-a",
     "--algo",
@@ -36,10 +34,10 @@ WHAT, OUTPUT = "What to measure", "Output"
     default="sha256",
     help=f"A kernel that hashes: {describe_hashes()}.",
 )
-@shared.state_dir_option(WHAT, "Compiled kernels, and the rate that --dry-run goes by.")
+@shared.state_dir_option(WHAT, "Directory for compiled kernels and the measured rate that --dry-run uses.")
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object.")
 def bench(seconds: int, threads: int | None, algo: str, state_dir: Path, json: bool) -> None:
-    """Measure this machine: integers hashed in some time on some threads, as zlb-peer does when it starts."""
+    """Measure the hash rate of this machine."""
     from zlb.api.runtime import count_cores
     from zlb.core import humanize
 

@@ -77,10 +77,10 @@ WIDTH_MAX = 100
 
 @shared.command("demo")
 def demo() -> None:
-    """Watch a search survive three deaths.
+    """Watch a search survive three crashes.
 
-    Three trackers and three peers start on this machine. A peer, the coordinator and the leading tracker are killed,
-    and the others take over. It takes half a minute and leaves nothing behind. Ctrl-C ends it early.
+    Starts three trackers and three peers on this machine, then kills a peer, the coordinator and the Raft leader. It
+    takes half a minute and leaves nothing behind. Ctrl-C ends it early.
     """
     with ExitStack() as stack:
         stack.enter_context(chdir(stack.enter_context(TemporaryDirectory(prefix="zlb-demo-"))))

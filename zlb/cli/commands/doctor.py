@@ -19,9 +19,9 @@ from zlb.core.errors import ExitCode
 @option("--json", "as_json", heading="Output", is_flag=True, help="One JSON object per line.")
 @click.pass_context
 def doctor(ctx: click.Context, state_dir: Path, as_json: bool) -> None:
-    """Check keys, clock, versions, membership, and whether peers are reached; say what to do.
+    """Diagnose keys, clock, versions, membership and connectivity, and suggest fixes.
 
-    The exit code is 0 if nothing is wrong, else 6.
+    The exit code is 0 if nothing is wrong, otherwise 6.
     """
     from zlb.api.machine_checks import check_machine
 

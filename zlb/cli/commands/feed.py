@@ -78,7 +78,7 @@ def _children_option(function: shared.Function) -> shared.Function:
         type=click.IntRange(0, FEED_CHILDREN_MAX),
         metavar="K",
         default=FeedConfig().children_max,
-        help="Serve at most K others directly; they serve the rest.",
+        help="Fan-out: serve at most K followers directly; they relay to the rest.",
     )(function)
 
 
@@ -105,7 +105,7 @@ def _value_options(function: shared.Function) -> shared.Function:
 
 @shared.group("feed")
 def feed() -> None:
-    """Bring one source's values to any number of followers, without a broker."""
+    """Publish and subscribe without a broker."""
 
 
 @feed.command("publish", epilog=PUBLISH_EPILOG)
@@ -117,7 +117,9 @@ def feed() -> None:
     "a free port of this machine, the same each time",
 )
 @_children_option
-@shared.common_options(OUTPUT, quiet="Only say what went wrong.", verbose="Say who joins, leaves and polls.")
+@shared.common_options(
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Log joins, leaves and polls."
+)
 def publish(command: str | None, every: int, file: Path | None, **given: Any) -> None:
     """Publish values under NAME until Ctrl-C: lines of stdin, unless --command or --file is given.
 
@@ -155,18 +157,18 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
     heading=WHERE,
     type=PeriodType(),
     default="250ms",
-    help="Between two signs of life. A server that misses three is taken for dead.",
+    help="Heartbeat interval. A server that misses three is considered dead.",
 )
 @option(
     "--table",
     type=click.Choice([str(mode) for mode in TableMode]),
     default=str(TableMode.BROADCAST),
-    help="Tell other servers each change of who serves whom, list all followers with each heartbeat, or keep that in "
-    "the log of --tracker.",
+    help="How servers share follower assignments: broadcast each change, send full lists with each heartbeat, or"
+    " use the Raft log of --tracker.",
 )
 @shared.tracker_option(WHERE, "For --table log: any of the trackers; repeatable.")
 @shared.common_options(
-    OUTPUT, quiet="Only say what went wrong.", verbose="Say who comes, goes and is served by whom."
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Log followers and their assignments."
 )
 def serve(
     command: str | None,
@@ -177,7 +179,7 @@ def serve(
     tracker: tuple[Endpoint, ...],
     **given: Any,
 ) -> None:
-    """Push the feed NAME to followers, as one of several servers that share them and stand in for each other.
+    """Push the feed NAME to followers, as one of several replicated servers.
 
     Start it on several machines with the same --command or --file. Without either, it pushes what zlb feed publish
     publishes on this machine.
@@ -217,13 +219,13 @@ def serve(
     heading=WHAT,
     type=PeriodType(),
     default="100ms",
-    help="Shortest time between two values; what changes faster is left out.",
+    help="Minimum interval between values; faster updates are skipped.",
 )
 @option(
     "--poll",
     type=click.Choice([str(polling) for polling in Polling]),
     default=str(Polling.LONG),
-    help="Ask at random times, timed right after the node that serves us, or let the answer wait for news.",
+    help="Poll at a random phase, phase-locked to the parent, or by long polling.",
 )
 @_place_options(
     "Where others get the feed from this follower.",
@@ -251,7 +253,7 @@ def serve(
     help="Write the exact bytes of each value: no added newline, no escaping on a terminal.",
 )
 @shared.common_options(
-    OUTPUT, quiet="Only say what went wrong.", verbose="Say who serves us, and whom we serve."
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Log changes of parent and children."
 )
 @click.pass_context
 def follow(

@@ -54,17 +54,15 @@ def files() -> None:
 
 @files.command("serve")
 @click.argument("directory", type=types.EXISTING_DIRECTORY, metavar="DIR")
-@option(
-    "--writable", heading="Files", is_flag=True, help="Let others change the files; without, they only read."
-)
+@option("--writable", heading="Files", is_flag=True, help="Allow writes. The default is read-only.")
 @option(
     "--quota",
     type=types.CountType(),
     metavar="BYTES",
-    help="With --writable: what all files may take together, like 10G.",
+    help="With --writable: maximum total size of all files, such as 10G.",
 )
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
-@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not say where.")
+@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
 
@@ -82,7 +80,7 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
 @files.command("serve-blocks")
 @click.argument("directory", type=types.EXISTING_DIRECTORY, metavar="DIR")
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_BLOCKS)
-@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not say where.")
+@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
     """Serve files that have numbers and no names, kept in DIR, until Ctrl-C.
 
@@ -97,7 +95,7 @@ def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
 @files.command("serve-names")
 @click.argument("address", metavar="ZLB://HOST:PORT")
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
-@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not say where.")
+@option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_names(address: str, quiet: bool, **given: Any) -> None:
     """Serve directories whose content is at ZLB://HOST:PORT, a `zlb files serve-blocks`, until Ctrl-C.
 
@@ -113,7 +111,9 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 
 @files.command("ls")
 @click.argument("address", metavar="ZLB://HOST/PATH")
-@option("-l", "--long", heading="Output", is_flag=True, help="Show rights, size and time, too.")
+@option(
+    "-l", "--long", heading="Output", is_flag=True, help="Also show permissions, size and modification time."
+)
 def list_files(address: str, long: bool) -> None:
     """List a directory, or one file."""
     with _remote(address) as (client, path):
@@ -128,7 +128,7 @@ def list_files(address: str, long: bool) -> None:
 @files.command("tree")
 @click.argument("address", metavar="ZLB://HOST/PATH")
 def tree(address: str) -> None:
-    """Draw a directory and all below it."""
+    """List a directory recursively, as a tree."""
     with _remote(address) as (client, path):
         _write_line(os.fsencode(address))
         _draw_tree(client, path, b"")
@@ -198,7 +198,7 @@ def mkdir(addresses: tuple[str, ...]) -> None:
 
 @files.command("rm")
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
-@option("-r", "--recursive", heading="Files", is_flag=True, help="Remove directories, too, with all in them.")
+@option("-r", "--recursive", heading="Files", is_flag=True, help="Remove directories and their contents.")
 def remove(addresses: tuple[str, ...], recursive: bool) -> None:
     """Remove files."""
     for address in addresses:

@@ -24,7 +24,7 @@ ROLES = "worker", "submitter", "tracker"
 
 @shared.group("grid")
 def grid() -> None:
-    """Use other computers, over encrypted links that nobody else can use."""
+    """Connect machines over encrypted, authenticated links."""
 
 
 _state_option = shared.state_dir_option(GRID, "Where keys and membership are kept.")
@@ -33,8 +33,8 @@ _name_option = option(
     "--name",
     heading=GRID,
     type=types.MachineNameType(),
-    show_default="brave-otter, say",
-    help="What this machine is called.",
+    show_default="random, such as brave-otter",
+    help="Name of this machine in the grid.",
 )
 
 
@@ -45,7 +45,8 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         heading=INVITATION,
         type=click.Choice(ROLES),
         default=role,
-        help="What who joins may do: compute; submit jobs, too; or run a tracker, too.",
+        help="Role of the invited machine: a worker computes, a submitter also submits jobs, a tracker also runs "
+        "trackers.",
     )
     uses = option(
         "--uses",
@@ -53,10 +54,14 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         type=click.IntRange(1),
         metavar="N",
         default=1,
-        help="How many machines it lets in.",
+        help="Number of machines that can use the invitation.",
     )
     expires = option(
-        "--expires", heading=INVITATION, type=types.DurationType(), default="1d", help="How long."
+        "--expires",
+        heading=INVITATION,
+        type=types.DurationType(),
+        default="1d",
+        help="Lifetime of the invitation.",
     )
     return lambda function: role_option(uses(expires(function)))
 
@@ -74,11 +79,13 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
 @_state_option
 @_invitation_options("submitter")
 @_json_option
-@shared.common_options(OUTPUT, quiet="Only say what went wrong.", verbose="Begin each line with the time.")
+@shared.common_options(
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Prefix each line with a UTC timestamp."
+)
 def create(**given: Any) -> None:
-    """Create a grid, print the command that joins it, and go on as a peer of it.
+    """Create a grid, print the command that joins it, and run a peer.
 
-    The grid's key stays on this machine: only here others can be invited and removed.
+    The grid's key stays on this machine, so only this machine can invite and revoke members.
     """
     from zlb.api.grid_owner import create_grid, require_usable_endpoint
     from zlb.api.run_peer import PeerOptions
@@ -109,7 +116,7 @@ def invite(**given: Any) -> None:
 @_name_option
 @_state_option
 def join(**given: Any) -> None:
-    """Join a grid without lending this machine to it: to submit jobs, say."""
+    """Join a grid without running a peer, for example to submit jobs."""
     from zlb.api.grid_membership import join_grid
     from zlb.drivers.system_calls import hide_argument
 
@@ -121,7 +128,7 @@ def join(**given: Any) -> None:
 @grid.command("leave")
 @_state_option
 def leave(**given: Any) -> None:
-    """Have this machine forget its grid."""
+    """Leave the grid."""
     from zlb.api.grid_membership import leave_grid
 
     leave_grid(given["state_dir"])
@@ -131,7 +138,7 @@ def leave(**given: Any) -> None:
 @_state_option
 @_json_option
 def members(**given: Any) -> None:
-    """List the machines that were let in, and those that were removed."""
+    """List current and revoked members."""
     from zlb.api.grid_owner import list_members
     from zlb.protocols.membership.admission import GridRole, fingerprint_of
 
@@ -158,7 +165,7 @@ def members(**given: Any) -> None:
 @click.argument("name")
 @_state_option
 def revoke(**given: Any) -> None:
-    """Remove a machine from the grid: all others cut it off at once, and never let it in again."""
+    """Revoke a machine's key permanently; all members disconnect it."""
     from zlb.api import grid_owner
 
     told = grid_owner.revoke(_find(given), given["name"])

@@ -34,7 +34,7 @@ def _job_argument(open_only: bool, required: bool = True) -> Callable[[shared.Fu
 
 
 @shared.command("jobs")
-@option("--open", heading="Which", is_flag=True, help="Only those that have not ended.")
+@option("--open", heading="Which", is_flag=True, help="List only running and paused jobs.")
 @shared.tracker_question_options(AT, "One JSON object per job.")
 def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - the names of the options
     """List the jobs the trackers know, the newest last."""
@@ -54,7 +54,7 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
 @shared.command("peers")
 @shared.tracker_question_options(AT, "One JSON object per peer.")
 def peers(tracker: Endpoints, json: bool) -> None:
-    """List the peers that the trackers know: how fast, busy and far away each is, and which jobs it coordinates."""
+    """List registered peers with their hash rate, load, round-trip time and coordinated jobs."""
     from zlb.api.peer_status import survey
     from zlb.cli.output import tables
 
@@ -73,7 +73,7 @@ def peers(tracker: Endpoints, json: bool) -> None:
 @_job_argument(open_only=False, required=False)
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
-    """Show all about one job, once. Without JOB it is the only open one, or else the newest."""
+    """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
     from zlb.api.job_follower import describe
     from zlb.cli.options.job_from_tracker import recall_request
     from zlb.cli.output import tables
@@ -92,7 +92,7 @@ def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     "--timeout",
     heading=AT,
     type=types.DurationType(),
-    help="Leave after 90, 90s, 5m or 1h30m; the job goes on.",
+    help="Stop waiting after this time (90s, 5m, 1h30m); the job continues.",
 )
 @shared.tracker_question_options(AT, AS_SUBMIT)
 @option(
@@ -102,7 +102,7 @@ def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     default="auto",
     help="How progress is shown, on stderr.",
 )
-@shared.common_options(OUTPUT, quiet="No summary, no progress.", verbose="Say what happens, on stderr.")
+@shared.common_options(OUTPUT, quiet="No summary, no progress.", verbose="Log events to stderr.")
 @click.pass_context
 def wait(
     ctx: click.Context,
@@ -133,11 +133,11 @@ def wait(
     "--certificate",
     heading=OUTPUT,
     type=types.FILE,
-    help="Write who searched what, signed, for zlb verify, of a job submitted with --certificate.",
+    help="Write the coverage certificate of a job that was submitted with --certificate.",
 )
 @shared.tracker_question_options(AT, AS_SUBMIT)
 @shared.state_dir_option(OUTPUT, "The key of this machine, for --certificate.")
-@shared.common_options(OUTPUT, quiet="No summary.", verbose="Say what happens, on stderr.")
+@shared.common_options(OUTPUT, quiet="No summary.", verbose="Log events to stderr.")
 @click.pass_context
 def result(
     ctx: click.Context,
@@ -166,7 +166,7 @@ def result(
 @_job_argument(open_only=True)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def cancel(job: JobId, tracker: Endpoints, json: bool) -> None:
-    """End a job. Its hits can still be read with zlb result."""
+    """Cancel a job, by default the only open one. zlb result still prints its hits."""
     _steer(job, "cancelled", tracker, json)
 
 
@@ -174,7 +174,7 @@ def cancel(job: JobId, tracker: Endpoints, json: bool) -> None:
 @_job_argument(open_only=True)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def pause(job: JobId, tracker: Endpoints, json: bool) -> None:
-    """Pause a job: nobody works on it until zlb resume."""
+    """Pause a job, by default the only open one, until zlb resume."""
     _steer(job, "paused", tracker, json)
 
 
@@ -182,7 +182,7 @@ def pause(job: JobId, tracker: Endpoints, json: bool) -> None:
 @_job_argument(open_only=True)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def resume(job: JobId, tracker: Endpoints, json: bool) -> None:
-    """Continue a paused job."""
+    """Resume a paused job, by default the only open one."""
     _steer(job, "running", tracker, json)
 
 
@@ -203,7 +203,7 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     "--reward",
     heading="What",
     type=types.CountType(),
-    help="Split so many units, like cents or satoshis, by what each has done.",
+    help="Split this many units (cents, satoshis) in proportion to credit.",
 )
 @shared.tracker_question_options(AT, "One JSON object per peer.")
 def credit(jobs: tuple[JobId, ...], reward: int | None, tracker: Endpoints, json: bool) -> None:

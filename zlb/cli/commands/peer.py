@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
-WHERE, LENT, WHEN, OUTPUT = "Where", "What is lent", "When", "Output"
+WHERE, LENT, WHEN, OUTPUT = "Where", "Resources", "When", "Output"
 
 PORTS_TRIED = 64
 """From the usual one on, if no --listen is given."""
@@ -40,101 +40,103 @@ Examples:
   zlb-peer --tracker tcp://127.0.0.1:7101 --tracker tcp://127.0.0.1:7102
   zlb-peer --idle-only --max-cpu 50 --quiet-hours 22:00-07:00
 
-Ctrl-C or SIGTERM hands back what is half done and says goodbye.
+On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 """
 
 
 @shared.command("peer", epilog=EPILOG)
 @shared.listen_options(
     WHERE,
-    "Where others reach it. Without, a second peer of this machine takes the next port.",
+    "Endpoint to listen on. If the default port is taken, the next free one is used. A grid member reuses "
+    "its last public endpoint.",
     default=types.DEFAULT_PEER,
 )
 @option(
     "--publish",
     type=types.EndpointType(listening=True),
     show_default="a free port of the same host",
-    help="Where it publishes its load.",
+    help="Endpoint that publishes load reports.",
 )
 @insecure_option
 @shared.peer_option(WHERE, "A peer of the grid to join; one is enough. Repeatable.")
 @option(
     "--join",
     metavar="INVITATION",
-    help="Join the grid that zlb grid invite has printed this for; needed once.",
+    help="Join a grid with an invitation from zlb grid invite; needed only once.",
 )
 @option(
     "--name",
     type=types.MachineNameType(),
-    show_default="brave-otter, say",
-    help="What this machine is called there.",
+    show_default="random, such as brave-otter",
+    help="Name of this machine in the grid.",
 )
 @option(
     "--beacon",
     is_flag=True,
-    help="Find peers of the same grid on the local network, and be found: by UDP multicast.",
+    help="Discover members of the same grid on the LAN by UDP multicast.",
 )
-@shared.tracker_option(WHERE, "A tracker to enrol with; repeatable: any of them will do.")
+@shared.tracker_option(WHERE, "A tracker to register with; repeatable.")
 @option(
     "--slots",
     heading=LENT,
     type=types.SlotsType(),
     show_default="one per core",
-    help="On how many threads it works.",
+    help="Number of worker threads.",
 )
-@option(
-    "--max-cpu", type=types.PercentType(), default=100, help="How much of the time each slot may compute."
-)
+@option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
 @option(
     "--nice",
     type=types.NumberType(0, NICE_MAX),
     default=NICE_DEFAULT,
-    help="How far it stands back behind your own programs, 0 to 19.",
+    help="Nice value of the worker threads, 0 to 19.",
 )
 @option(
     "--max-rtt",
     type=types.DurationType(),
     show_default="any",
-    help="Refuse links with nodes whose answers take longer.",
+    help="Refuse links with a longer round-trip time.",
 )
 @option(
     "--policy",
     metavar="NAME",
     show_default=BALANCING_POLICY,
-    help="Which peer gets a single task (docs/balancing.md lists them).",
+    help="Load balancing policy for tasks; see docs/guides/tasks.md.",
 )
 @option(
     "--functions-from",
     type=types.FingerprintType(),
     multiple=True,
-    help="Run Python functions signed with that key (zlb keys show); repeatable. Your own run always.",
+    help="Run Python functions signed by the key with this fingerprint (zlb keys show); repeatable. Your own key"
+    " is always accepted.",
 )
 @option(
     "--idle-only",
     heading=WHEN,
     is_flag=True,
-    help="Rest while somebody uses this machine, or it runs on its battery.",
+    help="Pause while the machine is in use or on battery.",
 )
 @option(
     "--quiet-hours",
     type=types.QuietType(),
     multiple=True,
-    help="Rest then, in local time, across midnight perhaps; repeatable.",
+    help="Pause during these hours (local time, may span midnight); repeatable.",
 )
 @option(
     "--exit-when-idle",
     type=types.DurationType(),
     show_default="never",
-    help="Stop after so long without work: for batch systems, and machines paid by the hour.",
+    help="Exit after this time without work; for batch systems and rented machines.",
 )
 @shared.state_dir_option(LENT, "Where this machine keeps its identity, measured rates and compiled kernels.")
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object per line.")
-@shared.common_options(OUTPUT, quiet="Only say what went wrong.", verbose="Begin each line with the time.")
+@shared.common_options(
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Prefix each line with a UTC timestamp."
+)
 @click.pass_context
 def peer(ctx: click.Context, /, **given: Any) -> None:
-    """Work for others until you press Ctrl-C.
+    """Run a peer, which executes searches, tasks and Python functions.
 
-    Says for whom it works, who comes and goes, and what went wrong.
+    It logs jobs, connections and errors until you press Ctrl-C.
     """
     from zlb.api.balancing_policies import load_policy
     from zlb.api.grid_membership import find_grid, join_grid

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from zlb.sim.scenarios.volunteers import Fleet, FleetRun, Volunteers
     from zlb.sim.studies.rows import Row, Study
 
-FLEET, JOB, OUTPUT = "Who is there", "Their job", "Output"
+FLEET, JOB, OUTPUT = "Nodes", "Job", "Output"
 STUDIES = {
     "loss": "What does the death of one device cost?",
     "chunks": "How large should subjobs be?",
@@ -75,39 +75,41 @@ The same seed gives the same digest, with the same Python and C library.
 
 @shared.group("sim", variables=VARIABLES, epilog=EPILOG)
 def sim() -> None:
-    """Run peers and submitters on a modelled network and in virtual time: the code that runs elsewhere, unchanged."""
+    """Run the real protocol code in a deterministic simulator, in virtual time."""
 
 
 @sim.command("jobs", variables=VARIABLES)
-@option("--peers", heading=FLEET, type=types.CountType(), default=100, help="How many.")
+@option("--peers", heading=FLEET, type=types.CountType(), default=100, help="Number of simulated nodes.")
 @shared.seed_option(FLEET)
 @option(
     "--rate",
     type=types.FiniteRange(RATE_MIN, RATE_MAX),
     metavar="PER_S",
     default=1000.0,
-    help="Integers a second and slot of the median machine.",
+    help="Median speed, in integers per second per slot.",
 )
 @option(
     "--speed-sigma",
     type=types.FiniteRange(0, 3),
     metavar="SIGMA",
     default=0.8,
-    help="Of their speeds, which are lognormal; 0: all are equal.",
+    help="Sigma of the lognormal speed distribution; 0 makes all peers equal.",
 )
-@option("--slots", type=types.NumberType(1, SLOTS_MAX), default=1, help="Of each.")
+@option("--slots", type=types.NumberType(1, SLOTS_MAX), default=1, help="Slots per peer.")
 @option(
     "--rtt",
     type=types.DurationType(),
     default="50ms",
-    help="Median of the round trips with the submitter, lognormal too.",
+    help="Median round-trip time to the submitter (lognormal).",
 )
-@option("--disturbed", is_flag=True, help="Slow each to a quarter for 10 s every 200 s or so.")
+@option(
+    "--disturbed", is_flag=True, help="Slow each peer to a quarter of its speed for 10 s, about every 200 s."
+)
 @option(
     "--churn",
     type=click.Choice(["none", "seti"]),
     default="none",
-    help="How they come and go: not at all, or as hosts of SETI@home did.",
+    help="Churn model: none, or that of SETI@home hosts.",
 )
 @option(
     "--hours",
@@ -115,7 +117,7 @@ def sim() -> None:
     type=types.FiniteRange(HOURS_MIN, 1000),
     metavar="H",
     default=1.0,
-    help="How long it should take them, in virtual time.",
+    help="Job size, in hours of virtual time.",
 )
 @option(
     "--verify",
@@ -127,14 +129,19 @@ def sim() -> None:
     "--report",
     type=types.DurationType(),
     show_default="1s, and above 100 peers N/100 times as long",
-    help="Between a worker's reports.",
+    help="Interval between a worker's reports.",
 )
-@option("--json", heading=OUTPUT, is_flag=True, help="One JSON object; docs/simulator.md tells its fields.")
-@option("-q", "--quiet", is_flag=True, help="Do not say how far it is, on a terminal.")
+@option(
+    "--json",
+    heading=OUTPUT,
+    is_flag=True,
+    help="One JSON object; docs/internals/simulator.md tells its fields.",
+)
+@option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **given: Any) -> None:
-    """Have one job done by many volunteers.
+    """Simulate one job on many volunteer machines.
 
-    Above 100 peers all that nodes do by the clock is done N/100 times as rarely, so that an hour takes minutes.
+    Above 100 peers all protocol timers are scaled by N/100, so that a virtual hour takes minutes.
     """
     if given["peers"] > WORKERS_PER_JOB_MAX:
         raise click.UsageError(f"a job has at most {WORKERS_PER_JOB_MAX} workers")
@@ -173,9 +180,9 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
     heading=OUTPUT,
     type=types.DIRECTORY,
     metavar="DIR",
-    help="Where NAME.csv and, with matplotlib, NAME.png go; without, there is only the table.",
+    help="Directory for NAME.csv and, with matplotlib, NAME.png.",
 )
-@option("-q", "--quiet", is_flag=True, help="Do not say how far it is.")
+@option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def study(name: str, out: Path | None, quiet: bool) -> None:
     """Answer one question with the simulator, the published or calculated answer beside it. Each takes minutes."""
     from importlib import import_module

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from zlb.sim.scenarios.balancing import BalancingResult, BalancingSettings, BalancingSimulation
     from zlb.sim.scenarios.balancing_rounds import RoundsModel
 
-PEERS, TASKS, OUTPUT = "Who is there", "Their tasks", "Output"
+PEERS, TASKS, OUTPUT = "Nodes", "Tasks", "Output"
 PEERS_MAX = 1_000_000
 """Some 1 GB in all; a second of virtual time then takes half a minute."""
 WHOLE_PEERS_MAX = 10_000
@@ -44,22 +44,22 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     type=click.IntRange(2, PEERS_MAX),
     metavar="N",
     default=20,
-    help="How many; above 10,000 by rounds.",
+    help="Number of peers; above 10,000 a round-based model is used.",
 )
 @option(
     "--topology",
     metavar="NAME",
     default="complete",
-    help="Who is linked with whom: pair, path, ring, grid, torus, hypercube, regular (5 random neighbours), complete.",
+    help="Topology: pair, path, ring, grid, torus, hypercube, regular (5 random neighbours), complete.",
 )
 @option(
     "--speed-sigma",
     type=types.FiniteRange(0, 3),
     metavar="SIGMA",
     default=0.0,
-    help="Of their speeds, which are lognormal; 0: all are equal.",
+    help="Sigma of the lognormal speed distribution; 0 makes all peers equal.",
 )
-@option("--latency", type=types.DurationType(), default="1ms", help="Of each message.")
+@option("--latency", type=types.DurationType(), default="1ms", help="One-way message latency.")
 @shared.seed_option(PEERS)
 @option(
     "--policy",
@@ -68,14 +68,14 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     metavar="NAME",
     multiple=True,
     default=("two-choices+stealing",),
-    help="Who gets a task (docs/balancing.md lists them); may be given several times, to compare.",
+    help="Load balancing policy (docs/guides/tasks.md); repeat it to compare several.",
 )
 @option(
     "--load",
     type=types.FiniteRange(0, LOAD_MAX),
     metavar="PART",
     default=0.8,
-    help="Of the capacity that new tasks ask for; above 1 queues grow for ever.",
+    help="Offered load as a fraction of capacity; above 1 queues grow without bound.",
 )
 @option(
     "--burst",
@@ -84,7 +84,7 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     default=0,
     help="Tasks that the first peer is given at the start.",
 )
-@option("--task", type=types.DurationType(), default="100ms", help="Mean length; lengths are exponential.")
+@option("--task", type=types.DurationType(), default="100ms", help="Mean task duration (exponential).")
 @option("--duration", type=types.DurationType(), default="60s", help="Virtual time that is simulated.")
 @option(
     "--replay",
@@ -99,7 +99,7 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     metavar="DIR",
     help="Write balance.csv, and balance.html: a report with parameters, tables and, with matplotlib, figures.",
 )
-@option("-q", "--quiet", is_flag=True, help="Do not say how far it is.")
+@option("-q", "--quiet", is_flag=True, help="Show no progress.")
 @click.pass_context
 def balance(
     ctx: click.Context,

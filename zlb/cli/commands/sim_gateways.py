@@ -14,7 +14,7 @@ from zlb.core import humanize
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 
-WHO, REQUESTS, OUTPUT = "Who is there", "Their requests", "Output"
+WHO, REQUESTS, OUTPUT = "Nodes", "Requests", "Output"
 GATEWAYS_MAX = 1_000
 REQUESTS_MIN = 100
 """Fewer have no slowest in a hundred."""
@@ -22,25 +22,28 @@ REQUESTS_MIN = 100
 
 @shared.command("gateways", variables="ZLB_SIM")
 @option(
-    "--gateways", heading=WHO, type=click.IntRange(1, GATEWAYS_MAX), metavar="N", default=4, help="How many."
+    "--gateways",
+    heading=WHO,
+    type=click.IntRange(1, GATEWAYS_MAX),
+    metavar="N",
+    default=4,
+    help="Number of simulated nodes.",
 )
 @option(
     "--servers",
     type=click.IntRange(1, GATEWAY_BACKENDS_MAX),
     metavar="N",
     default=50,
-    help="That all of them share. Each answers one request after the other.",
+    help="Number of backends. Each serves one request at a time.",
 )
-@option(
-    "--policy", type=click.Choice(tuple(POLICIES)), default=DEFAULT_POLICY, help="How a server is chosen."
-)
+@option("--policy", type=click.Choice(tuple(POLICIES)), default=DEFAULT_POLICY, help="Load balancing policy.")
 @option(
     "--every",
     type=types.DurationType(),
     default="20ms",
-    help="Between two messages of a gateway to all others.",
+    help="Gossip interval.",
 )
-@option("--silent", is_flag=True, help="Gateways tell each other nothing.")
+@option("--silent", is_flag=True, help="Disable gossip.")
 @shared.seed_option(WHO)
 @option(
     "--load",
@@ -48,19 +51,19 @@ REQUESTS_MIN = 100
     type=types.FiniteRange(0.01, 10),
     metavar="PART",
     default=0.8,
-    help="Of the servers' time that requests need; above 1 they wait ever longer.",
+    help="Offered load as a fraction of capacity; above 1 queues grow without bound.",
 )
 @option(
     "--request",
     type=types.DurationType(),
     default="40ms",
-    help="What one needs on average, exponentially distributed.",
+    help="Mean service time (exponential).",
 )
 @option(
     "--duration",
     type=types.DurationType(),
     default="10s",
-    help="Virtual time that is measured, after a fourth of it.",
+    help="Measured virtual time, after a warm-up a quarter as long.",
 )
 @option("--json", "as_json", heading=OUTPUT, is_flag=True, help="One JSON object.")
 def gateways(

@@ -79,23 +79,24 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     "--difficulty",
     type=types.NumberType(0, 512),
     metavar="BITS",
-    help="How many zero bits a hash must end in. Or say --digest, --target, --at-least, --nbits or --header.",
+    help="Number of zero bits that the hash must end in. Alternatives: --digest, --target, --at-least, --nbits, "
+    "--header.",
 )
 @option(
     "--target",
     type=puzzle_types.HexType(),
-    help="The digest is at most this: all its hex digits. Means --match bitcoin.",
+    help="Largest digest that is a hit, in hex at full length. Implies --match bitcoin.",
 )
 @option(
     "--nbits",
     type=puzzle_types.HexType(4),
     metavar="HEX8",
-    help="The same in Bitcoin's compact form, like 1d00ffff.",
+    help="Target in Bitcoin's compact form, such as 1d00ffff.",
 )
 @option(
     "--at-least",
     type=puzzle_types.BoundType(),
-    help="The digest is at least this; digits left out at the end are zeros.",
+    help="Smallest digest that is a hit, in hex, padded with zeros on the right.",
 )
 @option(
     "--digest",
@@ -116,11 +117,11 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     show_default="sha256",
     help=f"{describe_hashes()} or another installed kernel.",
 )
-@option("--times", type=types.CountType(), help="Hash the digest again, until there were N hashes.")
+@option("--times", type=types.CountType(), help="Number of hash iterations.")
 @option(
     "--words",
     type=types.EXISTING_FILE,
-    help="Search the words of this list, one a line, instead of integers.",
+    help="Search a word list (one word per line) instead of integers.",
 )
 @option(
     "-e",
@@ -131,7 +132,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     "[a-z0-9]:4 are words of four such characters.",
 )
 @option("--prefix", type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE.")
-@option("--suffix", type=puzzle_types.BytesType(), help="Bytes after it.")
+@option("--suffix", type=puzzle_types.BytesType(), help="Bytes after the integer: text, hex:00ff or @FILE.")
 @option(
     "--header",
     type=HeaderType(),
@@ -154,7 +155,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     is_eager=True,
     expose_value=False,
     callback=print_examples,
-    help="Print puzzles as people meet them, each with its command, and leave.",
+    help="Print example puzzles with their commands, and exit.",
 )
 @option("--first", heading=STOP, is_flag=True, help="At any hit; the default of long searches.")
 @option(
@@ -168,7 +169,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     heading=RUN,
     type=types.ChunkType(),
     show_default="a share of what is left, 10s at most",
-    help="What a peer gets at a time: work for so long (250ms), or so many integers (1e6).",
+    help="Subjob size: a maximum duration (250ms) or a number of integers (1e6).",
 )
 @option(
     "--verify",
@@ -179,7 +180,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
 @option(
     "--certificate",
     type=types.FILE,
-    help="Write a signed file that shows who searched what. zlb verify checks it.",
+    help="Write a signed coverage certificate for zlb verify.",
 )
 @option(
     "--checkpoint",
@@ -191,7 +192,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     type=types.SchemeType(),
     metavar="NAME",
     default="factoring",
-    help="How these parts are sized: factoring, or seed[:1-4] to compare with.",
+    help="Subjob sizing, for experiments: factoring (adaptive) or seed[:1-4] (fixed).",
 )
 @option(
     "--local",
@@ -199,12 +200,10 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     is_flag=False,
     flag_value="cores",
     metavar="[N]",
-    help="Search on N threads here, one per core unless told. The default without --peer and --tracker.",
+    help="Search on N local threads (default: one per core). Implied without --peer, --tracker or a grid.",
 )
 @option("--name", metavar="TEXT", help="A name for the job.")
-@option(
-    "--detach", is_flag=True, help="With --tracker: print the job's id and leave. zlb wait comes back to it."
-)
+@option("--detach", is_flag=True, help="With --tracker: print the job id and exit. Reattach with zlb wait.")
 @option(
     "--priority",
     type=types.NumberType(0, PRIORITY_MAX),
@@ -212,7 +211,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     help="With --tracker: 0 to 9. Jobs with a higher one go first.",
 )
 @option("--deadline", type=types.DurationType(), help="With --tracker: the job fails if it takes longer.")
-@option("--dry-run", is_flag=True, help="Only say what to expect: chances, time, who would do it.")
+@option("--dry-run", is_flag=True, help="Print the plan (probability, time, peers) without searching.")
 @shared.peer_option(WHERE, "A running peer, like 127.0.0.1:7001. Repeatable; one is enough.")
 @shared.tracker_option(WHERE, "A tracker, which keeps the job while you are away. Repeatable.")
 @shared.state_dir_option(
@@ -230,9 +229,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
     default="auto",
     help="How progress is shown, on stderr.",
 )
-@shared.common_options(
-    OUTPUT, quiet="No summary, no progress.", verbose="Say who joins and what happens, on stderr."
-)
+@shared.common_options(OUTPUT, quiet="No summary, no progress.", verbose="Log peers and events to stderr.")
 @click.pass_context
 def submit(ctx: click.Context, /, **given: Any) -> None:
     """Search a range of integers for those whose hash ends in zeros, or is a given one.

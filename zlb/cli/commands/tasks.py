@@ -57,7 +57,7 @@ Examples:
     "--record",
     heading="Output",
     type=types.FILE,
-    help="Write down who did what when, and all loads, for zlb-sim balance --replay.",
+    help="Record task placement and loads for zlb-sim balance --replay.",
 )
 @option("-q", "--quiet", is_flag=True, help="No summary.")
 @click.pass_context

@@ -23,7 +23,7 @@ from zlb.core.ids import Endpoint, NodeId
 if TYPE_CHECKING:
     from zlb.core.replica import Configuration
 
-WHERE, CLUSTER, OUTPUT = "Where", "Its cluster", "Output"
+WHERE, CLUSTER, OUTPUT = "Where", "Cluster", "Output"
 DEFAULT_ID = NodeId("t1")
 
 EPILOG = """\b
@@ -43,7 +43,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     heading=WHERE,
     type=types.DIRECTORY,
     metavar="DIR",
-    help="Where the log is kept; needed to start a tracker.",
+    help="Directory of the Raft log; required to start a tracker.",
 )
 @shared.listen_options(
     WHERE, "Where peers, clients and the other trackers reach it.", default=types.DEFAULT_TRACKER
@@ -53,21 +53,21 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     "--cluster",
     heading=CLUSTER,
     type=types.MembersType(),
-    help="The founders, the same for all of them; for one that joins, who is there already.",
+    help="All founding members, identical on each of them. When joining later: the current members.",
 )
-@option("--bootstrap", is_flag=True, help="A cluster of this tracker alone; more may join.")
+@option("--bootstrap", is_flag=True, help="Start a single-member cluster; members can be added later.")
 @option(
     "--new-cluster-from",
     type=types.EXISTING_DIRECTORY,
     metavar="DIR",
-    help="When most trackers are lost for ever: a new cluster of this tracker alone, with all jobs of DIR, "
-    "the --data of one that survived. DIR stays as it is; --data is a new directory.",
+    help="Disaster recovery: start a single-member cluster with the jobs in DIR, a survivor's data directory. "
+    "DIR is not modified; --data must be a new directory.",
 )
 @option(
     "--id",
     type=types.NodeNameType(),
     show_default=f"who listens there in --cluster; alone {DEFAULT_ID}, in a grid its machine's name",
-    help="Its name.",
+    help="Member id of this tracker.",
 )
 @option(
     "--name",
@@ -81,21 +81,24 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     "--election-timeout",
     type=types.DurationType(),
     default="500ms",
-    help="Without a leader for so long, up to twice as long, another is elected; 150ms on a fast network.",
+    help="Raft election timeout, randomised up to twice this value; 150ms suits a fast network.",
 )
 @option(
     "--adopt",
     is_flag=True,
-    help="Take a directory that was moved or restored: its latest state, of which no other copy will ever run.",
+    help="Accept a moved or restored data directory. It must be the latest state, and no other copy may ever "
+    "run.",
 )
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object per line.")
-@shared.common_options(OUTPUT, quiet="Only say what went wrong.", verbose="Begin each line with the time.")
+@shared.common_options(
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Prefix each line with a UTC timestamp."
+)
 @click.pass_context
 def tracker(ctx: click.Context, /, **given: Any) -> None:
-    """Run a tracker, which remembers peers and jobs.
+    """Run a tracker: a registry of peers and jobs, replicated with Raft.
 
-    Jobs submitted with --tracker go on while you are away. With three trackers one may be lost for good.
-    The commands below ask, or change, trackers that run already.
+    Jobs submitted with --tracker outlive the submitter. A cluster of three tolerates the loss of one. The commands
+    below administer a running cluster.
     """
     if ctx.invoked_subcommand is not None:
         said = [name for name in given if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

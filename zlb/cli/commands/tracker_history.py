@@ -25,7 +25,7 @@ from zlb.core.limits import PRIORITY_DEFAULT
     type=types.DurationType(),
     metavar="DUR",
     default="10s",
-    help="How long.",
+    help="Lifetime of the invitation.",
 )
 @option(
     "--history",
@@ -33,7 +33,7 @@ from zlb.core.limits import PRIORITY_DEFAULT
     type=click.Path(dir_okay=False, path_type=Path),
     required=True,
     metavar="FILE",
-    help="Where what they saw goes: JSON lines, see docs/linearizability.md.",
+    help="Where what they saw goes: JSON lines, see docs/internals/linearizability.md.",
 )
 def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: Path) -> None:
     """Record what concurrent clients see of an otherwise unused cluster.

@@ -40,14 +40,14 @@ def _timeout_option(default: str = "60s") -> Callable[[shared.Function], shared.
         heading=AT,
         type=types.DurationType(),
         default=default,
-        help="Wait no longer than that; exit code 4.",
+        help="Give up after this time, with exit code 4.",
     )
 
 
 @shared.command("status")
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(**given: Any) -> None:
-    """Show the trackers, who leads, and how far the log is. Exit code 5 if too few are alive."""
+    """Show the members, the leader and the log position. Exit code 5 without a majority."""
     with _open_trackers(given) as trackers:
         state = trackers.state()
     for line in [_as_json(state)] if given["json"] else _describe_state(state):
@@ -91,7 +91,7 @@ def add(**given: Any) -> None:
 @_timeout_option()
 @shared.tracker_question_options(AT, "One JSON object per step.")
 def remove(**given: Any) -> None:
-    """Remove a tracker for good. If it runs, it ends."""
+    """Remove a tracker from the cluster; its process exits."""
     from zlb.protocols.tracker import admin
 
     node: NodeId = given["node"]
@@ -146,7 +146,7 @@ def transfer(**given: Any) -> None:
 @shared.command("snapshot")
 @shared.tracker_question_options(AT, "One JSON object.")
 def snapshot(**given: Any) -> None:
-    """Shorten the log of the leader now."""
+    """Take a snapshot and compact the leader's log."""
     from zlb.protocols.tracker import admin
 
     with _open_trackers(given) as trackers:

@@ -1,4 +1,4 @@
-"""`zlb verify FILE`: what a coverage certificate is worth, found out offline (docs/certificate.md)."""
+"""`zlb verify FILE`: what a coverage certificate is worth, found out offline (docs/reference/certificate.md)."""
 
 from __future__ import annotations
 
@@ -79,15 +79,15 @@ class Signature:
     type=puzzle_types.HexType(PUBLIC_BYTES),
     metavar="PUBLIC",
     show_default="any",
-    help="The public key that is to have signed it, as zlb keys show prints it there.",
+    help="Require a signature by this public key, as printed by zlb keys show.",
 )
 @shared.state_dir_option("Key", "Where this machine's key is kept.")
 @option("--json", heading="Output", is_flag=True, help="One JSON object.")
 @click.pass_context
 def verify(ctx: click.Context, /, **given: Any) -> None:
-    """Check the certificate of a finished job: its signature, gaps and overlaps, every share and hit, the counts.
+    """Verify a coverage certificate offline: signature, gaps, overlaps, shares and hits.
 
-    Nothing is asked of anybody: it takes the file, the job's kernel, and a hash per share.
+    The job's kernel must be installed.
     """
     from zlb.protocols.verification import certificate_check
 
@@ -269,7 +269,7 @@ def _explain_verdict(found: CertificateVerdict) -> str:
 
 
 def _as_json(signed: SignedCertificate, signature: Signature, found: CertificateVerdict) -> str:
-    """The verdict as one JSON object, see docs/json.md."""
+    """The verdict as one JSON object, see docs/reference/json.md."""
     from zlb.protocols.verification.certificate import time_text
 
     certificate = signed.certificate

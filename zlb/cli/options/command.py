@@ -115,7 +115,7 @@ class CliCommand(click.Command):
 
 @contextlib.contextmanager
 def _exit_codes(ctx: click.Context) -> Iterator[None]:
-    """End with the exit code that docs/cli.md promises for every expected failure."""
+    """End with the exit code that docs/reference/cli.md promises for every expected failure."""
     try:
         yield
     except ZlbError as error:
@@ -201,7 +201,7 @@ def listen_options(heading: str, help_text: str, **attrs: Any) -> Callable[[Func
         heading=heading,
         type=types.EndpointType(),
         show_default="--listen; instead of *, the address that a connection comes from",
-        help="Where others can dial it, if that is another endpoint: behind a router, say.",
+        help="Endpoint that other nodes should connect to, if it differs from --listen (behind NAT).",
     )
     return lambda function: listen(advertise(function))
 
@@ -256,7 +256,7 @@ def state_dir_option(heading: str, help_text: str) -> Callable[[Function], Funct
         type=click.Path(path_type=Path),
         metavar="DIR",
         show_envvar=True,
-        show_default="the platform's place",
+        show_default="~/.local/state/zlb",
         help=help_text,
     )
 
@@ -268,7 +268,7 @@ def seed_option(heading: str) -> Callable[[Function], Function]:
         heading=heading,
         type=types.NumberType(0, SEED_MAX),
         default=1,
-        help="Decides all that is left to chance.",
+        help="Random seed.",
     )
 
 

@@ -119,7 +119,7 @@ def grid_lines(request: JobRequest, place: Resources, config: CoordinatorConfig)
 def plan_json(
     request: JobRequest, place: Resources, verification: Verification, config: CoordinatorConfig
 ) -> str:
-    """The plan as one JSON object, see docs/json.md."""
+    """The plan as one JSON object, see docs/reference/json.md."""
     search, job, place = request.search, request.job, _with_speed(request, place)
     needed, tries = seconds_needed(request, place.per_s), search.tests_per_hit
     wanted = max(job.hits_wanted, 1)
@@ -154,7 +154,7 @@ def plan_json(
 
 
 def seen_fields(seen: PeerSeen | None) -> dict[str, object]:
-    """What a peer says of itself, and how far away it is, see docs/json.md. Null if it did not answer."""
+    """What a peer says of itself, and how far away it is, see docs/reference/json.md. Null if it did not answer."""
     load = None if seen is None else seen.load
     return {
         "node": None if seen is None else seen.node,

@@ -115,7 +115,7 @@ class TextResults:
 
 
 class JsonResults(TextResults):
-    """One JSON object per line; the fields are documented in docs/json.md. Integers are strings."""
+    """One JSON object per line; the fields are documented in docs/reference/json.md. Integers are strings."""
 
     def __init__(self, request: JobRequest, screen: Screen, with_progress: bool) -> None:
         super().__init__(request, screen)
@@ -123,7 +123,7 @@ class JsonResults(TextResults):
         self._progress_at_ns = 0
 
     def on_accepted(self, peers: int) -> None:
-        """See docs/json.md."""
+        """See docs/reference/json.md."""
         search = self.request.search
         fields: dict[str, object] = {
             "range": [str(search.ranges[0][0]), str(search.ranges[-1][1])],
@@ -139,7 +139,7 @@ class JsonResults(TextResults):
         self._write("accepted", fields)
 
     def hit(self, event: HitFound) -> None:
-        """See docs/json.md."""
+        """See docs/reference/json.md."""
         search = self.request.search
         if (result := read_result(search.kernel_name, event.digest)) is not None:
             self._write("hit", {"n": str(event.n)} | result)
@@ -156,7 +156,7 @@ class JsonResults(TextResults):
         self._write("hit", fields | ({"peer": event.worker} if event.worker else {}))
 
     def progress(self, event: JobProgress) -> None:
-        """See docs/json.md; once a second, if wanted at all."""
+        """See docs/reference/json.md; once a second, if wanted at all."""
         if not self._with_progress or event.elapsed_ns < self._progress_at_ns:
             return
         self._progress_at_ns = event.elapsed_ns + PROGRESS_JSON_NS
@@ -172,7 +172,7 @@ class JsonResults(TextResults):
         self._write("progress", fields | ({} if self.request.tracked else {"peers": len(event.workers)}))
 
     def on_ended(self, event: JobEnded) -> None:
-        """See docs/json.md."""
+        """See docs/reference/json.md."""
         fields: dict[str, object] = {"status": event.outcome}
         if event.outcome == "failed":
             fields["detail"] = event.detail
@@ -183,7 +183,7 @@ class JsonResults(TextResults):
         self._write("done", fields)
 
     def on_accused(self, event: WorkerAccused) -> None:
-        """See docs/json.md."""
+        """See docs/reference/json.md."""
         self._write("accused", {"peer": event.node, "why": event.why, "again": str(event.again)})
 
     def _write(self, event: str, fields: dict[str, object]) -> None:
@@ -310,7 +310,7 @@ class Report:
 
 
 def describe_credit(view: WorkerView, parts: dict[NodeId, int]) -> dict[str, object]:
-    """A peer's line of the credit, see docs/json.md."""
+    """A peer's line of the credit, see docs/reference/json.md."""
     return {"peer": view.node, "integers": str(view.credit), "reward_ppm": parts[view.node]}
 
 

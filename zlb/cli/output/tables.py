@@ -1,4 +1,4 @@
-"""What the trackers tell of jobs and peers, as lines for people and as objects for programs (docs/json.md)."""
+"""Jobs and peers as text tables and as JSON (docs/reference/json.md)."""
 
 from __future__ import annotations
 

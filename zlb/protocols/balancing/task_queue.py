@@ -53,7 +53,7 @@ CANCELLED = "cancelled"
 """The error of a task that nobody needed any more."""
 NEAR_NS_MAX = SECOND
 """If new work waits longer than that among neighbours, distant peers are candidates, too. What is known of them is up
-to two reports old; below that, choosing by it does more harm than good (docs/balancing.md)."""
+to two reports old; below that, choosing by it does more harm than good (docs/guides/tasks.md)."""
 
 
 class TaskQueue(Core):

@@ -1,8 +1,8 @@
 """Writes and reads coverage certificates: who searched which integers of a finished job when, with shares as evidence.
 
-A text of JSON objects, one a line (docs/certificate.md): a header, a line per row, a line per hit, and the signature
-over the exact bytes of all lines before it. There is one way to write a certificate: `decode` takes nothing that
-`encode` would have written differently, so that no two readers of a file can understand two different things.
+A text of JSON objects, one a line (docs/reference/certificate.md): a header, a line per row, a line per hit, and the
+signature over the exact bytes of all lines before it. There is one way to write a certificate: `decode` takes nothing
+that `encode` would have written differently, so that no two readers of a file can understand two different things.
 
 Nothing here knows about keys: the encoder is given a function that signs, and the caller checks signatures.
 """
@@ -35,7 +35,7 @@ WORD_HEX_DIGITS = 8
 """For the 32 bits of a pattern, as `--json` writes the version of a block header, too."""
 
 STATUSES = ("found", "complete", "exhausted", "timeout", "cancelled", "failed")
-"""The status of jobs that have ended (docs/json.md)."""
+"""The status of jobs that have ended (docs/reference/json.md)."""
 CHECKS = (
     *(method.value for method in Method if method is not Method.QUORUM),
     *(f"{Method.QUORUM}:{copies}" for copies in range(2, limits.COPIES_MAX + 1)),

@@ -2,7 +2,7 @@
 
 A share takes one hash to check and cannot be made up, only found or left out. A worker that searched all of a
 range has found about as many as chance allows; one that skipped a part has too few. What this cannot see:
-docs/certificate.md.
+docs/reference/certificate.md.
 """
 
 from __future__ import annotations

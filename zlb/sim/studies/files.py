@@ -1,5 +1,5 @@
 """Studies caches of file clients and servers: how much faster are they, and how old are the contents? See
-docs/studies/files.md.
+docs/internals/studies/files.md.
 
 20 clients open 100 files, some much more often than others, and a tenth of the time to write. In the middle the server
 loses power; times are those before that.

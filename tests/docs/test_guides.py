@@ -1,0 +1,150 @@
+"""Runs README.md and every page in docs/guides as printed. CONTRIBUTING.md describes the rules for code blocks."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/**/*.md"))]
+BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html"}
+TERMINAL = re.compile(r" +# terminal (\d)$", re.MULTILINE)
+BACKGROUND = re.compile(r" &( +#.*)?$")
+ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
+"""All ports are free in there, and every process ends with the shell."""
+TIMEOUT_S = 240
+
+PRELUDE = """
+set -e -o pipefail
+ip link set lo up
+await_output() { until [ -s "$1" ]; do kill -0 $!; sleep 0.05; done; }
+"""
+CHECK_SERVERS = "for pid in $servers; do kill -0 $pid 2>/dev/null || wait $pid; done"
+CLOSE_TERMINALS = "kill $terminals; wait $terminals; terminals="
+
+
+class Step(NamedTuple):
+    command: str
+    expected: list[str]
+    group: str = ""
+    """For a background command, the shell variable that collects its process id."""
+
+
+def parse_page(text: str) -> Iterator[Step]:
+    assert not re.search(r"^ +```", text, re.MULTILINE), "an indented block would not be run"
+    for marker, language, printed in BLOCK.findall(text):
+        kind, _, argument = marker.partition(": ")
+        assert not marker or (kind in {"not run", "test with", "needs"} and argument), f"bad marker: {marker}"
+        if kind == "not run" or language in DATA_LANGUAGES:
+            continue
+        if kind == "needs" and not shutil.which(argument):
+            pytest.skip(f"needs {argument}")
+        code = substitute(printed, argument) if kind == "test with" else printed
+        if language == "python":
+            command = f"printf %s {shlex.quote(code)} > example.py; python3 example.py"
+            yield Step(command, re.findall(r"print\(.*\)  # (.*)", code))
+        else:
+            assert language in {"sh", "console"}, f"unknown language {language!r} of block:\n{code}"
+            yield from parse_shell(code, "$ " if language == "console" else "")
+
+
+def substitute(code: str, replacements: str) -> str:
+    for replacement in replacements.split("; "):
+        old, new = replacement.split(" => ")
+        assert old in code, f"the block does not contain {old}"
+        code = code.replace(old, new)
+    return code
+
+
+def parse_shell(code: str, prompt: str) -> list[Step]:
+    last_terminal = max(TERMINAL.findall(code), default="")
+    steps: list[Step] = []
+    for line in filter(None, code.replace("\\\n", "").splitlines()):
+        command = line.removeprefix(prompt)
+        if not line.startswith(prompt):
+            steps[-1].expected.append(line)
+        elif BACKGROUND.search(command):
+            steps.append(Step(BACKGROUND.sub("", command), [], "servers"))
+        elif (terminal := TERMINAL.search(command)) and terminal[1] != last_terminal:
+            steps.append(Step(TERMINAL.sub("", command), [], "terminals"))
+        else:
+            steps.append(Step(command, []))
+    return [*steps, Step(CLOSE_TERMINALS, [])] if last_terminal else steps
+
+
+def make_clone(home: Path) -> dict[str, str]:
+    """Imitate a clone whose commands run the code under test, and return its environment."""
+    (home / "bin").mkdir()
+    for launcher in ROOT.glob("bin/zlb*"):
+        program = home / "bin" / launcher.name
+        program.write_text(f'#!/bin/sh\n_ZLB_PROGRAM="$0" exec "{sys.executable}" -P -m zlb "$@"\n')
+        program.chmod(0o755)
+    shutil.copytree(ROOT / "examples", home / "examples")
+    return {
+        "HOME": str(home),
+        "PATH": f"{home}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONUNBUFFERED": "1",
+        "ZLB_KERNEL_DIR": os.environ["ZLB_KERNEL_DIR"],
+    }
+
+
+def run_page(text: str, home: Path) -> None:
+    steps = list(parse_page(text))
+    if subprocess.run([*ISOLATED, "true"], check=False, capture_output=True).returncode:
+        pytest.skip("needs permission to create namespaces")
+    logs = [home / f"step{number}.log" for number in range(len(steps))]
+    script = PRELUDE
+    for step, log in zip(steps, logs, strict=True):
+        path = shlex.quote(str(log))
+        if step.group:
+            script += f'{step.command} &>{path} &\n{step.group}+=" $!"; await_output {path}\n'
+        else:  # set -e alone ignores a failure on the left of &&
+            script += f"{{ :; {step.command}\n}} &>{path}; [ $? = 0 ]\n"
+    done = subprocess.run(
+        ["timeout", "--signal=KILL", str(TIMEOUT_S), *ISOLATED, "bash", "-c", script + CHECK_SERVERS],
+        env=make_clone(home),
+        cwd=home,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    results = [(step, log.read_text()) for step, log in zip(steps, logs, strict=True) if log.exists()]
+    transcript = "".join(f"$ {step.command}\n{output}" for step, output in results)
+    assert done.returncode == 0, f"exit code {done.returncode}:\n{transcript}{done.stderr}"
+    for step, output in results:
+        for line in step.expected:
+            pattern = ".*".join(map(re.escape, line.split("…")))
+            assert re.search(f"^{pattern}$", output, re.MULTILINE), f"missing {line!r}:\n{transcript}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if "```" in page.read_text()], ids=lambda page: page.stem
+)
+def test_page_works_as_printed(page: Path, tmp_path: Path) -> None:
+    run_page(page.read_text(), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("page", "error"),
+    [
+        ("```sh\nfalse && true\ntrue\n```", "exit code 1"),
+        ("```sh\nfalse &\n```", "exit code 1"),
+        ("```console\n$ echo 12\n1\n```", "missing '1'"),
+        ("```python\nprint(1)  # 2\n```", "missing '2'"),
+        ("```bash\ntrue\n```", "unknown language"),
+        ("<!-- not run -->\n```sh\ntrue\n```", "bad marker"),
+    ],
+)
+def test_wrong_page_fails(page: str, error: str, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match=error):
+        run_page(page, tmp_path)
