@@ -10,7 +10,7 @@ One server process and one client on loopback; the file is in memory. Each round
   requests, and with every file opened and closed for each. This is what a server without any state would pay.
 
 With `--small-files 5000` it times `zlb files get` and `put` of that many 1 kB files against local `rsync -a` instead,
-process start included. `put` syncs to disk, so `rsync -a --fsync` is shown, too.
+process start included. Only `put` waits for stable storage. `TMPDIR` selects the file system.
 
 CPU times of server and client are told beside, since they depend less on what else the machine does. Without nginx its
 row is left out.
@@ -161,7 +161,7 @@ def compare_directory_copies(count: int, rounds: int) -> dict[str, list[float]]:
     if not shutil.which("rsync"):
         raise click.ClickException("rsync is not installed")
     seconds: dict[str, list[float]] = {}
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as root, serve(Path(root), None) as (client, *_):
+    with tempfile.TemporaryDirectory() as root, serve(Path(root), None) as (client, *_):
         source, address = Path(root, "source"), show_address(client.endpoint)
         source.mkdir()
         for number in range(count):
@@ -170,7 +170,6 @@ def compare_directory_copies(count: int, rounds: int) -> dict[str, list[float]]:
         for number in range(rounds):
             commands = {
                 "rsync -a": ["rsync", "-a", f"{source}/", f"{root}/rsync{number}"],
-                "rsync -a --fsync": ["rsync", "-a", "--fsync", f"{source}/", f"{root}/fsync{number}"],
                 "zlb files get": [*zlb, "get", f"{address}source", f"{root}/get{number}"],
                 "zlb files put": [*zlb, "put", str(source), f"{address}put{number}"],
             }

@@ -23,11 +23,11 @@ from zlb.drivers.system_calls import os_error
 from zlb.files.client import FileClient
 from zlb.files.copy_targets import TargetRecord
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
-from zlb.files.trees import Batch, Entry, LocalTree, RemoteTree
+from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
 
 OnSkip = Callable[[Path, OSError | None], None]
 """Called with the local path of an entry that is not copied, and the error; None for a link, pipe or device."""
-Level = dict[bytes, dict[bytes, Entry]]
+Level = dict[bytes, dict[bytes, TreeEntry]]
 """The directories of one depth and their entries. A relative path is empty or begins with a slash."""
 
 
@@ -161,7 +161,7 @@ class _TreeCopy(ABC):
                     ExitCode.USAGE,
                 )
 
-    def _select(self, parent: bytes, listing: dict[bytes, Entry]) -> Iterator[tuple[bytes, Entry]]:
+    def _select(self, parent: bytes, listing: dict[bytes, TreeEntry]) -> Iterator[tuple[bytes, TreeEntry]]:
         room = FILE_PATH_BYTES_MAX - max(len(self._source), len(self._target)) - len(parent)
         for name, entry in listing.items():
             if entry.kind not in (FileKind.FILE, FileKind.DIRECTORY):
@@ -179,7 +179,8 @@ class _TreeCopy(ABC):
         existing, created = [b""], list[bytes]()
         for level in levels:
             listings = self._writer.list_all([self._target + relative for relative in existing])
-            targets = dict(zip(existing, listings, strict=True)) | {relative: {} for relative in created}
+            targets = dict(zip(existing, listings, strict=True))
+            targets.update((relative, {}) for relative in created)
             existing, created = [], []
             for parent, present in targets.items():
                 if isinstance(present, OSError):
@@ -192,8 +193,12 @@ class _TreeCopy(ABC):
             self._writer.make_directories([self._target + relative for relative in created])
 
     def _pair(
-        self, parent: bytes, entries: dict[bytes, Entry], present: dict[bytes, Entry], ignores_case: bool
-    ) -> Iterator[tuple[bytes, Entry, Entry | None]]:
+        self,
+        parent: bytes,
+        entries: dict[bytes, TreeEntry],
+        present: dict[bytes, TreeEntry],
+        ignores_case: bool,
+    ) -> Iterator[tuple[bytes, TreeEntry, TreeEntry | None]]:
         """Yield each entry that the target directory can safely take, and what has its name there."""
         siblings = set[str]() if ignores_case else None
         for name, entry in entries.items():
@@ -210,7 +215,7 @@ class _TreeCopy(ABC):
             else:
                 yield relative, entry, old
 
-    def _is_current(self, relative: bytes, entry: Entry, old: Entry) -> bool:
+    def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         return (old.kind, old.size, old.modified_ns) == (entry.kind, entry.size, entry.modified_ns)
 
     def _make_batches(self) -> list[Batch]:
@@ -277,7 +282,7 @@ class _Upload(_TreeCopy):
     def _local_path(self, relative: bytes) -> Path:
         return Path(os.fsdecode(self._source + relative))
 
-    def _is_current(self, relative: bytes, entry: Entry, old: Entry) -> bool:
+    def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         if self._remote.has_batches or (old.kind, old.size) != (entry.kind, entry.size):
             return super()._is_current(relative, entry, old)
         # This server cannot set modification times.

@@ -23,7 +23,7 @@ Batch = list[tuple[bytes, int]]
 """Paths and sizes of small files that fit in one message."""
 
 
-class Entry(NamedTuple):
+class TreeEntry(NamedTuple):
     """What a copy needs to know about a file or directory."""
 
     kind: FileKind
@@ -55,7 +55,7 @@ class LocalTree:
             with suppress(FileNotFoundError):  # a concurrent copy has removed it
                 os.unlink(path)
 
-    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, Entry] | OSError]:
+    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, TreeEntry] | OSError]:
         """Yield each directory's entries. Only links to files are followed: others could form a cycle."""
         for path in paths:
             entries = {}
@@ -65,7 +65,9 @@ class LocalTree:
                         with suppress(FileNotFoundError):  # removed since
                             found = item.stat(follow_symlinks=item.is_symlink() and os.path.isfile(item))
                             kind = KINDS.get(stat.S_IFMT(found.st_mode), FileKind.OTHER)
-                            entries[item.name] = Entry(kind, found.st_size, found.st_mtime_ns, found.st_ino)
+                            entries[item.name] = TreeEntry(
+                                kind, found.st_size, found.st_mtime_ns, found.st_ino
+                            )
             except OSError as error:
                 yield OSError(error.errno, error.strerror, os.fsdecode(path))
             else:
@@ -129,7 +131,7 @@ class RemoteTree:
         finally:
             remove_leftover(self._client.connection, path, handle)
 
-    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, Entry] | OSError]:
+    def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, TreeEntry] | OSError]:
         """Yield each directory's entries. The caller has to validate their names."""
         requests = (files.ListDirectory(path, b"", LISTING_ENTRIES_MAX) for path in paths)
         for path, listing in zip(paths, self._client.connection.try_all(requests), strict=True):
@@ -170,5 +172,5 @@ class RemoteTree:
             return None
 
 
-def _to_entry(found: Attributes) -> Entry:
-    return Entry(found.kind, found.size, found.modified_ns, found.handle.number)
+def _to_entry(found: Attributes) -> TreeEntry:
+    return TreeEntry(found.kind, found.size, found.modified_ns, found.handle.number)

@@ -12,8 +12,8 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.writer import never_blocking
 from zlb.core import endpoints
-from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import MS, SECOND
+from zlb.drivers.extras import require_extra
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 
 if TYPE_CHECKING:
@@ -174,10 +174,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
     take, those of other gateways included.
     """
     _check(given)
-    try:
-        import aiohttp  # noqa: F401
-    except ImportError:
-        raise ZlbError("aiohttp is missing: pip install 'zlb[gateway]'", ExitCode.FAILED) from None
+    require_extra("gateway", "aiohttp")
     import asyncio
 
     from zlb.api.process_setup import prepare_process
