@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.net.conftest import Process
 from tests.net.test_survival import Grid
+from zlb.sim.history.operations import load
 
 FOUND = {"PYTHONPATH": str(Path(__file__).parent.parent.parent / "bench")}
 
@@ -27,4 +28,4 @@ def test_a_history_under_kills_is_linearizable(spawn: Callable[..., Any], tmp_pa
     checker.wait_for("operations: linearizable")
     assert checker.popen.wait(60) == 0
     with open(path) as file:
-        assert sum(1 for _ in file) > 500
+        assert {operation.operation for operation in load(file)} == {"submit", "read", "write"}
