@@ -15,7 +15,7 @@ from zlb.api.errors import JobFailed
 from zlb.api.grid_membership import open_bus
 from zlb.core import humanize
 from zlb.core.effects import Effect
-from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.errors import ErrorCode, ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTracker
 from zlb.core.ids import Endpoint
 from zlb.core.limits import ENTRY_BYTES_MAX, MS, SECOND
@@ -72,7 +72,7 @@ class Trackers:
         self._why = ""
         """Why no tracker does what is asked; empty: none answers."""
         self._strangers: dict[str, None] = {}
-        """Who answered and is no tracker."""
+        """Nodes that answered but are not trackers, or run an incompatible release."""
         self.linked = False
         """Whether any has ever answered."""
         self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
@@ -185,8 +185,10 @@ class Trackers:
                 self._why = why
             case NoTracker() if self.linked:
                 self._why = ""
-            case NeighbourRefused(where, _, detail):
+            case NeighbourRefused(where, code, detail):
                 self._why = f"{where} refused: {detail}"
+                if code == ErrorCode.VERSION:
+                    self._strangers[where] = None
 
 
 def find_peers(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
