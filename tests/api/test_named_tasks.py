@@ -40,7 +40,7 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
     grid = zlb.Grid(1, state_dir=state_dir)
     with pytest.raises(KernelError, match="no task is named 'nought'; installed tasks: count_words, die"):
         grid.map("nought", [1])
-    with pytest.raises(TypeError, match="cannot call the task shift with that: object is no plain value"):
+    with pytest.raises(TypeError, match="cannot call the task shift with that: object is not a plain value"):
         grid.submit("shift", object())
     with pytest.raises(TypeError, match="at most 163840 are allowed"):
         grid.submit("shift", bytes(200_000))

@@ -133,7 +133,7 @@ def test_calls_fail_once_all_peers_have_been_gone_for_long(start_peer, monkeypat
 def test_nobody_there_is_told():
     with zlb.Grid("tcp://127.0.0.1:1") as grid, pytest.raises(zlb.Unreachable, match=r"tcp://127\.0\.0\.1:1"):
         grid.submit(abs, -1)
-    with pytest.raises(ValueError, match="no endpoint"):
+    with pytest.raises(ValueError, match="not a valid endpoint"):
         zlb.Grid("lab")
 
 

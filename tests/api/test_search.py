@@ -78,7 +78,7 @@ def test_a_job_can_be_cancelled_and_limited_in_time(grid):
         ({"numbers": range(0, 9, 3)}, "step 1"),
         ({"verify": "much"}, "verify is 'none'"),
         ({"kernel": "sha257"}, "no kernel is named 'sha257'"),
-        ({"kernel": abs}, "abs is no kernel: put @zlb.kernel above its definition"),
+        ({"kernel": abs}, "abs is not a kernel: put @zlb.kernel above its definition"),
         ({"timeout": "1 h"}, "timeout is a number of seconds"),
         ({"difficulty": "hard"}, "difficulty"),
     ],

@@ -160,6 +160,17 @@ def test_the_help_of_zlb_is_one_page_that_names_every_command_once() -> None:
     assert max(map(len, said.splitlines())) <= 80
 
 
+def test_zlb_alone_fits_a_small_terminal() -> None:
+    said = CliRunner().invoke(group, []).output
+    assert len(said.splitlines()) < 24
+    assert "  submit " in said and "'zlb help'" in said
+
+
+def test_common_options_come_first() -> None:
+    said = CliRunner().invoke(submit, ["--help"]).stdout
+    assert said.index("Common options:") < said.index("-d, --difficulty") < said.index("--like")
+
+
 def test_commands_are_named_as_they_are_listed() -> None:
     assert [command.name for command in COMMANDS] == group.list_commands(CONTEXT)
 

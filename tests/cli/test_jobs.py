@@ -301,14 +301,13 @@ def test_no_tracker_answers(call: Call, tracked: Any, command: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("cancel", "Missing argument 'JOB'"),
-        ("wait a://b", "is no job's id, which looks like j-7Q2MXK"),
-        ("cancel jö", "is no job's id"),
+        ("wait a://b", "is not a job id, which looks like j-7Q2MXK"),
+        ("cancel jö", "is not a job id"),
         ("priority j-1", "Missing argument 'N'"),
         ("priority j-1 10", "'10' is not a number from 0 to 9"),
         ("priority j-1 high", "'high' is not a number from 0 to 9"),
-        ("wait j-1 --timeout soon", "'soon' is no duration"),
-        ("jobs --tracker nonsense", "is no endpoint"),
+        ("wait j-1 --timeout soon", "'soon' is not a duration"),
+        ("jobs --tracker nonsense", "is not a valid endpoint"),
         ("jobs j-1", "unexpected extra argument"),
     ],
 )
@@ -523,3 +522,19 @@ def test_a_job_whose_coordinator_nobody_can_reach_says_so(
     tracked.apply(commands.Assign("j-1", "p-3f", 1))
     said = call("wait", "j-1", "--timeout", "50ms", "--progress", "plain").stderr
     assert "can other peers reach p-3f?" in said
+
+
+@pytest.mark.parametrize("command", ["wait", "status", "result", "cancel", "pause", "resume"])
+def test_an_empty_cluster_is_a_failure_not_a_usage_error(call: Call, tracked: Any, command: str) -> None:
+    result = call(command)
+    assert (result.exit_code, result.stderr) == (6, f"zlb {command}: there is no job yet\n")
+
+
+def test_cancel_defaults_to_the_only_open_job(call: Call, tracked: Any) -> None:
+    tracked.job("j-1")
+    tracked.job("j-2")
+    assert call("cancel").exit_code == 2
+    call("cancel", "j-2")
+    said = [call(command).stdout for command in ("pause", "resume", "cancel")]
+    assert said == ["j-1 is paused\n", "j-1 is running\n", "j-1 is cancelled\n"]
+    assert call("cancel").stderr == "zlb cancel: there is no open job\n"

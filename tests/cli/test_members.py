@@ -145,7 +145,7 @@ def test_a_change_waits_for_another(call: Call, tracked: Any) -> None:
     tracked.steer = steer
     result = call("tracker", "remove", "c")
     assert (result.exit_code, result.stderr) == (0, "")
-    assert result.stdout.splitlines() == ["c is to be no member", "c is out: 2 voters, a, b"]
+    assert result.stdout.splitlines() == ["c is being removed", "c is out: 2 voters, a, b"]
     assert tracked.steered == [admin.Remove("c")]
 
 
@@ -200,10 +200,10 @@ def test_snapshot(call: Call, tracked: Any) -> None:
     [
         ("add", "Missing argument 'ID=ENDPOINT'"),
         ("add d", "'d' is not ID=ENDPOINT"),
-        ("add d=nonsense", "is no endpoint"),
+        ("add d=nonsense", "is not a valid endpoint"),
         ("add d=ipc://d,e=ipc://e", "one at a time"),
         ("remove", "Missing argument 'ID'"),
-        ("transfer a=b", "'a=b' is no name"),
+        ("transfer a=b", "'a=b' is not a valid name"),
         ("nonsense", "No such command 'nonsense'"),
     ],
 )

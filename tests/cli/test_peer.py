@@ -190,7 +190,7 @@ def test_kernels_say_what_takes_long(
         logging.getLogger("zlb.kernels").info("compiling")
 
     monkeypatch.setattr(run_peer, "run_peer", serve)
-    assert call("peer", *arguments).stderr == said
+    assert re.sub(r"^\S+Z ", "", call("peer", *arguments).stderr) == said
 
 
 @pytest.mark.parametrize("code", [ExitCode.BIND, ExitCode.USAGE])
@@ -209,7 +209,7 @@ def test_a_second_interrupt(call: Call, serve: FakeServe) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("--listen 127.0.0.1", "is no endpoint"),
+        ("--listen 127.0.0.1", "is not a valid endpoint"),
         ("--listen tcp://127.0.0.1:99999", "port 99999 of"),
         ("--peer tcp://*:1", "to dial, name the host and the port"),
         ("--slots 0", "'0' is not a number from 1 to 512"),
@@ -222,7 +222,7 @@ def test_a_second_interrupt(call: Call, serve: FakeServe) -> None:
         ("--nice -5", "'-5' is not a number from 0 to 19"),
         ("--nice 20", "'20' is not a number from 0 to 19"),
         ("--max-rtt 0", "a duration of nothing"),
-        ("--max-rtt near", "'near' is no duration"),
+        ("--max-rtt near", "'near' is not a duration"),
         ("--quiet-hours 9-17", "'9-17' is not HH:MM-HH:MM"),
         ("--quiet-hours always", "'always' is not HH:MM-HH:MM"),
         ("--quiet-hours 22:00-25:00", "a day has no 25:00"),
@@ -260,3 +260,7 @@ def test_a_peer_that_nobody_knows_says_how_to_use_it(call: Call, serve: FakeServ
         "from others: zlb grid create\n"
     )
     assert call("peer", "--listen", "ipc://a", "--json").stderr == ""
+
+
+def test_verbose_also_timestamps_stderr(call: Call, serve: FakeServe) -> None:
+    assert re.match(r"[\d-]+T[\d:]+Z it waits", call("peer", "--listen", "ipc://a", "-v").stderr)

@@ -254,7 +254,7 @@ def test_very_many_peers_are_modelled_by_rounds(tmp_path: Path) -> None:
         (["--topology", "star"], "unknown topology 'star'"),
         (["--topology", "hypercube", "--peers", "6"], "a hypercube has"),
         (["--peers", "1000"], "at most 512 neighbours"),
-        (["--load", "nan"], "no finite number"),
+        (["--load", "nan"], "not a finite number"),
     ],
 )
 def test_balance_refuses_what_cannot_be(arguments: list[str], says: str) -> None:

@@ -227,9 +227,9 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ),
         ("--nbits 1d00ffff -a sha1", "--nbits needs a kernel with digests of 32 bytes, like sha256"),
         ("-d 9 --roll-version 4", "--roll-version needs --header"),
-        (f"--header {BLOCK_0} --roll-version 3", "'3' is no power of two from 1 to 65536"),
-        (f"--header {BLOCK_0} --roll-version 0", "'0' is no power of two from 1 to 65536"),
-        (f"--header {BLOCK_0} --roll-version 2^17", "'2^17' is no power of two from 1 to 65536"),
+        (f"--header {BLOCK_0} --roll-version 3", "'3' is not a power of two from 1 to 65536"),
+        (f"--header {BLOCK_0} --roll-version 0", "'0' is not a power of two from 1 to 65536"),
+        (f"--header {BLOCK_0} --roll-version 2^17", "'2^17' is not a power of two from 1 to 65536"),
         (f"--header {BLOCK_0} --roll-version x", "'x' belongs to no number"),
         (f"--header {BLOCK_0} --roll-version 4 -r :2^33", "--range: nonces end at 2**32"),
         (
@@ -282,19 +282,19 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ("-d 9 -n many", "'m' belongs to no number"),
         ("-d 9 --timeout 0", "a duration of nothing"),
         ("-d 9 --timeout 9999d", "longer than ten years"),
-        ("-d 9 --timeout 5x", "'5x' is no duration: 90, 90s, 250ms, 5m or 1h30m"),
+        ("-d 9 --timeout 5x", "'5x' is not a duration: 90, 90s, 250ms, 5m or 1h30m"),
         ("-d 9 --chunk 0", "a subjob holds at least one integer"),
         ("-d 9 --chunk 0ms", "a duration of nothing"),
         ("-d 9 --chunk 5q", "neither a duration (250ms, 2s) nor a number of integers (1e6, 4Mi)"),
         ("-d 9 --local 0", "'0' is not a number from 1 to 512"),
         ("-d 9 --local 513", "'513' is not a number from 1 to 512"),
         ("-d 9 --local --peer ipc://x", "--local and --peer cannot be combined"),
-        ("-d 9 --peer localhost", "'localhost' is no endpoint: tcp://HOST:PORT, ipc://PATH"),
+        ("-d 9 --peer localhost", "'localhost' is not a valid endpoint: use tcp://HOST:PORT or ipc://PATH"),
         ("-d 9 --peer tcp://localhost", "'tcp://localhost' is not tcp://HOST:PORT"),
         ("-d 9 --peer tcp://localhost:0", "port 0 of 'tcp://localhost:0' is not in 1..65535"),
         ("-d 9 --peer tcp://localhost:65536", "is not in 1..65535"),
         ("-d 9 --peer tcp://localhost:*", "to dial, name the host and the port"),
-        ("-d 9 --peer udp://localhost:1", "is no endpoint"),
+        ("-d 9 --peer udp://localhost:1", "is not a valid endpoint"),
         ("-d 9 --peer ipc://", "names no place"),
         ("-d 9 --progress loud", "'loud' is not one of"),
         ("-d 9 --such-an-option", "No such option"),
@@ -480,7 +480,7 @@ def test_where_it_runs(
 
 
 def test_a_bad_endpoint_in_the_environment_is_named(submit: Call) -> None:
-    why = "Invalid value for ZLB_PEERS: 'nonsense' is no endpoint"
+    why = "Invalid value for ZLB_PEERS: 'nonsense' is not a valid endpoint"
     assert refused(submit("-d", "9", env={"ZLB_PEERS": "nonsense"})).startswith(why)
     assert refused(submit(env={"ZLB_DIFFICULTY": "x"})).startswith("Invalid value for ZLB_DIFFICULTY: ")
     assert refused(submit("-d", "9", "--peer", "x")).startswith("Invalid value for '--peer': ")

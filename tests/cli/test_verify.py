@@ -210,11 +210,11 @@ def test_what_is_no_certificate_is_refused_with_its_line(call: Call, tmp_path: P
     path.write_text("hello\n")
     done = call("verify", str(path))
     assert (done.exit_code, done.stdout) == (6, "")
-    assert done.stderr == f"zlb verify: {path}: line 1: is no JSON object\n"
+    assert done.stderr == f"zlb verify: {path}: line 1: is not a JSON object\n"
     assert verdict(call, str(path)) == {
         "event": "certificate",
         "verdict": "refused",
-        "faults": ["line 1: is no JSON object"],
+        "faults": ["line 1: is not a JSON object"],
     }
 
 

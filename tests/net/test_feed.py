@@ -89,7 +89,7 @@ def test_what_cannot_be_published_is_refused_and_harms_nobody(
     publisher.publish("good")
     with pytest.raises(ValueError, match="more than the 262144 bytes"):
         publisher.publish(b"x" * (FEED_VALUE_BYTES_MAX + 1))
-    with pytest.raises(ValueError, match="object is no plain value"):
+    with pytest.raises(ValueError, match="object is not a plain value"):
         publisher.publish(object())
     with pytest.raises(ZlbError, match="t is already published by another process of this machine") as error:
         FeedPublisher(options)

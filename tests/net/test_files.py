@@ -195,7 +195,7 @@ def test_a_peer_is_no_file_server(tmp_path: Path, spawn: Callable[..., Process])
     peer = spawn(Process, "zlb.cli.main", "peer", "--listen", where, "--state-dir", str(tmp_path))
     peer.wait_for("listening on")
     asked = run("ls", where.replace("tcp", "zlb"))
-    assert (asked.exit_code, asked.stderr) == (5, f"zlb files ls: {where} is no file server\n")
+    assert (asked.exit_code, asked.stderr) == (5, f"zlb files ls: {where} is not a file server\n")
 
 
 def test_write_goes_on_after_a_restart(server: FileServerProcess) -> None:

@@ -73,7 +73,7 @@ def test_a_feed_brings_the_list_of_servers(
         while get(one) != servers[1].address:
             pause()
     listed.write_text("nonsense\n")
-    gateway.wait_for(f"^feed {name}:1: 'nonsense' is no HOST:PORT or HOST:PORT drain; nothing changes$")
+    gateway.wait_for(f"^feed {name}:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; nothing changes$")
     assert get(place) == servers[1].address
 
 

@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 from click.shell_completion import ShellComplete
 
+from zlb.api.tracker_client import Trackers
 from zlb.cli.main import zlb as command
+from zlb.core.errors import ZlbError
 
 LOWEST = ("-d", "20", "--lowest", "-r", ":4M")
 ENDLESS = ("-d", "200", "--all", "-r", ":2**60", "--chunk", "100ms")
@@ -111,6 +113,12 @@ def test_without_a_majority(cluster: Any, spawn: Callable, zlb: Callable) -> Non
     assert (status.code, status.err) == (5, f"zlb tracker status: {why}\n")
     jobs = cluster("jobs")
     assert (jobs.code, jobs.out, jobs.err) == (5, "", f"zlb jobs: {why}\n")
+    delays: list[str] = []
+    with Trackers(tuple(cluster.at[1::2])) as trackers:
+        trackers.on_delay, trackers.unwanted = delays.append, lambda: bool(delays)
+        with pytest.raises(ZlbError):
+            trackers.list_jobs()
+    assert len(delays) == 1 and delays[0].startswith("waiting for the trackers: ")
     cluster.start("b")
     assert cluster("wait", job).integers == [828028]
 

@@ -227,6 +227,8 @@ def test_a_removed_machine_is_cut_off_within_five_seconds_and_everybody_leaves_w
     grid.second.wait_for("left: ")
     doctor = grid.machines[1].zlb("doctor")
     assert doctor.code == 6 and "was removed by the owner" in doctor.out, doctor.out
+    assert "curve.key" in doctor.out
+    assert "this machine was removed" in grid.machines[1].zlb("jobs").err
     assert [peer.end(signal.SIGTERM) for peer in (grid.first, grid.second)] == [0, 0]
 
 

@@ -329,7 +329,7 @@ def test_json_line() -> None:
         ('"write"', "null", "line 2: operation is None, not a string"),
         ('["k", [1]]', '"k"', "line 2: arguments is 'k', not an array"),
         ("[1]", "{}", "line 2: an object within arguments or result"),
-        ("[1]", "NaN", "line 2: NaN is no JSON"),
+        ("[1]", "NaN", "line 2: NaN is not valid JSON"),
         ("5", "5.0", "line 2: invoke_ns is 5.0, not an integer"),
         ("5", "true", "line 2: invoke_ns is True, not an integer"),
         (

@@ -34,7 +34,7 @@ def test_a_number_is_the_rate(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("said", ["", "hello", "hello\\n12.5", "nan", "inf", "-1", "0"])
 def test_anything_else_is_a_failure(monkeypatch: pytest.MonkeyPatch, said: str) -> None:
     found = outcome(monkeypatch, f"print('{said}')")
-    assert isinstance(found, Failed) and found.detail.endswith(" is no rate")
+    assert isinstance(found, Failed) and found.detail.endswith(" is not a rate")
 
 
 def test_so_are_bytes_that_are_no_text(monkeypatch: pytest.MonkeyPatch) -> None:

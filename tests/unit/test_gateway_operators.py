@@ -46,7 +46,7 @@ def test_the_list_of_servers_has_comments_and_drains(tmp_path: Path) -> None:
 def test_a_wrong_line_is_named(tmp_path: Path, line: str) -> None:
     path = tmp_path / "servers"
     path.write_text(f"a:80\n{line}\n")
-    with pytest.raises(ZlbError, match=re.escape(f"{path}:2: {line!r} is no HOST:PORT")):
+    with pytest.raises(ZlbError, match=re.escape(f"{path}:2: {line!r} is not HOST:PORT")):
         read_backends(path)
 
 

@@ -150,7 +150,7 @@ def test_members_are_linked_and_publish_over_their_links(grid: Grid) -> None:
 @pytest.mark.parametrize(
     ("role", "message", "why"),
     [
-        (None, Hello("x", 1, "", "", ""), "no member"),
+        (None, Hello("x", 1, "", "", ""), "not a member"),
         (GridRole.WORKER, JobAdvert("x", 1, 1, "j", "sha256", 1), "as submitter"),
     ],
 )

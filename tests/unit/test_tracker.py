@@ -177,7 +177,7 @@ def test_not_leader_of_who_is_no_member_yet_says_so() -> None:
     room = Room("abcd", joining="d")
     room.elect()
     reply = room.ask("d", COMMAND, b"x", 0)
-    assert reply.payload.decode() == "d is no member of the cluster yet"
+    assert reply.payload.decode() == "d is not a member of the cluster yet"
 
 
 def test_clients_hear_of_a_new_leader_at_once() -> None:

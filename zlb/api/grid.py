@@ -217,7 +217,7 @@ class Grid(Executor):
         self._check_process()
         self._check_open()
         if not isinstance(kernel, str) and not hasattr(kernel, "validate"):
-            raise ValueError(f"{name_of(kernel)} is no kernel: put @zlb.kernel above its definition")
+            raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)
         if words is not None:
             if numbers is not None or verify is not None or name or checkpoint is not None:

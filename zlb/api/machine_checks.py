@@ -96,11 +96,13 @@ def _check_files(state_dir: Path) -> Finding:
         paths = [path for name in names if (path := state_dir / name).exists()]
     except OSError as error:
         text = f"state directory {state_dir} cannot be used: {error.strerror}"
-        return Finding("keys", text, "mend that, or choose another: export ZLB_STATE_DIR=DIRECTORY", True)
+        return Finding("keys", text, "fix that, or choose another: export ZLB_STATE_DIR=DIRECTORY", True)
     wrong = [path for path in paths if stat.S_IMODE(path.stat().st_mode) & OTHERS]
     if not wrong:
         where = str(state_dir).replace(str(Path.home()), "~", 1)
-        what = f"{humanize.count(len(paths), 'file')} in {where}, for your eyes only" if paths else "none yet"
+        what = (
+            f"{humanize.count(len(paths), 'file')} in {where}, readable only by you" if paths else "none yet"
+        )
         return Finding("keys", what)
     which = " ".join(str(path) for path in wrong)
     return Finding(
@@ -129,7 +131,8 @@ def _check_membership(grid: GridMembership) -> Finding:
     if member is None:
         return Finding("grid", "its certificate is not for the key of this machine", again, True)
     if grid.make_keys().rules.is_revoked(member.curve):
-        return Finding("grid", f"{record.name} was removed by the owner", again, True)
+        new_key = f"zlb grid leave, delete {grid.state_dir / CURVE_FILE}, then join with a new invitation"
+        return Finding("grid", f"{record.name} was removed by the owner", new_key, True)
     left_s = member.expires_s - now_s
     if left_s <= 0:
         return Finding("grid", f"the membership of {record.name} has expired", again, True)

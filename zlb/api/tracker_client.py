@@ -35,6 +35,8 @@ PATIENCE_NS = 10 * SECOND
 """Twice what any election takes: without an answer by then, the request fails with the reason."""
 CONNECT_NS = 3 * SECOND
 """Where no tracker has answered the first call by then, none is waited for any longer, as with peers."""
+DELAY_NS = 2 * SECOND
+"""Longer than a normal election: a user who has waited this long is told why."""
 LOOK_NS = 50 * MS
 """Between two looks whether an answer is still wanted."""
 TOO_LARGE = "it is too large: ranges and parameters together take 256 KiB at most"
@@ -68,6 +70,9 @@ class Trackers:
         self.endpoints, self.patience_ns = endpoints, patience_ns
         self.unwanted: Callable[[], bool] = lambda: False
         """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered."""
+        self.on_delay: Callable[[str], None] = lambda line: None
+        """Called once per outage, when a request has been waiting for `DELAY_NS`."""
+        self._delayed = False
         self._answers: SimpleQueue[Answered] = SimpleQueue()
         self._why = ""
         """Why no tracker does what is asked; empty: none answers."""
@@ -132,6 +137,7 @@ class Trackers:
 
     def _ask(self, kind: AskKind, payload: bytes, once: bool = False) -> bytes:
         by = time.monotonic_ns() + self.patience_ns
+        delayed_at = time.monotonic_ns() + DELAY_NS
         numbers: SimpleQueue[int] = SimpleQueue()
 
         def step(now: int) -> list[Effect]:
@@ -145,11 +151,15 @@ class Trackers:
         except Empty:
             raise self._failure() from None
         while (now := time.monotonic_ns()) < by and not self._pointless(now):
+            if now >= delayed_at and self.linked and not self._delayed:
+                self._delayed = True
+                self.on_delay(f"waiting for the trackers: {self._failure()}")
             try:
                 answered = self._answers.get(timeout=min(by - now, LOOK_NS) / SECOND)
             except Empty:
                 continue
             if answered.number == number:
+                self._delayed = False
                 return _unwrap(answered)
         self._reactor.call(lambda now: self._client.tracker_client.give_up(number) or [])  # type: ignore[func-returns-value]
         raise self._failure()

@@ -10,47 +10,64 @@ import click
 from zlb.cli.options import command as shared
 
 SECTIONS = {
-    "Find something": {
-        "demo": ("demo", "See a search survive three crashes, in half a minute."),
-        "submit": ("submit", "Search a range of numbers, here or on other computers."),
-        "bench": ("bench", "Measure how fast this computer is."),
-        "tasks": ("tasks", "Run many short searches, each at the least busy peer."),
-        "kernels": ("kernels", "List what can be searched for."),
+    "Search": {
+        "demo": ("demo", "Watch a search survive three crashes."),
+        "submit": ("submit", "Search for a hash, locally or on a grid."),
+        "bench": ("bench", "Measure this machine's hash rate."),
+        "tasks": ("tasks", "Run a file of short tasks, balanced across peers."),
+        "kernels": ("kernels", "List the installed search kernels."),
     },
-    "Lend this computer": {
-        "peer": ("peer", "Work for others until you press Ctrl-C."),
-        "top": ("top", "Watch who works, and how busy they are."),
-        "grid": ("grid", "Join other people's computers, with keys that say who may do what."),
-        "doctor": ("doctor", "Find out what keeps this computer from the others."),
+    "Machines": {
+        "peer": ("peer", "Run a worker on this machine."),
+        "top": ("top", "Watch the load of all peers."),
+        "grid": ("grid", "Connect machines: create, invite, join, revoke."),
+        "doctor": ("doctor", "Diagnose keys, membership and connectivity."),
     },
-    "Keep jobs that outlive your terminal": {
-        "tracker": ("tracker", "Run a tracker, which remembers jobs; add and remove trackers."),
+    "Detached jobs": {
+        "tracker": ("tracker", "Run or administer the replicated job registry."),
         "jobs": ("jobs", "List the jobs."),
         "status": ("jobs", "Show one job."),
         "wait": ("jobs", "Follow a job to its end."),
-        "result": ("jobs", "Print what a job has found."),
+        "result": ("jobs", "Print a job's hits so far."),
         "pause": ("jobs", "Pause a job."),
-        "resume": ("jobs", "Continue a paused job."),
-        "cancel": ("jobs", "End a job."),
-        "priority": ("jobs", "Change which job goes first."),
-        "peers": ("jobs", "List the computers that work, with their speed and load."),
+        "resume": ("jobs", "Resume a paused job."),
+        "cancel": ("jobs", "Cancel a job."),
+        "priority": ("jobs", "Change a job's priority."),
+        "peers": ("jobs", "List registered peers with their speed and load."),
     },
-    "Share data": {
-        "files": ("files", "Share a directory, and use those of other computers."),
-        "feed": ("feed", "Publish values that change, and follow them."),
+    "Data": {
+        "files": ("files", "Serve a directory, or access a file server."),
+        "feed": ("feed", "Publish and subscribe without a broker."),
     },
-    "Balance a web site": {
-        "gateway": ("gateway", "Share HTTP requests among servers, together with other gateways."),
-        "agent": ("agent", "Tell gateways how busy a server is."),
+    "HTTP load balancing": {
+        "gateway": ("gateway", "Run an HTTP load balancer."),
+        "agent": ("agent", "Report a backend's load to gateways."),
     },
-    "Trust": {
-        "verify": ("verify", "Check a certificate: who searched what, and what was found."),
-        "keys": ("keys", "Show the key that signs this computer's certificates."),
-        "credit": ("jobs", "Show who has done how much."),
+    "Verification": {
+        "verify": ("verify", "Verify a coverage certificate."),
+        "keys": ("keys", "Show this machine's public key and fingerprint."),
+        "credit": ("jobs", "Show each peer's contribution."),
     },
-    "Try out": {"sim": ("sim", "Simulate a thousand peers, with crashes and bad networks.")},
+    "Simulation": {"sim": ("sim", "Simulate a thousand peers, with crashes and bad networks.")},
 }
 """Heading: command: its module in `zlb.cli.commands`, which has a click command of that name, and a line of help."""
+
+COMMON = {
+    "demo",
+    "submit",
+    "peer",
+    "top",
+    "grid",
+    "doctor",
+    "tracker",
+    "jobs",
+    "wait",
+    "files",
+    "feed",
+    "gateway",
+}
+"""What `zlb` without arguments lists. It has to fit a terminal of 24 lines."""
+BRIEF = "zlb.brief_help"
 
 
 class Sections(shared.CliGroup):
@@ -82,10 +99,21 @@ class Sections(shared.CliGroup):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Take `help COMMAND` for `COMMAND --help`."""
+        ctx.meta[BRIEF] = not args
         return super().parse_args(ctx, [*args[1:], "--help"] if args[:1] == ["help"] else args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write a table for each section, all of one width, and then the options."""
+        if ctx.meta.get(BRIEF):
+            rows = [
+                (name, line)
+                for commands in SECTIONS.values()
+                for name, (_, line) in commands.items()
+                if name in COMMON
+            ]
+            with formatter.section("Common commands"):
+                formatter.write_dl(rows)
+            return
         width = max(map(len, self.list_commands(ctx)))
         for heading, commands in SECTIONS.items():
             with formatter.section(heading):
@@ -93,9 +121,11 @@ class Sections(shared.CliGroup):
         shared.CliCommand.format_options(self, ctx, formatter)
 
 
-@click.command("zlb", cls=Sections, epilog="See zlb COMMAND --help for one command.")
+@click.command(
+    "zlb", cls=Sections, epilog="Run 'zlb help' for all commands, or 'zlb help COMMAND' for its options."
+)
 def zlb(**_: Any) -> None:
-    """Let idle computers find something out together. Switch any of them off meanwhile: the answer is still right."""
+    """Run hash searches and Python functions on a peer-to-peer grid."""
 
 
 def main() -> None:

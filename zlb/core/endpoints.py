@@ -35,7 +35,7 @@ def parse(endpoint: str) -> Parts:
     """Return the parts of an endpoint. Raises `ValueError` with one line that says what is wrong."""
     transport, mark, address = endpoint.partition("://")
     if not mark or transport not in ("tcp", "ipc", "inproc"):
-        raise ValueError(f"{endpoint!r} is no endpoint: tcp://HOST:PORT, ipc://PATH or inproc://NAME")
+        raise ValueError(f"{endpoint!r} is not a valid endpoint: use tcp://HOST:PORT or ipc://PATH")
     if len(endpoint.encode()) > ENDPOINT_BYTES_MAX:
         raise ValueError(f"endpoint is longer than {ENDPOINT_BYTES_MAX} bytes")
     if not address:
@@ -117,7 +117,7 @@ def split_address(text: str) -> tuple[str, int]:
     """Return host and port of HOST:PORT, an IPv6 address without its brackets; raises `ValueError`."""
     found = _ADDRESS.fullmatch(text)
     if found is None or int(found["port"]) >= 1 << 16:
-        raise ValueError(f"{text!r} is no HOST:PORT")
+        raise ValueError(f"{text!r} is not HOST:PORT")
     return found["ipv6"] or found["host"], int(found["port"])
 
 

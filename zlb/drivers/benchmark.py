@@ -98,7 +98,7 @@ def _read_answer(answer: str) -> Outcome:
         per_s = 0.0
     if 0 < per_s < math.inf:
         return Measured(per_s)
-    return Failed(f"{answer.strip()[:SHOWN_MAX]!a} is no rate")
+    return Failed(f"{answer.strip()[:SHOWN_MAX]!a} is not a rate")
 
 
 def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:
@@ -129,7 +129,12 @@ def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:
 
 
 if __name__ == "__main__":
+    from zlb.kernels import KernelError
+
     logging.basicConfig(format=f"{NOTE}%(message)s", level=logging.INFO)
     _kernel, _params, _slots, _aim_ns, _nice = json.loads(sys.argv[1])
     lower_thread_priority(_nice)  # all its threads, too: they are born as nice as this one
-    print(measure(_kernel, bytes.fromhex(_params), _slots, _aim_ns))
+    try:
+        print(measure(_kernel, bytes.fromhex(_params), _slots, _aim_ns))
+    except KernelError as error:
+        sys.exit(str(error))

@@ -387,7 +387,7 @@ class Bus:
             socket.bind(where)
         except zmq.ZMQError as error:
             if error.errno == zmq.EADDRINUSE:
-                text = f"{endpoint} is in use, perhaps by another zlb process"
+                text = f"{endpoint} is in use, perhaps by another zlb process such as zlb peer or zlb grid create"
                 if parts.transport == "tcp":
                     text += f"; for any free port write 'tcp://{parts.host}:*'"
                 raise ZlbError(text, ExitCode.BIND) from None

@@ -34,7 +34,7 @@ def read_secret(path: Path) -> bytes | None:
     try:
         about = os.fstat(file)
         if not stat.S_ISREG(about.st_mode):
-            raise ZlbError(f"key {path}: is no file", ExitCode.USAGE)
+            raise ZlbError(f"key {path}: is not a file", ExitCode.USAGE)
         if about.st_mode & OTHERS:
             mode = stat.S_IMODE(about.st_mode)
             why = f"others may use it (mode {mode:o}); run chmod 600 on it; if it leaked, rename it to get a new key"

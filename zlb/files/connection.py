@@ -169,7 +169,7 @@ class FileConnection:
                 elif isinstance(message, ErrorReply):
                     # a peer or a tracker, which wants a HELLO first
                     is_other = message.code == ErrorCode.NOT_LINKED
-                    why = "is no file server" if is_other else f"refused: {message.detail}"
+                    why = "is not a file server" if is_other else f"refused: {message.detail}"
                     raise NoFileServer(errno.EPROTO, f"{src} {why}")
         now = time.monotonic_ns()
         for calls in self._calls.values():

@@ -84,7 +84,7 @@ def parse_backends(text: str, source: str) -> BackendList:
             continue
         if not _is_server(words[0]) or words[1:] not in ([], ["drain"]):
             raise ZlbError(
-                f"{source}:{number}: {line.strip()[:100]!r} is no HOST:PORT or HOST:PORT drain",
+                f"{source}:{number}: {line.strip()[:100]!r} is not HOST:PORT or HOST:PORT drain",
                 ExitCode.USAGE,
             )
         addresses.append(words[0])

@@ -311,7 +311,7 @@ def _rewrite(function: Callable[..., int], outside: Mapping[str, object]) -> str
         raise KernelError(f"the source of {function.__name__} cannot be read: define it in a file") from None
     definition = tree.body[0]
     if not isinstance(definition, ast.FunctionDef):
-        raise KernelError(f"{function.__name__} is no function with a name")
+        raise KernelError(f"{function.__name__} is not a function with a name")
     definition.decorator_list, definition.returns = [], None
     for argument in definition.args.args:
         argument.annotation = None

@@ -213,7 +213,7 @@ class Tracker(LinkedNode):
                 self._absorb(now, self.replica.on_message(now, src, message))
 
     def _shares_our_log(self, src: NodeId) -> bool:
-        """Return whether `src` belongs to our cluster. See docs/decisions.md, "Whose log to believe"."""
+        """Return whether `src` belongs to our cluster. See docs/decisions.md, "Cluster identity"."""
         ours, theirs = self.neighbours.cluster, self.neighbours.identity_of(src)
         if ours.history and ours == theirs:
             return True  # perhaps by a configuration that we have not heard of yet
@@ -236,7 +236,7 @@ class Tracker(LinkedNode):
         if self.me not in known and not self._led:
             return  # we wait to be added
         if ours.history and self.neighbours.identity_of(NodeId(src)) == ours:
-            self._emit(Notice(f"{self.me} is no member of the cluster any more: {message.detail}"))
+            self._emit(Notice(f"{self.me} is not a member of the cluster any more: {message.detail}"))
             self._end(now)
         elif not ours.history and src in known:  # we were removed, and have lost our log since
             how = f"'zlb tracker add {self.me}={self.listen}' makes it a member"
@@ -307,7 +307,7 @@ class Tracker(LinkedNode):
             return obstacle
         voters = self.replica.configuration.voters
         if not voters:
-            return f"{self.me} is no member of the cluster yet"
+            return f"{self.me} is not a member of the cluster yet"
         there = [voter for voter in voters if voter == self.me or self.neighbours.is_linked(voter)]
         missing = [voter for voter in voters if voter not in there]
         if 2 * len(there) > len(voters):

@@ -56,7 +56,7 @@ def _check(value: object, depth: int) -> None:
         for inner in value:
             _check(inner, depth - 1)
     elif type(value) not in PLAIN:
-        raise ValueError(f"{type(value).__name__} is no plain value")
+        raise ValueError(f"{type(value).__name__} is not a plain value")
 
 
 def _pack_big(value: object) -> msgpack.ExtType:
@@ -68,7 +68,7 @@ def _pack_big(value: object) -> msgpack.ExtType:
         if len(magnitude) <= BIG_INTEGER_BYTES_MAX:
             return msgpack.ExtType(BIG_INTEGER, bytes([value < 0]) + magnitude)
         raise ValueError(f"integers have at most {8 * BIG_INTEGER_BYTES_MAX} bits")
-    raise ValueError(f"{type(value).__name__} is no plain value")
+    raise ValueError(f"{type(value).__name__} is not a plain value")
 
 
 def _unpack_big(code: int, data: bytes) -> int:

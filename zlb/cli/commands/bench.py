@@ -61,7 +61,7 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path) -> float:
     """
     from zlb.api.process_setup import prepare_process
     from zlb.api.runtime import count_cores
-    from zlb.core.work import Measure, Measured, Outcome, Rate
+    from zlb.core.work import Failed, Measure, Measured, Outcome, Rate
     from zlb.drivers.benchmark import RateMeasurement
     from zlb.drivers.state_dir import State
     from zlb.kernels import KernelError, load_kernel
@@ -83,8 +83,9 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path) -> float:
             outcome = outcomes.get()
         finally:
             measurement.stop()
-        if not isinstance(outcome, Measured):
-            raise ZlbError(f"kernel {kernel} was not measured: {outcome}", ExitCode.FAILED)
+        if isinstance(outcome, Failed):
+            raise ZlbError(f"kernel {kernel} was not measured: {outcome.detail}", ExitCode.FAILED)
+        assert isinstance(outcome, Measured)
         if threads == count_cores():
             state.save([Rate(kernel, outcome.per_s)])
     return outcome.per_s

@@ -157,7 +157,7 @@ def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
     from zlb.files import copying
 
     if len(addresses) > 1 and not target.is_dir():
-        raise click.UsageError(f"{target} is no directory, and several files cannot have one name")
+        raise click.UsageError(f"{target} is not a directory, and several files cannot have one name")
     if not target.parent.is_dir():
         raise ZlbError(f"there is no directory {target.parent}", ExitCode.USAGE)
     with _report_skipped() as on_skip:
@@ -181,7 +181,7 @@ def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
     with _report_skipped() as on_skip, _remote(address) as (client, path):
         into = path.endswith(b"/") or not path or _is_remote_directory(client, path)
         if len(sources) > 1 and not into:
-            raise click.UsageError(f"{address} is no directory, and several files cannot have one name")
+            raise click.UsageError(f"{address} is not a directory, and several files cannot have one name")
         for source in sources:
             with _progress(source.name, quiet) as on_progress:
                 copying.put(client, source, path, on_progress, on_skip, into=len(sources) > 1)

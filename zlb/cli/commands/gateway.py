@@ -19,7 +19,7 @@ from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 if TYPE_CHECKING:
     from zlb.gateway.access_log import Served
 
-WHERE, WHICH, HAPROXY, OUTPUT = "Where", "Which server", "With HAProxy", "Output"
+WHERE, WHICH, HAPROXY, OUTPUT = "Where", "Balancing", "With HAProxy", "Output"
 REQUESTS_MAX = 256
 SOURCES = "backend", "backends_file", "backends_feed", "accept_agents", "haproxy"
 """Options that name servers."""
@@ -39,26 +39,26 @@ Examples:
     heading=WHERE,
     type=types.AddressType(listening=True),
     default="127.0.0.1:8080",
-    help="Where clients send requests.",
+    help="Address for HTTP clients.",
 )
 @option(
     "--backend",
     type=types.AddressType(),
     multiple=True,
     metavar="HOST:PORT",
-    help="A server that answers them; repeatable.",
+    help="A backend server; repeatable.",
 )
 @option(
     "--backends-file",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="A file with a HOST:PORT a line; with drain behind it, a server gets no new clients. It may change.",
+    help="A file with one backend per line: HOST:PORT [drain]. Reloaded when it changes.",
 )
 @option(
     "--backends-feed",
     type=types.NodeNameType(),
     metavar="NAME",
-    help="The same list as the value of a feed: zlb feed publish NAME --file PATH.",
+    help="Read the backend list from a feed: zlb feed publish NAME --file PATH.",
 )
 @option(
     "--feed-peer",
@@ -67,7 +67,9 @@ Examples:
     help="A node that knows the feed, if another machine publishes it; repeatable.",
 )
 @shared.peer_option(
-    WHERE, "Another gateway with the same servers; repeatable. It names the rest.", envvar=None
+    WHERE,
+    "Gossip endpoint of another gateway with the same backends; the others are discovered. Repeatable.",
+    envvar=None,
 )
 @shared.tracker_option(
     WHERE,
@@ -79,24 +81,24 @@ Examples:
     "--gossip",
     type=types.EndpointType(listening=True),
     default="tcp://127.0.0.1:*",
-    help="Where other gateways reach this one; beyond this machine in a grid only.",
+    help="Endpoint for load gossip between gateways. A non-loopback address needs a grid.",
 )
 @option(
     "--accept-agents",
     is_flag=True,
-    help="Send requests also to each server beside which zlb-agent runs, as long as it does.",
+    help="Add each backend that runs zlb-agent, for as long as the agent runs.",
 )
 @option(
     "--status",
     heading=WHERE,
     type=types.AddressType(listening=True),
-    help="Show there what the gateway knows of each server: a page, JSON, and /metrics for Prometheus.",
+    help="Address of the status page (HTML or JSON) and of /metrics for Prometheus.",
 )
 @option(
     "--cert",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="Use TLS with this certificate (PEM). It may be renewed.",
+    help="TLS certificate (PEM). Reloaded when it changes.",
 )
 @option(
     "--key",
@@ -106,51 +108,53 @@ Examples:
     help="The certificate's key (PEM).",
 )
 @option(
-    "--share-port", is_flag=True, help="Let several gateways listen at the same HOST:PORT, one for each core."
+    "--share-port",
+    is_flag=True,
+    help="Set SO_REUSEPORT, so that one gateway per core can listen on the same address.",
 )
 @option(
     "--haproxy",
     heading=HAPROXY,
     type=types.EXISTING_FILE,
     metavar="SOCKET",
-    help="Forward nothing, but set weights in the HAProxy with this stats socket; add and remove its servers.",
+    help="Do not proxy; manage weights and servers of the HAProxy with this stats socket.",
 )
 @option(
     "--haproxy-backend",
     metavar="NAME",
     default="",
     show_default="the only one",
-    help="The section of HAProxy's configuration that has the servers.",
+    help="Name of the backend section in HAProxy's configuration.",
 )
 @option(
     "--agent-checks",
     type=types.AddressType(listening=True),
-    help="Answer agent checks there, for HAProxys on other machines.",
+    help="Address that answers agent checks of remote HAProxy instances.",
 )
 @option(
     "--policy",
     heading=WHICH,
     type=click.Choice(tuple(POLICIES)),
     default=DEFAULT_POLICY,
-    help="How a server is chosen; docs/gateway.md compares them.",
+    help="Load balancing policy; see docs/guides/gateway.md.",
 )
 @option(
     "--check",
     metavar="PATH",
-    help="Ask servers for it every two seconds. Who fails three times gets no requests.",
+    help="Health check path, requested every 2 s. Three failures mark a backend as down.",
 )
 @option(
     "--sticky",
     type=click.Choice(["no", "cookie", "address"]),
     default="no",
-    help="Keep a client at its server: by a cookie, or by the client's address.",
+    help="Sticky sessions, by cookie or by client address.",
 )
 @option(
     "--max-requests",
     type=click.IntRange(1),
     metavar="N",
     default=REQUESTS_MAX,
-    help="Requests that one server gets from this gateway at a time. Beyond that clients are told to come back.",
+    help="Maximum concurrent requests per backend. When all are full, clients get 503.",
 )
 @option(
     "--idle-timeout",
@@ -163,15 +167,17 @@ Examples:
     heading=OUTPUT,
     type=types.FILE,
     metavar="PATH",
-    help="Write a line for each request there, as Apache and nginx do.",
+    help="Access log file, in the combined format of Apache and nginx.",
 )
 @option("--json", is_flag=True, help="With -v, a JSON object for each request.")
-@shared.common_options(OUTPUT, quiet="Only say what went wrong.", verbose="Say who answered each request.")
+@shared.common_options(
+    OUTPUT, quiet="Print only warnings and errors.", verbose="Log each request and its backend."
+)
 def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
-    """Share HTTP requests among servers until Ctrl-C, together with other gateways.
+    """Run an HTTP load balancer that shares load data with other gateways.
 
-    Each request goes to the less busy of two random servers. How busy one is depends on the time that its requests
-    take, those of other gateways included.
+    Each request goes to the less loaded of two random backends. Load is the expected duration of the requests in
+    flight, including those of other gateways.
     """
     _check(given)
     require_extra("gateway", "aiohttp")

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zlb.cli.commands.tracker_connection import open_trackers
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import OutputOptions, option
 from zlb.cli.options.completion import JobType
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import PRIORITY_MAX
 
@@ -41,7 +43,7 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
     from zlb.cli.output import tables
     from zlb.protocols.tracker.commands import OPEN
 
-    with _open_trackers(tracker) as trackers:
+    with open_trackers(tracker) as trackers:
         shown = [line for line in trackers.list_jobs() if not open or line.status in OPEN]
     if json:
         _echo([tables.job_json(line) for line in shown])
@@ -58,7 +60,7 @@ def peers(tracker: Endpoints, json: bool) -> None:
     from zlb.api.peer_status import survey
     from zlb.cli.output import tables
 
-    with _open_trackers(tracker) as trackers:
+    with open_trackers(tracker) as trackers:
         lines = trackers.list_peers()
     seen = {one.node: one for one in survey(Endpoint(line.endpoint) for line in lines if line.endpoint)}
     if json:
@@ -78,7 +80,7 @@ def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     from zlb.cli.options.job_from_tracker import recall_request
     from zlb.cli.output import tables
 
-    with _open_trackers(tracker) as trackers:
+    with open_trackers(tracker) as trackers:
         job = job or _find_job(trackers)
         spec = describe(trackers, job)
         line = _look_at(trackers, job)
@@ -121,7 +123,7 @@ def wait(
     from zlb.cli.commands import tracked_job
 
     if job is None:
-        with _open_trackers(tracker) as trackers:
+        with open_trackers(tracker) as trackers:
             job = _find_job(trackers)
     output = OutputOptions(json, progress, quiet, verbose)
     ctx.exit(tracked_job.wait(job, tracker, output, timeout))
@@ -156,32 +158,32 @@ def result(
     from zlb.cli.commands import tracked_job
 
     if job is None:
-        with _open_trackers(tracker) as trackers:
+        with open_trackers(tracker) as trackers:
             job = _find_job(trackers)
     output = OutputOptions(json, "none", quiet, verbose)
     ctx.exit(tracked_job.show_result(job, tracker, output, certificate, state_dir))
 
 
 @shared.command("cancel")
-@_job_argument(open_only=True)
+@_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def cancel(job: JobId, tracker: Endpoints, json: bool) -> None:
+def cancel(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Cancel a job, by default the only open one. zlb result still prints its hits."""
     _steer(job, "cancelled", tracker, json)
 
 
 @shared.command("pause")
-@_job_argument(open_only=True)
+@_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def pause(job: JobId, tracker: Endpoints, json: bool) -> None:
+def pause(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Pause a job, by default the only open one, until zlb resume."""
     _steer(job, "paused", tracker, json)
 
 
 @shared.command("resume")
-@_job_argument(open_only=True)
+@_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def resume(job: JobId, tracker: Endpoints, json: bool) -> None:
+def resume(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Resume a paused job, by default the only open one."""
     _steer(job, "running", tracker, json)
 
@@ -211,7 +213,7 @@ def credit(jobs: tuple[JobId, ...], reward: int | None, tracker: Endpoints, json
     from zlb.cli.output import tables
     from zlb.protocols.tracker import queries
 
-    with _open_trackers(tracker) as trackers:
+    with open_trackers(tracker) as trackers:
         lines = trackers.ask(queries.ListCredit(jobs), list[queries.CreditLine])
     if json:
         _echo(tables.credit_json(lines, reward))
@@ -224,9 +226,12 @@ def credit(jobs: tuple[JobId, ...], reward: int | None, tracker: Endpoints, json
 ALL = (jobs, wait, status, result, cancel, pause, resume, priority, peers, credit)
 
 
-def _steer(job: JobId, status: str, tracker: Endpoints, json: bool) -> None:
+def _steer(job: JobId | None, status: str, tracker: Endpoints, json: bool) -> None:
     from zlb.protocols.tracker import commands
 
+    if job is None:
+        with open_trackers(tracker) as trackers:
+            job = _find_job(trackers, open_only=True)
     _change(job, commands.Steer(job, commands.Status(status)), f"{job} is {status}", tracker, json)
 
 
@@ -234,21 +239,25 @@ def _change(job: JobId, command: Command, words: str, tracker: Endpoints, json: 
     """Have the trackers change a job; then print `words`, or for programs the job as it is now."""
     from zlb.cli.output import tables
 
-    with _open_trackers(tracker) as trackers:
+    with open_trackers(tracker) as trackers:
         trackers.tell(command, once=True)
         if json:
             words = tables.job_json(_look_at(trackers, job))
     click.echo(words)
 
 
-def _find_job(trackers: Trackers) -> JobId:
-    """Return the only open job, or if none is open the newest. Raise `click.UsageError` if it is not clear which."""
+def _find_job(trackers: Trackers, open_only: bool = False) -> JobId:
+    """Return the only open job, or the newest if none is open, unless `open_only`."""
     from zlb.protocols.tracker.commands import OPEN
 
     lines = trackers.list_jobs()
-    found = [line.job for line in lines if line.status in OPEN] or [line.job for line in lines[-1:]]
-    if len(found) != 1:
-        raise click.UsageError(f"which of these jobs: {' '.join(found)}?" if found else "there is no job yet")
+    found = [line.job for line in lines if line.status in OPEN]
+    if not found and not open_only:
+        found = [line.job for line in lines[-1:]]
+    if not found:
+        raise ZlbError("there is no open job" if lines else "there is no job yet", ExitCode.FAILED)
+    if len(found) > 1:
+        raise click.UsageError(f"which of these jobs: {' '.join(found)}?")
     return JobId(found[0])
 
 
@@ -256,12 +265,6 @@ def _look_at(trackers: Trackers, job: JobId) -> JobLine:
     from zlb.protocols.tracker import queries
 
     return trackers.ask(queries.WatchJob(job, 0), queries.JobView).line
-
-
-def _open_trackers(endpoints: Endpoints) -> Trackers:
-    from zlb.api.tracker_client import Trackers
-
-    return Trackers(endpoints)
 
 
 def _print_table(lines: list[str]) -> None:

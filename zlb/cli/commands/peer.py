@@ -44,7 +44,9 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 """
 
 
-@shared.command("peer", epilog=EPILOG)
+@shared.command(
+    "peer", epilog=EPILOG, common=("--join", "--tracker", "--slots", "--functions-from", "--idle-only")
+)
 @shared.listen_options(
     WHERE,
     "Endpoint to listen on. If the default port is taken, the next free one is used. A grid member reuses "

@@ -58,7 +58,9 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers
 """
 
 
-@shared.command("submit", epilog=EPILOG)
+@shared.command(
+    "submit", epilog=EPILOG, common=("--range", "--difficulty", "--digest", "--algo", "--prefix", "--all")
+)
 @option(
     "--like",
     heading=SEARCH,

@@ -13,6 +13,7 @@ from zlb.api.certificate_writer import CertificateWriter
 from zlb.api.job_follower import JobFollower, describe
 from zlb.api.result_checker import checker
 from zlb.cli.commands.signals import stop_on_signals
+from zlb.cli.commands.tracker_connection import open_trackers, report_delays
 from zlb.cli.options.command import OutputOptions
 from zlb.cli.options.invocation import suggest
 from zlb.cli.options.job_from_tracker import recall_request
@@ -50,7 +51,7 @@ def submit(
     request, output = replace(request, tracked=True), options.output
     command = _make_command(request, options)
     tracker_client.require_fit(command)
-    with tracker_client.Trackers(endpoints) as asking, _open_report(request, output) as (screen, report):
+    with open_trackers(endpoints) as asking, _open_report(request, output) as (screen, report):
         listen = report.on_event if certificate is None else certificate.listen(report.on_event)
         follower = _follow(asking, request, screen, listen, options.timeout)
         with stop_on_signals() as stop:
@@ -83,7 +84,7 @@ def submit(
 
 def wait(job: JobId, endpoints: tuple[Endpoint, ...], output: OutputOptions, timeout_ns: int | None) -> int:
     """Follow the job to its end; return the exit code. Leaving early does the job no harm."""
-    with tracker_client.Trackers(endpoints) as asking:
+    with open_trackers(endpoints) as asking:
         request = recall_request(describe(asking, job))
         with _open_report(request, output) as (screen, report):
             follower = _follow(asking, request, screen, report.on_event, timeout_ns)
@@ -117,7 +118,7 @@ def show_result(
 
     Write its certificate to `file`, if one is given and the job has ended.
     """
-    with tracker_client.Trackers(endpoints) as asking:
+    with open_trackers(endpoints) as asking:
         spec = describe(asking, job)
         request = recall_request(spec)
         certificate = None if file is None else _prepare_certificate(spec, request, file, state_dir)
@@ -211,6 +212,7 @@ def _follow(
             screen.standing = follower.describe_standing(line)
         on_line(line)
 
+    report_delays(asking, screen.say)
     follower = JobFollower(asking, request.job.id, on_event, screen.say, on_line_too, timeout_ns)
     return follower
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from zlb.cli.commands.tracker_connection import open_trackers
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
@@ -110,7 +111,7 @@ def remove(**given: Any) -> None:
                 say("transferring", f"{node} is to hand over to {heir}")
                 say.steer(trackers, admin.Transfer(heir))
             elif _find_member(state, node) is not None:
-                say("removing", f"{node} is to be no member")
+                say("removing", f"{node} is being removed")
                 say.steer(trackers, admin.Remove(node))
             elif not say.last:
                 raise _make_unknown_error(node, state)
@@ -231,7 +232,7 @@ def _explain_delay(node: NodeId, endpoint: Endpoint, steps: _Steps) -> str:
         return f"{node} is a member, but has not got the log: does it run, and listen on {endpoint}"
     if steps.refusal == NOT_REACHED:
         return f"no tracker {node} answers at {endpoint}: does it run, with --id {node}"
-    return f"{node} is no member yet: is the cluster busy with another change"
+    return f"{node} is not a member yet: is the cluster busy with another change"
 
 
 def _make_unknown_error(node: NodeId, state: TrackerState) -> ZlbError:
@@ -252,7 +253,7 @@ def _explain_missing_leader(state: TrackerState) -> str:
     """As a tracker itself says it."""
     voters = [member for member in state.members if member.votes]
     if not voters:
-        return f"{state.node} is no member of the cluster yet"
+        return f"{state.node} is not a member of the cluster yet"
     missing = [member.node for member in voters if not member.linked]
     reached = f"{state.node} reaches {len(voters) - len(missing)} of {len(voters)} trackers"
     if 2 * len(missing) < len(voters):
@@ -327,6 +328,4 @@ def _as_json(state: TrackerState) -> str:
 
 
 def _open_trackers(given: dict[str, Any]) -> Trackers:
-    from zlb.api.tracker_client import Trackers
-
-    return Trackers(given["tracker"])
+    return open_trackers(given["tracker"])

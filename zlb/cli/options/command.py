@@ -67,11 +67,13 @@ class CliCommand(click.Command):
     """A command with `--version`, whose help is grouped and whose `ZlbError`s become one line and an exit code.
 
     Each option can be set by a variable, too: `variables`, an underscore, and its name.
+    The help lists the options in `common` first.
     """
 
-    def __init__(self, variables: str = "ZLB", **attrs: Any) -> None:
+    def __init__(self, variables: str = "ZLB", common: tuple[str, ...] = (), **attrs: Any) -> None:
         settings = CONTEXT_SETTINGS | {"auto_envvar_prefix": variables}
         super().__init__(context_settings=settings, **attrs)
+        self._common = common
         self.params.append(
             Option(
                 ["--version"],
@@ -90,14 +92,17 @@ class CliCommand(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the options under their headings, in the order they were declared."""
         groups: dict[str, list[tuple[str, str]]] = {}
+        common: list[tuple[str, str]] = []
         for param in self.get_params(ctx):
             record = param.get_help_record(ctx)
             if record is not None and not isinstance(param, click.Argument):  # the usage line has these
                 heading = getattr(param, "heading", "") or next(reversed(groups), "Options")
-                groups.setdefault(heading, []).append(record)
-        for heading, records in groups.items():
-            with formatter.section(heading):
-                formatter.write_dl(records)
+                section = groups.setdefault(heading, [])
+                (common if param.opts[-1] in self._common else section).append(record)
+        for heading, records in {"Common options": common, **groups}.items():
+            if records:
+                with formatter.section(heading):
+                    formatter.write_dl(records)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the arguments. `--help` and `--version` are answered here."""
@@ -147,7 +152,7 @@ class CliGroup(CliCommand, click.Group):
 
 
 def command(name: str, **attrs: Any) -> Callable[[Callable[..., Any]], CliCommand]:
-    """Declare a command. `attrs`: `epilog`, and `variables` as of `CliCommand`."""
+    """Declare a command. `attrs`: `epilog`, and `variables` and `common` as of `CliCommand`."""
     return click.command(name, cls=CliCommand, **attrs)
 
 
@@ -284,6 +289,8 @@ def complain(ctx: click.Context, text: str) -> None:
 
 def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
     """Return the variable that the endpoints in an error come from, or the command that starts what is missing."""
+    if error.exit_code is ExitCode.UNREACHABLE and _is_revoked(ctx.params.get("state_dir")):
+        return f"; this machine was removed from the grid, see {suggest('doctor')}"
     for name, variable in (("tracker", "ZLB_TRACKERS"), ("peer", "ZLB_PEERS")):
         if not any(endpoint in str(error) for endpoint in ctx.params.get(name) or ()):
             continue
@@ -296,6 +303,16 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
         case NobodyAnswers(role="peer", endpoints=(types.DEFAULT_PEER,)):
             return f". To start one here: {suggest('peer')}"
     return ""
+
+
+def _is_revoked(state_dir: Path | None) -> bool:
+    from zlb.api.grid_membership import find_grid
+
+    try:
+        grid = find_grid(state_dir)
+    except ZlbError:  # damaged grid files must not hide the error that is being reported
+        return False
+    return grid is not None and grid.make_keys().rules.is_revoked(grid.curve.public)
 
 
 @contextlib.contextmanager

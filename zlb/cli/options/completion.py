@@ -30,7 +30,7 @@ class JobType(types.TextType[JobId]):
         if re.fullmatch(rf"(j-)?[{ALPHABET}]{{6}}", text, re.IGNORECASE):
             text = f"j-{text[-6:].upper()}"
         if not re.fullmatch(r"[!-~]{1,64}", text) or "://" in text:
-            raise ValueError(f"{text!a} is no job's id, which looks like j-7Q2MXK")
+            raise ValueError(f"{text!a} is not a job id, which looks like j-7Q2MXK")
         return JobId(text)
 
     def shell_complete(

@@ -34,11 +34,11 @@ class ParamType(TextType[Given]):
         """The name and its value."""
         name, equals, value = text.partition("=")
         if not equals:
-            raise ValueError(f"{name[:NAME_MAX]!a} is no NAME=VALUE")
+            raise ValueError(f"{name[:NAME_MAX]!a} is not NAME=VALUE")
         if len(name) > NAME_MAX:
             raise ValueError(f"a name has at most {NAME_MAX} characters, this one {len(name)}")
         if not name.strip() or not name.isprintable():
-            raise ValueError(f"{name!a} is no name: it has to be printable")
+            raise ValueError(f"{name!a} is not a valid name: it has to be printable")
         return name, _read_value(name, value)
 
 
@@ -122,7 +122,7 @@ def _from_json(text: str) -> object:
 
 
 def _refuse_constant(name: str) -> object:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def _read_whole(digits: str) -> int:

@@ -154,7 +154,7 @@ class VersionsType(TextType[int]):
         """The number."""
         count = parse_integer(text)
         if not 1 <= count <= VERSIONS_MAX or count & (count - 1):
-            raise ValueError(f"{text!r} is no power of two from 1 to {VERSIONS_MAX}")
+            raise ValueError(f"{text!r} is not a power of two from 1 to {VERSIONS_MAX}")
         return count
 
 

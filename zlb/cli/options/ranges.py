@@ -207,7 +207,7 @@ def _value(found: re.Match[str], text: str, position: int) -> int:
     factor = SUFFIXES[found["suffix"]] if found["suffix"] else 1
     scaled: int = int(found["whole"].replace("_", "") + part) * 10**exponent * factor
     if scaled % 10 ** len(part):
-        raise RangeError(f"{found[0]} is no whole number", text, position)
+        raise RangeError(f"{found[0]} is not a whole number", text, position)
     return scaled // int(10 ** len(part))
 
 

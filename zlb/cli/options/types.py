@@ -62,7 +62,7 @@ class FiniteRange(click.FloatRange):
         """Return the number."""
         number = super().convert(value, param, ctx)
         if not math.isfinite(number):
-            self.fail(f"{value!r} is no finite number", param, ctx)
+            self.fail(f"{value!r} is not a finite number", param, ctx)
         return float(number)
 
 
@@ -105,7 +105,7 @@ class DurationType(TextType[int]):
         text = text.strip()
         duration_ns = read_duration(f"{text}s" if _PLAIN_SECONDS.fullmatch(text) else text)
         if duration_ns is None:
-            raise ValueError(f"{text!r} is no duration: 90, 90s, 250ms, 5m or 1h30m")
+            raise ValueError(f"{text!r} is not a duration: 90, 90s, 250ms, 5m or 1h30m")
         return _require_bounded(duration_ns)
 
 
@@ -234,7 +234,9 @@ class NodeNameType(TextType[NodeId]):
     def parse(self, text: str) -> NodeId:
         """The name."""
         if not re.fullmatch(r"[!-~]{1,64}", text) or re.search(r"://|[=,]", text):
-            raise ValueError(f"{text!r} is no name: 1 to 64 letters, digits and signs, none of them = or ,")
+            raise ValueError(
+                f"{text!r} is not a valid name: 1 to 64 letters, digits and signs, none of them = or ,"
+            )
         return NodeId(text)
 
 
@@ -246,7 +248,9 @@ class MachineNameType(TextType[str]):
     def parse(self, text: str) -> str:
         """The name, in lower case."""
         if not re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", text.lower()) or len(text) > GRID_NAME_MAX:
-            raise ValueError(f"{text!r} is no name: up to {GRID_NAME_MAX} letters, digits and single dashes")
+            raise ValueError(
+                f"{text!r} is not a valid name: up to {GRID_NAME_MAX} letters, digits and single dashes"
+            )
         return text.lower()
 
 
@@ -350,7 +354,7 @@ class FingerprintType(TextType[str]):
     def parse(self, text: str) -> str:
         """The fingerprint in lower case."""
         if not _FINGERPRINT.fullmatch(text.lower()):
-            raise ValueError(f"{text!r} is no fingerprint like abcd-efgh-2345-mnop: see zlb keys show")
+            raise ValueError(f"{text!r} is not a fingerprint like abcd-efgh-2345-mnop: see zlb keys show")
         return text.lower()
 
 

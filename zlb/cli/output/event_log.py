@@ -69,11 +69,12 @@ class Journal:
         if self.as_json:
             line = as_json({"event": event, **fields})
         else:
-            line = humanize.shorten(line)
-            if self.verbose:
-                line = f"{time.strftime('%Y-%m-%dT%H:%M:%SZ', time.gmtime())} {line}"
+            line = self._timestamp(humanize.shorten(line))
         self._writer.out.write(line + "\n")
 
     def say(self, line: str) -> None:
         """Write a line to stderr."""
-        click.echo(line, file=self._writer.err)
+        click.echo(self._timestamp(line), file=self._writer.err)
+
+    def _timestamp(self, line: str) -> str:
+        return f"{time.strftime('%Y-%m-%dT%H:%M:%SZ', time.gmtime())} {line}" if self.verbose else line

@@ -222,9 +222,7 @@ class Admission:
         if self.is_revoked(key):
             return "this machine was removed from the grid"
         if role is GridRole.STRANGER:
-            return (
-                "this machine is no member of the grid, or its membership has expired: ask for an invitation"
-            )
+            return "this machine is not a member of the grid, or its membership has expired: ask for an invitation"
         return f"a {role.name.lower()} may not do that: it needs an invitation as {needed.name.lower()}"
 
     def _is_named_right(self, key: bytes, node: str) -> bool:

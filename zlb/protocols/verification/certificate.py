@@ -95,7 +95,7 @@ def decode(data: bytes) -> SignedCertificate:
     if not lines or not lines[-1].endswith(b"\n"):
         begun = data.startswith(_FIRST) or not data
         raise CertificateError(
-            f"line {max(len(lines), 1)}: {_CUT_OFF}" if begun else "line 1: is no certificate"
+            f"line {max(len(lines), 1)}: {_CUT_OFF}" if begun else "line 1: is not a certificate"
         )
     read = _Reader()
     for number, line in enumerate(lines, 1):
@@ -229,9 +229,9 @@ def _fields(line: bytes) -> dict[str, Any]:
     try:
         fields = json.loads(line)
     except (ValueError, RecursionError):
-        raise _Wrong("is no JSON object") from None
+        raise _Wrong("is not a JSON object") from None
     if not isinstance(fields, dict):
-        raise _Wrong("is no JSON object")
+        raise _Wrong("is not a JSON object")
     return fields
 
 
@@ -312,21 +312,21 @@ def _get(fields: dict[str, Any], key: str) -> object:
 def _text(fields: dict[str, Any], key: str) -> str:
     value = _get(fields, key)
     if not isinstance(value, str):
-        raise _Wrong(f"{key} is no text")
+        raise _Wrong(f"{key} is not text")
     return value
 
 
 def _list(fields: dict[str, Any], key: str) -> list[Any]:
     value = _get(fields, key)
     if not isinstance(value, list):
-        raise _Wrong(f"{key} is no list")
+        raise _Wrong(f"{key} is not a list")
     return value
 
 
 def _name(fields: dict[str, Any], key: str) -> str:
     name = _text(fields, key)
     if not _NAME.fullmatch(name):
-        raise _Wrong(f"{key} is no name")
+        raise _Wrong(f"{key} is not a valid name")
     return name
 
 
@@ -368,7 +368,7 @@ def _time(fields: dict[str, Any], key: str) -> int:
         second = datetime.fromisoformat(f"{text[:19]}+00:00")
         ns = (second - _EPOCH).days * 86_400 * SECOND + (second - _EPOCH).seconds * SECOND + int(text[20:29])
     except ValueError:
-        raise _Wrong(f"{key} is no time like 2026-11-21T18:21:11.000000000Z") from None
+        raise _Wrong(f"{key} is not a time like 2026-11-21T18:21:11.000000000Z") from None
     if ns < 0:
         raise _Wrong(f"{key} is before 1970")
     return ns

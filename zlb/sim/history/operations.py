@@ -80,7 +80,7 @@ def _parse(line: str) -> Operation:
 
 
 def _refuse(constant: str) -> None:
-    raise ValueError(f"{constant} is no JSON")
+    raise ValueError(f"{constant} is not valid JSON")
 
 
 def _freeze(value: Any) -> Any:
