@@ -127,3 +127,8 @@ def test_a_checkpoint_survives_sigkill(call, tmp_path):
     assert "resuming from" in result.stderr
     assert numbers(result.stdout).count(828028) == 1
     assert int(json.loads(file.read_text())["done"][0][1]) >= int(saved["done"][0][1])
+
+
+def test_a_chunk_as_large_as_the_full_range(call):
+    result = call("submit", "-d", "10", "-r", ":2^64", "--chunk", "2^64", "--local", "1")
+    assert numbers(result.stdout) == [HITS[0].n]

@@ -10,12 +10,14 @@ from __future__ import annotations
 from msgspec import Struct
 
 from zlb.core.config import CoordinatorConfig, Scheme
-from zlb.core.limits import COUNT_MAX, MS, SECOND
+from zlb.core.limits import MS, SECOND
 
 SMOOTHING = 0.3
 """Weight of the newest measurement in the moving average: follows a change within a few subjobs, rides out noise."""
 FLOOR_RTTS = 2
 """A subjob lasts no less than this many round trips: with one prefetched, a slot then never waits."""
+FIXED_COUNT_MAX = 1 << 41
+"""Caps a fixed chunk size. Sample patterns have 32 bits, so larger leases have more samples than a report holds."""
 FIRST_COUNT_MAX = 1 << 28
 """Integers of the first subjob, whatever rate is claimed: a device that does 10^10 a second has it done at once."""
 FIRST_RTTS = 4
@@ -38,7 +40,7 @@ class ChunkSizer(Struct):
         workers together."""
         config = self.config
         if config.chunk_count is not None:
-            return min(config.chunk_count, COUNT_MAX)
+            return min(config.chunk_count, FIXED_COUNT_MAX)
         if config.scheme is Scheme.SEED:
             return self._capacity(rtt_ns)
         if not self._count_max:
