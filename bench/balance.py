@@ -23,19 +23,19 @@ import click
 import common
 import zmq
 
-from zlb.api.grid_membership import open_bus
-from zlb.api.run_peer import make_peer_reactor
-from zlb.api.run_tasks import run_tasks
-from zlb.api.runtime import run_reactor
 from zlb.core.config import BALANCING_POLICY, PeerConfig
 from zlb.core.events import Event, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchRange, Task
+from zlb.drivers.runtime import run_reactor
 from zlb.drivers.state_dir import State
+from zlb.membership.grid_membership import open_bus
 from zlb.nodes.peer import Peer
+from zlb.peer.run_peer import make_peer_reactor
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.sim.scenarios.balancing import BalancingPeer, BalancingSettings, BalancingSimulation
+from zlb.tasks.submit import run_tasks
 from zlb.wire import values
 
 PEERS = 8

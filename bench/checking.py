@@ -29,8 +29,8 @@ import common
 import grids
 import numpy as np
 
-from zlb.api.runtime import count_cores
 from zlb.core.config import Method
+from zlb.drivers.runtime import count_cores
 from zlb.kernels.hashes.kernel import SHA256
 from zlb.kernels.interface import Pattern
 from zlb.protocols.verification.samples import SHARES, CountTest, SampleChecker

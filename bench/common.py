@@ -23,7 +23,7 @@ os.environ["PYTHONPATH"] = os.pathsep.join(
     (sys.path[0], f"{sys.path[0]}/bench", os.environ.get("PYTHONPATH", ""))
 )
 
-from zlb.api.runtime import count_cores
+from zlb.drivers.runtime import count_cores
 
 HERE = Path(__file__).resolve().parent
 RESULTS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "bench"

@@ -35,9 +35,9 @@ import click
 import common
 
 from zlb.core.files import Attributes, DescribeFiles, GetAttributes, Listing, Lookup, ReadFile
-from zlb.drivers.shared_directory import SharedDirectory
 from zlb.files import FileClient
 from zlb.files.address import show_address
+from zlb.files.shared_directory import SharedDirectory
 
 BUFFER_BYTES = 8 << 20
 NGINX = """

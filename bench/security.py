@@ -28,13 +28,13 @@ import click
 import common
 import zmq
 
-from zlb.api.grid_membership import GridMembership, find_grid
-from zlb.api.grid_owner import create_grid
 from zlb.core.endpoints import with_key
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers import link_guard
 from zlb.drivers.bus import Bus
 from zlb.drivers.reactor import Reactor
+from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.grid_owner import create_grid
 from zlb.wire.messages import Hello, Welcome
 
 vars(link_guard)["MESSAGES_PER_WINDOW_MAX"] = 10**9

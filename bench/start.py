@@ -22,7 +22,7 @@ import click
 import common
 import grids
 
-from zlb.api.runtime import count_cores
+from zlb.drivers.runtime import count_cores
 
 JOB = ("--range", "0:2**32", "-d", "20", "--lowest")
 GOALS = {"--version": 0.2, "--help": 0.2, "one process": 1.5, "2 peers": 0.6}

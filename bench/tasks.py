@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import click
 import common
 
-from zlb.api.runtime import count_cores
+from zlb.drivers.runtime import count_cores
 
 CALLS = 10_000
 TIMES_MS = (1, 10, 100)

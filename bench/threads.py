@@ -21,8 +21,8 @@ import click
 import common
 import grids
 
-from zlb.api.runtime import count_cores
 from zlb.core.ids import Endpoint
+from zlb.drivers.runtime import count_cores
 
 THREADS = (1, 2, 4, 8, 16)
 JOBS = (0, 1, 2, 4, 8)

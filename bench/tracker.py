@@ -39,13 +39,13 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.replica import Configuration, Saved, fold
 from zlb.drivers.bus import Bus
-from zlb.drivers.raft_store import Store
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.nodes.client import Client
 from zlb.nodes.tracker import Tracker
 from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
+from zlb.tracker.raft_store import Store
 from zlb.wire import codec
 from zlb.wire.messages import Hello
 from zlb.wire.tracker_messages import AskKind, AskOutcome, Heartbeat, HeartbeatAck

@@ -14,11 +14,11 @@ import sys
 import time
 from collections import Counter
 
-from zlb.api.run_tasks import run_tasks
 from zlb.core.events import Event, TaskEnded
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchRange, Task
+from zlb.tasks.submit import run_tasks
 from zlb.wire import values
 
 TASK_S = 0.02

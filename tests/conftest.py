@@ -9,6 +9,8 @@ from tempfile import TemporaryDirectory
 import hypothesis
 import pytest
 
+pytest_plugins = ["tests.support.processes", "tests.support.nodes"]
+
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.
 hypothesis.settings.register_profile("zlb", deadline=None, derandomize=True, database=None)
 hypothesis.settings.load_profile("zlb")

@@ -17,7 +17,7 @@ import pytest
 FUNCTION_LINES_MAX = 60
 
 # PURE is what must do the same in every process: the simulator and what it runs.
-PURE = ("zlb/core/", "zlb/wire/", "zlb/protocols/", "zlb/nodes/", "zlb/sim/")
+PURE = ("zlb/core/", "zlb/wire/", "zlb/protocols/", "zlb/nodes/", "zlb/sim/", "tests/simulated/")
 PACKAGE = ("zlb/",)
 ALL = ("zlb/", "tests/", "examples/")
 

@@ -9,14 +9,14 @@ from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
-    from zlb.api.errors import JobFailed, Refused, Unreachable, WorkerLost
-    from zlb.api.future import Future
     from zlb.api.grid import Grid
-    from zlb.api.job import Job
+    from zlb.calls.future import Future
+    from zlb.calls.named_tasks import task
     from zlb.core.errors import ZlbError
+    from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
     from zlb.core.work import Hit
-    from zlb.drivers.named_tasks import task
     from zlb.kernels.function_kernel import kernel
+    from zlb.search.job import Job
 
 __all__ = [
     "Future",
@@ -33,17 +33,17 @@ __all__ = [
 ]
 
 _HOMES = {
-    "Future": "zlb.api.future",
+    "Future": "zlb.calls.future",
     "Grid": "zlb.api.grid",
     "Hit": "zlb.core.work",
-    "Job": "zlb.api.job",
-    "JobFailed": "zlb.api.errors",
-    "Refused": "zlb.api.errors",
-    "Unreachable": "zlb.api.errors",
-    "WorkerLost": "zlb.api.errors",
+    "Job": "zlb.search.job",
+    "JobFailed": "zlb.core.grid_errors",
+    "Refused": "zlb.core.grid_errors",
+    "Unreachable": "zlb.core.grid_errors",
+    "WorkerLost": "zlb.core.grid_errors",
     "ZlbError": "zlb.core.errors",
     "kernel": "zlb.kernels.function_kernel",
-    "task": "zlb.drivers.named_tasks",
+    "task": "zlb.calls.named_tasks",
 }
 
 
@@ -63,6 +63,6 @@ def __dir__() -> list[str]:
 
 
 if getattr(sys, "frozen", False):
-    from zlb.drivers.packaged_program import become_child
+    from zlb.calls.packaged_program import become_child
 
     become_child()

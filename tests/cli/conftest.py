@@ -8,19 +8,22 @@ from typing import NamedTuple
 import pytest
 from click.testing import CliRunner, Result
 
-from zlb.api import peer_status, process_setup, run_submitter, tracker_client
-from zlb.api.run_submitter import SubmitterOptions
-from zlb.api.stop_token import StopToken
-from zlb.api.tracker_client import Trackers, TrackersRefuse, name_subject
 from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, NeighbourUp, WorkerView
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.work import Oracle, Rate, SearchJob, StopRule
+from zlb.drivers import process_setup
 from zlb.drivers.state_dir import State
+from zlb.drivers.stop_token import StopToken
+from zlb.membership import peer_status
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.registry import Registry
+from zlb.search import run_submitter
+from zlb.search.run_submitter import SubmitterOptions
+from zlb.tracker import tracker_client
+from zlb.tracker.tracker_client import Trackers, TrackersRefuse, name_subject
 from zlb.wire import values
 
 SECOND = 1_000_000_000

@@ -25,7 +25,7 @@ STARTS = {
     "zlb-sim": "zlb",
     "zlb-gateway": "zlb",
     "zlb-agent": "zlb",
-    "sweep": "zlb.sim.sweep",
+    "sweep": "tests.simulated.sweep",
 }
 SPEAKING = '#!/bin/sh\nprintf "%s|" "$@"\n'
 

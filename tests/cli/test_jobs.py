@@ -10,8 +10,6 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import Result
 
-from zlb.api import job_follower
-from zlb.api.result_checker import checker
 from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, JobId, NodeId
@@ -21,6 +19,8 @@ from zlb.core.work import StopRule
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker import commands
 from zlb.protocols.verification.samples import share_pattern, share_word
+from zlb.search import job_follower
+from zlb.search.result_checker import checker
 from zlb.wire import values
 
 Call = Callable[..., Result]

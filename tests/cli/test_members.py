@@ -9,14 +9,14 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import Result
 
-from zlb.api import run_tracker
-from zlb.api.grid_owner import create_grid
 from zlb.cli.commands import tracker_members
 from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
+from zlb.membership.grid_owner import create_grid
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.protocols.tracker import admin
+from zlb.tracker import run_tracker
 
 Call = Callable[..., Result]
 

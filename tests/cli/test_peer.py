@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.api import run_peer
-from zlb.api.run_peer import PeerOptions, PeerStarted
-from zlb.api.stop_token import StopToken
-from zlb.api.work_report import WorkBegan, WorkDone
 from zlb.cli.options import types
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import NeighbourLost, NeighbourRefused, NeighbourUp, Notice, Stopped, WorkerAccused
-from zlb.drivers.idle_policy import LendingPolicy, QuietHours
+from zlb.drivers.lending import LendingPolicy, QuietHours
 from zlb.drivers.state_dir import State
+from zlb.drivers.stop_token import StopToken
+from zlb.peer import run_peer
+from zlb.peer.run_peer import PeerOptions, PeerStarted
+from zlb.peer.work_report import WorkBegan, WorkDone
 from zlb.protocols.balancing.policy_names import find_policy
 
 Call = Callable[..., Result]

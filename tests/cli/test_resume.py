@@ -10,9 +10,9 @@ import time
 
 import pytest
 
-from zlb.api import run_submitter
 from zlb.core.events import HitFound, JobSnapshot
 from zlb.core.work import Hit
+from zlb.search import run_submitter
 
 REAL_SUBMITTER = run_submitter.run_submitter
 SEARCH = ("-d", "10", "-r", ":10000", "--local", "1")

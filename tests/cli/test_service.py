@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.api import run_peer
-from zlb.drivers.idle_policy import LendingPolicy
+from zlb.drivers.lending import LendingPolicy
+from zlb.peer import run_peer
 
 Call = Callable[..., Result]
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.api.run_submitter import SubmitterOptions
 from zlb.core.config import Method, Scheme
 from zlb.core.work import StopRule
+from zlb.search.run_submitter import SubmitterOptions
 from zlb.wire import values
 
 Call = Callable[..., Result]

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from zlb.api import run_tasks
 from zlb.core.errors import ExitCode
 from zlb.core.events import Event, LoadHeard, TaskEnded
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS
 from zlb.core.load import Load
 from zlb.core.work import Hit, Task
+from zlb.tasks import submit as run_tasks
 from zlb.wire import values
 
 Call = Callable[..., Result]

@@ -10,7 +10,7 @@ from contextlib import suppress
 import click
 import pytest
 
-from zlb.api.printed_output import PrintedOutput
+from zlb.calls.printed_output import PrintedOutput
 from zlb.cli.output.console import SafeConsole
 from zlb.cli.output.terminal import filtered, highlight
 

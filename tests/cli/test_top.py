@@ -13,13 +13,13 @@ import pytest
 from click.testing import Result
 from rich.console import Console
 
-from zlb.api import watch_grid
 from zlb.cli.commands import top
 from zlb.cli.output import grid_view
 from zlb.core.errors import ExitCode
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
+from zlb.membership import watch_grid
 from zlb.nodes.observer import PeerWatched
 
 Call = Callable[..., Result]

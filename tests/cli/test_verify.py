@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.api import certificate_writer
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import JobId, NodeId
 from zlb.core.work import Hit, Row, SearchJob, StopRule
-from zlb.drivers.signing_key import FILE, is_signed, own_key
 from zlb.kernels.hashes.kernel import SHA256
+from zlb.membership.signing_key import FILE, is_signed, own_key
 from zlb.protocols.verification.certificate import Certificate, CertificateError, decode
 from zlb.protocols.verification.samples import share_pattern, share_word
+from zlb.search import certificate_writer
 from zlb.wire import values
 
 Call = Callable[..., Result]

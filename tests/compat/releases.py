@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.net.conftest import Answer, Peer
+from tests.support.processes import Answer, Peer
 
 ROOT = Path(__file__).resolve().parents[2]
 FIRST, PREVIOUS, CURRENT = "1415f22", "6cafd2f", "current"

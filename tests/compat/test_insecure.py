@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.compat.releases import CURRENT, open_releases
-from tests.net.namespaces import network
+from tests.support.namespaces import network
 
 pytestmark = pytest.mark.slow
 SEARCH = "submit", "--range", "0:1000000", "--difficulty", "20", "--lowest"

@@ -17,7 +17,7 @@ from tests.compat.releases import (
     declare_kernel,
     open_releases,
 )
-from tests.net.namespaces import network
+from tests.support.namespaces import network
 
 pytestmark = pytest.mark.slow
 SEARCH = "submit", "--range", "0:1000000", "--difficulty", "20", "--lowest"

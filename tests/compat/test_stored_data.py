@@ -14,21 +14,21 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from zlb.api.feed_records import FeedRecord
-from zlb.api.grid_membership import find_grid
 from zlb.cli.main import zlb
 from zlb.core import files
 from zlb.core.formats import NewerFormat
 from zlb.core.replica import EntryKind
 from zlb.core.work import Contacts, Rate
-from zlb.drivers.numbered_files import NumberedFiles
-from zlb.drivers.raft_store import Store
 from zlb.drivers.state_dir import State
+from zlb.feeds.feed_records import FeedRecord
+from zlb.files.numbered_files import NumberedFiles
+from zlb.membership.grid_membership import find_grid
 from zlb.protocols.files.directory_format import Directory, DirectoryEntry, pack_entry
 from zlb.protocols.membership.invitation_text import read_invitation
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker.registry import Registry
 from zlb.sim.scenarios.recorded_run import read_run
+from zlb.tracker.raft_store import Store
 
 RELEASES = Path(__file__).with_name("releases")
 TRACKER = "tcp://127.0.0.1:7101"
@@ -82,7 +82,7 @@ def test_a_tracker_keeps_its_jobs_and_hits(data: Path) -> None:
 KILLED_AT_STATEMENT = """
 import os, signal, sqlite3, sys
 from pathlib import Path
-from zlb.drivers.raft_store import Store
+from zlb.tracker.raft_store import Store
 
 statements, connect = [], sqlite3.connect
 def trace(statement):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.simulated import two_clusters
 from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.replica import Configuration, Snapshot
@@ -14,7 +15,6 @@ from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.tracker import Tracker
 from zlb.protocols.membership import links as neighbours_module
 from zlb.protocols.tracker.client import TrackerClient
-from zlb.sim.scenarios import two_clusters
 from zlb.wire.messages import ErrorReply
 
 SEEDS = 20

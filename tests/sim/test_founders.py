@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
+from tests.simulated import founders
+from tests.simulated.two_clusters import ClustersFailure
 from zlb.protocols.tracker.founding import Founding
-from zlb.sim.scenarios import founders
-from zlb.sim.scenarios.two_clusters import ClustersFailure
 
 
 @pytest.mark.slow

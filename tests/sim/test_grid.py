@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.simulated import grid
+from tests.simulated.grid import Topology
 from zlb.core.config import Method
 from zlb.sim.engine.faults import FAULT_MIX
-from zlb.sim.scenarios import grid
-from zlb.sim.scenarios.grid import Topology
 
 SEEDS = 50
 MIXED = 12

@@ -11,6 +11,8 @@ import pytest
 from msgspec import structs
 from msgspec.structs import replace
 
+from tests.simulated import grid
+from tests.simulated.grid import GridFailure, Tamper
 from zlb.core.effects import Effect, Send
 from zlb.core.ids import JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
@@ -22,8 +24,6 @@ from zlb.nodes.submitter import Submitter
 from zlb.protocols.scheduling.ledger import Lease, LedgerUpdate, UnverifiedWork
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, StartedRun
 from zlb.sim.engine.faults import LEASE_FAULTS
-from zlb.sim.scenarios import grid
-from zlb.sim.scenarios.grid import GridFailure, Tamper
 from zlb.wire.messages import ErrorReply, LeaseReport, TaskAck, TaskReport, TaskRequest, TaskShrink, to_wire
 
 SEEDS = 300

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from tests.simulated import raft
 from zlb.core.effects import Effect, Persist
 from zlb.core.ids import NodeId
 from zlb.core.node import Core
@@ -21,7 +22,6 @@ from zlb.protocols.raft.sessions import Sessions, command
 from zlb.sim.engine.disk import Disk
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.world import SimulatedMachine, World
-from zlb.sim.scenarios import raft
 
 SEEDS = range(60, 100)
 """Among which is all that can befall them; `bin/sweep --scenario replicas` runs as many as you like."""

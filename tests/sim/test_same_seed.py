@@ -6,7 +6,10 @@ import sys
 
 WORLDS = """
 from tests.sim.test_large_grids import FAULT_MIX, LargeGrid
-from zlb.sim.scenarios import grid, raft, tracker, two_clusters
+from tests.simulated import grid
+from tests.simulated import raft
+from tests.simulated import tracker
+from tests.simulated import two_clusters
 from zlb.sim.scenarios.churn import SETI
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers
 

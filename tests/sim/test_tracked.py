@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+from tests.simulated import tracker
 from zlb.core import ids
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
@@ -20,7 +21,6 @@ from zlb.protocols.tracker import registry as registry_module
 from zlb.protocols.tracker.commands import Denied
 from zlb.protocols.tracker.registry import JobEntry
 from zlb.protocols.worker.held_leases import HeldJob
-from zlb.sim.scenarios import tracker
 from zlb.wire.tracker_messages import Roster
 
 Plant = Callable[[pytest.MonkeyPatch], None]

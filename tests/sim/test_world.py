@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from tests.simulated import grid, raft
 from zlb.core.effects import Effect
 from zlb.core.ids import Address, Endpoint, NodeId, RunId
 from zlb.core.limits import SOCKETS_MAX
@@ -13,7 +14,6 @@ from zlb.core.work import Outcome, Record
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.network import Network, SimulatedConnection
 from zlb.sim.engine.world import RUN, TICK, Due, SimulatedMachine, World
-from zlb.sim.scenarios import grid, raft
 from zlb.wire.messages import Goodbye, Hello, LoadUpdate, Welcome
 
 

@@ -1,1 +1,5 @@
-"""Runs nodes on real drivers. Commands and Python programs use this; it parses no options and prints nothing."""
+"""The `Grid` facade.
+
+It only validates arguments and delegates to the capability packages, which it imports on first use so that a program
+pays only for what it calls. The other modules keep public import paths working. Read `grid.py` first.
+"""

@@ -1,42 +1,5 @@
-"""What goes wrong for programs that use `zlb.Grid`, beside what their own functions raise."""
+"""The public exceptions, under the module name that pickles from zlb 0.1 use."""
 
-from __future__ import annotations
+from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
 
-from concurrent.futures import BrokenExecutor
-
-from zlb.core.errors import ExitCode, ZlbError
-
-
-class Unreachable(ZlbError, ConnectionError):
-    """No peer or tracker answers; the text says which were asked."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text, ExitCode.UNREACHABLE)
-
-
-class Refused(ZlbError, PermissionError):
-    """The peers that answer do not do that for us; the text says what would change it."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text, ExitCode.FAILED)
-
-
-class WorkerLost(ZlbError, BrokenExecutor):
-    """The processes that ran a call died with it, as often as it may be retried. The grid goes on."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text, ExitCode.FAILED)
-
-
-class JobFailed(ZlbError):
-    """No peer could do the job, or part of it; the text has the last reason."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text, ExitCode.FAILED)
-
-
-class RemoteTraceback(Exception):
-    """Where an exception was raised in another process: the cause of what `result()` raises here."""
-
-    def __str__(self) -> str:
-        return f'\n"""\n{self.args[0]}"""'
+__all__ = ["JobFailed", "Refused", "Unreachable", "WorkerLost"]

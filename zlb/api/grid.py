@@ -12,24 +12,24 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
-from zlb.api.call_queue import DEFAULT_OPTIONS, CallQueue, NextBatch, OnOutput, Runner
-from zlb.api.future import Future
-from zlb.api.mapping import Results
-from zlb.api.named_calls import find_name, start_task, submit_task
-from zlb.api.own_modules import see_program
-from zlb.api.pickled_calls import name_of
-from zlb.api.place import Place, find_place, parse_endpoint
+from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, NextBatch, OnOutput, Runner
+from zlb.calls.future import Future
+from zlb.calls.mapping import Results
+from zlb.calls.own_modules import see_program
+from zlb.calls.pickled_calls import name_of
+from zlb.calls.task_processes import TaskProcesses, cores_here
 from zlb.core.ids import JobId
 from zlb.drivers.state_dir import default_state_dir
-from zlb.drivers.task_processes import TaskProcesses, cores_here
+from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
+from zlb.tasks.named_calls import find_name, start_task, submit_task
 
 if TYPE_CHECKING:
-    from zlb.api.feeds import Feed
-    from zlb.api.job import Job
-    from zlb.api.peer_status import PeerInfo
-    from zlb.api.task_job import TaskJob
-    from zlb.drivers.named_tasks import NamedTask
+    from zlb.calls.named_tasks import NamedTask
+    from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
+    from zlb.peer.listing import PeerInfo
+    from zlb.search.job import Job
+    from zlb.search.task_job import TaskJob
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -62,14 +62,14 @@ class Grid(Executor):
             raise ValueError("max_workers must be greater than 0")
         self._where = tuple(parse_endpoint(one) for one in where)
         self._max_workers, self._state_dir = max_workers, state_dir
-        self._place: Place | None = None
+        self._target: GridTarget | None = None
         if engine is not None:
             if where or not callable(getattr(engine, "submit", None)):
                 raise TypeError("an engine has a method submit, and is named instead of peers")
-            from zlb.drivers.engine_runs import count_workers
+            from zlb.calls.engine_runs import count_workers
 
             slots = max_workers or count_workers(engine)
-            self._place = Place(Path(state_dir or default_state_dir()), slots, engine=engine)
+            self._target = GridTarget(Path(state_dir or default_state_dir()), slots, engine=engine)
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
         self._tasks = CallQueue(self._start)
@@ -176,9 +176,11 @@ class Grid(Executor):
         """
         from joblib import parallel_config
 
-        from zlb.api.joblib_backend import GridBackend
+        from zlb.calls.joblib_backend import GridBackend
 
-        config: AbstractContextManager[object] = parallel_config(backend=GridBackend(self), n_jobs=-1)
+        config: AbstractContextManager[object] = parallel_config(
+            backend=GridBackend(self, self.count_slots), n_jobs=-1
+        )
         return config
 
     def count_slots(self) -> int:
@@ -212,7 +214,7 @@ class Grid(Executor):
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for what makes no sense.
         """
-        from zlb.api.search import Wish, choose_rule, start_search
+        from zlb.search.start import Wish, choose_rule, start_search
 
         self._check_process()
         self._check_open()
@@ -222,7 +224,7 @@ class Grid(Executor):
         if words is not None:
             if numbers is not None or verify is not None or name or checkpoint is not None:
                 raise ValueError("words cannot be combined with numbers, verify, name or checkpoint")
-            from zlb.api.word_search import WordJob, start_word_search
+            from zlb.search.word_search import WordJob, start_word_search
 
             return WordJob(
                 start_word_search(self, kernel, words, choose_rule(until)[1], rules.timeout, params)
@@ -236,22 +238,22 @@ class Grid(Executor):
             name,
             None if checkpoint is None else Path(checkpoint),
         )
-        return start_search(self._find_place(), kernel, numbers, until, wish, params)
+        return start_search(self._find_target(), kernel, numbers, until, wish, params)
 
     def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere
         """Return a job at the trackers of this grid, from any submitter.
 
         Raise `zlb.JobFailed` if there is none of that id.
         """
-        from zlb.api.search import find_job
+        from zlb.search.start import find_job
 
-        return find_job(self._find_place(), JobId(id))
+        return find_job(self._find_target(), JobId(id))
 
     def peers(self) -> list[PeerInfo]:
         """Ask the peers of this grid how busy they are. Without any there is one line, about this machine."""
-        from zlb.api.peer_status import list_peers
+        from zlb.peer.listing import list_peers
 
-        return list_peers(self._find_place())
+        return list_peers(self._find_target())
 
     def feed(self, name: str, *peers: str) -> Feed:
         """Return the feed of that name, to follow or to publish: `for value in grid.feed("temperature")`.
@@ -259,7 +261,7 @@ class Grid(Executor):
         `peers` are endpoints of nodes that know it, such as `tcp://HOST:PORT`. Without any it is one of this grid, or
         of this machine.
         """
-        from zlb.api.feeds import Feed, FeedOptions
+        from zlb.feeds.feed import Feed, FeedOptions
 
         return Feed(FeedOptions(name, tuple(map(parse_endpoint, peers)) or self._where))
 
@@ -289,20 +291,20 @@ class Grid(Executor):
 
     def _repr_html_(self) -> str:
         """Return what a notebook shows."""
-        from zlb.api.notebook import draw_peers
+        from zlb.peer.listing import draw_peers
 
         return draw_peers(self.peers())
 
     def _start(self, feed: NextBatch, on_output: OnOutput) -> Runner:
         """Start what runs calls: peers, if there are some that let us, else processes of this machine."""
-        place = self._find_place()
+        place = self._find_target()
         if place.engine is not None:
-            from zlb.drivers.engine_runs import EngineRunner
+            from zlb.calls.engine_runs import EngineRunner
 
             return EngineRunner(place.engine, place.slots, feed)
         if place.endpoints:
-            from zlb.api.errors import Refused, Unreachable
-            from zlb.api.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
+            from zlb.calls.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
+            from zlb.core.grid_errors import Refused, Unreachable
 
             patience_s = CONNECT_S if place.is_named else UNNAMED_S
             try:
@@ -320,21 +322,21 @@ class Grid(Executor):
         self, task: str, iterables: Iterable[Iterable[Any]], keywords: dict[str, Any], timeout: float | None
     ) -> TaskJob:
         self._check_open()
-        return start_task(self._find_place(), task, iterables, keywords, self._options, timeout)
+        return start_task(self._find_target(), task, iterables, keywords, self._options, timeout)
 
     def _refuse_verify(self) -> None:
         if self._options.verify is not None:
             raise ValueError("only results of named tasks can be verified: see zlb.task")
 
-    def _find_place(self) -> Place:
+    def _find_target(self) -> GridTarget:
         """Find out where this grid is, once."""
-        if self._place is None:
+        if self._target is None:
             state_dir = Path(self._state_dir or default_state_dir())
             if self._max_workers:
-                self._place = Place(state_dir, self._max_workers)
+                self._target = GridTarget(state_dir, self._max_workers)
             else:
-                self._place = find_place(self._where, state_dir, cores_here())
-        return self._place
+                self._target = find_target(self._where, state_dir, cores_here())
+        return self._target
 
     def _check_open(self) -> None:
         if self._tasks.is_shut:

@@ -1,1 +1,5 @@
-"""The only input and output: sockets, threads, files. Drivers perform the effects of nodes; they decide nothing."""
+"""The I/O that all capabilities share: the bus, the reactor, kernel threads and durable files.
+
+Drivers perform the effects that nodes return and know no protocol, so the simulator can replace them. Read
+`reactor.py` first, then `bus.py`.
+"""

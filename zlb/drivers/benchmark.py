@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from zlb.core.limits import SECOND
 from zlb.core.work import Failed, Measure, Measured, Outcome
-from zlb.drivers.idle_policy import lower_thread_priority
+from zlb.drivers.lending import lower_thread_priority
 from zlb.wire import values
 
 log = logging.getLogger("zlb.kernels")

@@ -13,7 +13,6 @@ from typing import TypeVar
 
 import zmq
 
-from zlb.api.grid_membership import open_bus
 from zlb.core.effects import Effect, Emit, HangUp, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import FileAnswered
@@ -21,6 +20,7 @@ from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.files.address import show_address
+from zlb.membership.grid_membership import open_bus
 from zlb.protocols.files.calls import FileCalls, limit_in_flight
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import ErrorReply

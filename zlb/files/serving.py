@@ -10,19 +10,19 @@ from typing import NamedTuple
 
 import zmq
 
-from zlb.api.grid_membership import open_bus
-from zlb.api.runtime import run_reactor
-from zlb.api.stop_token import StopToken
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FILE_REPLIES_QUEUED_MAX
 from zlb.core.node import Node
-from zlb.drivers.file_store import FileStore, Storage
-from zlb.drivers.numbered_files import NumberedFiles
 from zlb.drivers.reactor import Reactor
-from zlb.drivers.shared_directory import SharedDirectory
+from zlb.drivers.runtime import run_reactor
+from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system_calls import keep_freed_memory
+from zlb.files.file_store import FileStore, Storage
+from zlb.files.numbered_files import NumberedFiles
+from zlb.files.shared_directory import SharedDirectory
+from zlb.membership.grid_membership import open_bus
 from zlb.nodes.directory_server import DirectoryServer
 from zlb.nodes.file_server import FileServer
 

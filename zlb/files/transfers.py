@@ -11,11 +11,11 @@ from typing import TypeVar
 from zlb.core import files
 from zlb.core.files import Attributes, Content
 from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_ATTEMPTS_MAX, FILE_READ_BYTES_MAX
-from zlb.drivers.file_contents import write_whole
 from zlb.drivers.file_names import partial_name
 from zlb.drivers.system_calls import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
+from zlb.files.file_contents import write_whole
 from zlb.files.replacement import remove_leftover
 from zlb.files.stable_writer import SYNC_BYTES, StableWriter
 

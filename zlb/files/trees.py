@@ -12,11 +12,11 @@ from typing import NamedTuple
 from zlb.core import files
 from zlb.core.files import Attributes, FileBatch, FileKind, Listing, SmallFile
 from zlb.core.limits import LISTING_ENTRIES_MAX
-from zlb.drivers.file_batches import read_small_file, write_partial
-from zlb.drivers.file_contents import KINDS
 from zlb.drivers.file_names import partial_name
 from zlb.drivers.system_calls import birth_time_ns
 from zlb.files.client import FileClient
+from zlb.files.file_batches import read_small_file, write_partial
+from zlb.files.file_contents import KINDS
 from zlb.files.replacement import remove_leftover
 
 Batch = list[tuple[bytes, int]]

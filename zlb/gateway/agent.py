@@ -11,7 +11,6 @@ from functools import partial
 
 import zmq
 
-from zlb.api.grid_membership import open_bus
 from zlb.core.effects import Effect
 from zlb.core.events import EndpointSilent, Event, NeighbourLost, NeighbourRefused, NeighbourUp
 from zlb.core.ids import Endpoint
@@ -19,8 +18,9 @@ from zlb.core.limits import MS
 from zlb.drivers.host_activity import PROC, Meter, read_cpu_ticks
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.drivers.server_activity import count_requests, read_memory_share
 from zlb.gateway.gateway_directory import GatewayDirectory
+from zlb.gateway.server_activity import count_requests, read_memory_share
+from zlb.membership.grid_membership import open_bus
 from zlb.nodes.gateway import AgentNode
 from zlb.wire.gateway_messages import ServerLoad
 

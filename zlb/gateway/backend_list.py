@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.api.feeds import FeedFollower, FeedOptions
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated, Stopped
@@ -15,6 +14,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import BACKEND_FILE_BYTES_MAX
 from zlb.core.text_input import decode_lines
 from zlb.drivers.input_files import read_chunks
+from zlb.feeds.feed import FeedFollower, FeedOptions
 
 FIRST_LIST_S = 5.0
 """How long a gateway waits for the first value of a feed."""

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from zlb.api.tracker_client import Trackers
 from zlb.core import endpoints
 from zlb.core.complaint import Complaint
 from zlb.core.errors import ZlbError
@@ -16,6 +15,7 @@ from zlb.core.limits import FEED_PERIOD_NS_MIN, SECOND
 from zlb.drivers.dns import with_own_address
 from zlb.protocols.tracker.commands import ShareFeed
 from zlb.protocols.tracker.queries import ListSinks
+from zlb.tracker.tracker_client import Trackers
 from zlb.wire.feed_messages import Subscription
 
 TABLE, NO_KEY = "(gateways)", "-"

@@ -10,7 +10,6 @@ from contextlib import suppress
 
 import zmq
 
-from zlb.api.grid_membership import open_bus
 from zlb.core.errors import ZlbError
 from zlb.core.events import (
     EndpointSilent,
@@ -24,6 +23,7 @@ from zlb.core.events import (
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.membership.grid_membership import open_bus
 from zlb.nodes.gateway import GatewayNode
 from zlb.protocols.gateway.router import Router
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad

@@ -40,7 +40,7 @@ OWN = {
 }
 """The module that has each of zlb's own kernels, as a constant in capitals. Packages cannot replace them."""
 
-FAMILIES = {"task": "zlb.drivers.named_tasks"}
+FAMILIES = {"task": "zlb.calls.named_tasks"}
 """For kernels called `FAMILY:MEMBER`, the module whose function `make_kernel` makes them, given MEMBER."""
 
 

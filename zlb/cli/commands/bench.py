@@ -38,8 +38,8 @@ WHAT, OUTPUT = "What to measure", "Output"
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object.")
 def bench(seconds: int, threads: int | None, algo: str, state_dir: Path, json: bool) -> None:
     """Measure the hash rate of this machine."""
-    from zlb.api.runtime import count_cores
     from zlb.core import humanize
+    from zlb.drivers.runtime import count_cores
 
     threads, aim_s = threads or count_cores(), seconds / SECOND
     with shared.log_lines(lambda line: click.echo(line, err=True), json):
@@ -59,10 +59,10 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path) -> float:
     Remember the rate if every core had a thread. Raise `click.UsageError` for a kernel that does not hash, `ZlbError`
     (FAILED) if the measurement failed.
     """
-    from zlb.api.process_setup import prepare_process
-    from zlb.api.runtime import count_cores
     from zlb.core.work import Failed, Measure, Measured, Outcome, Rate
     from zlb.drivers.benchmark import RateMeasurement
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.drivers.runtime import count_cores
     from zlb.drivers.state_dir import State
     from zlb.kernels import KernelError, load_kernel
     from zlb.kernels.hashes.kernel import HashKernel

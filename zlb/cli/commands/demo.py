@@ -111,7 +111,7 @@ class DemoGrid:
 
     def start(self) -> None:
         """Start all six, and a client of the trackers."""
-        from zlb.api.tracker_client import Trackers
+        from zlb.tracker.tracker_client import Trackers
 
         for variable in [name for name in os.environ if name.startswith("ZLB_")]:
             del os.environ[variable]  # meant for other commands
@@ -295,8 +295,8 @@ class Show:
 
 def choose_size() -> int:
     """Return how many numbers to search, so that the story ends soon after the last death."""
-    from zlb.api.runtime import count_cores
     from zlb.drivers.benchmark import measure
+    from zlb.drivers.runtime import count_cores
     from zlb.wire import values
 
     def measure_speed(threads: int) -> float:

@@ -23,7 +23,7 @@ def doctor(ctx: click.Context, state_dir: Path, as_json: bool) -> None:
 
     The exit code is 0 if nothing is wrong, otherwise 6.
     """
-    from zlb.api.machine_checks import check_machine
+    from zlb.membership.machine_checks import check_machine
 
     problems = 0
     for finding in check_machine(state_dir):

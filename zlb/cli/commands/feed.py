@@ -23,8 +23,8 @@ from zlb.core.events import Event, FeedMissing, FeedUpdated, Notice
 from zlb.core.limits import FEED_CHILDREN_MAX, FEED_PERIOD_NS_MIN
 
 if TYPE_CHECKING:
-    from zlb.api.feeds import FeedOptions, FeedReplica
     from zlb.core.ids import Endpoint
+    from zlb.feeds.feed import FeedOptions, FeedReplica
 
 WHAT, WHERE, OUTPUT = "What", "Where", "Output"
 
@@ -126,8 +126,8 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
     Followers get the newest value, also those that come later.
     """
     _check_input(command, file)
-    from zlb.api.feeds import FeedPublisher
     from zlb.drivers.dns import show_own
+    from zlb.feeds.feed import FeedPublisher
 
     config = FeedConfig(
         children_max=given["children"], steady_ns=every if command else 0, traces=given["verbose"]
@@ -185,9 +185,9 @@ def serve(
     publishes on this machine.
     """
     _check_input(command, file)
-    from zlb.api.feed_records import FeedRecord
-    from zlb.api.feeds import FeedReplica
     from zlb.drivers.dns import show_own
+    from zlb.feeds.feed import FeedReplica
+    from zlb.feeds.feed_records import FeedRecord
 
     is_logged = table == TableMode.LOG
     if is_logged and not tracker:
@@ -260,7 +260,7 @@ def follow(
     ctx: click.Context, /, every: int, poll: str, once: bool, command: str | None, **given: Any
 ) -> None:
     """Print each new value of the feed NAME until Ctrl-C, and serve the feed to others meanwhile."""
-    from zlb.api.feeds import FeedFollower
+    from zlb.feeds.feed import FeedFollower
 
     render = feed_outputs.as_json if given["json"] else feed_outputs.as_lines
     if given["raw"]:
@@ -337,7 +337,7 @@ def _start_input(command: str | None, every: int, file: Path | None, put: feed_i
 
 def _relay(replica: FeedReplica, options: FeedOptions) -> None:
     """Push what is published on this machine."""
-    from zlb.api.feeds import FeedFollower
+    from zlb.feeds.feed import FeedFollower
     from zlb.protocols.feeds.pull_source import Update
 
     def on_event(event: Event) -> None:
@@ -351,8 +351,8 @@ def _relay(replica: FeedReplica, options: FeedOptions) -> None:
 
 
 def _make_options(given: dict[str, Any], config: FeedConfig, **more: Any) -> FeedOptions:
-    from zlb.api.feeds import FeedOptions
-    from zlb.api.process_setup import prepare_process
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.feeds.feed import FeedOptions
 
     prepare_process()
     return FeedOptions(

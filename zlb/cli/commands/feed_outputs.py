@@ -23,7 +23,7 @@ from zlb.core.humanize import escape_controls
 from zlb.core.limits import OUTPUT_LAST_NS, SECOND
 
 if TYPE_CHECKING:
-    from zlb.api.stop_token import StopToken
+    from zlb.drivers.stop_token import StopToken
 
 
 class Printer:
@@ -112,7 +112,7 @@ class CommandRunner:
 
 def as_bytes(update: FeedUpdated) -> bytes:
     """Return the bytes that were published, or plain values as JSON."""
-    from zlb.api.feeds import read_value
+    from zlb.feeds.feed import read_value
 
     value = read_value(update)
     return value if isinstance(value, bytes) else json.dumps(value, default=_encode_bytes).encode()
@@ -130,7 +130,7 @@ def as_lines(update: FeedUpdated) -> bytes:
 
 def as_json(update: FeedUpdated) -> bytes:
     """A value as a line of JSON; bytes that are no UTF-8 are in base64 under another name."""
-    from zlb.api.feeds import read_value
+    from zlb.feeds.feed import read_value
 
     value = read_value(update)
     name = "value"

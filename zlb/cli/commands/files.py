@@ -23,9 +23,9 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 
 if TYPE_CHECKING:
-    from zlb.api.stop_token import StopToken
     from zlb.core.events import Event
     from zlb.core.files import Attributes
+    from zlb.drivers.stop_token import StopToken
     from zlb.files import FileClient
     from zlb.files.serving import SharingStarted
 
@@ -232,9 +232,9 @@ def _show_serving(
     started: str, quiet: bool
 ) -> Iterator[tuple[Callable[[Event | SharingStarted], None], StopToken]]:
     """What a server tells its events, and what ends it. `started` is said when it serves, with the address in it."""
-    from zlb.api.process_setup import prepare_process
     from zlb.core.events import EndpointSilent, NeighbourRefused
     from zlb.drivers.dns import show_own
+    from zlb.drivers.process_setup import prepare_process
     from zlb.files.address import show_address
     from zlb.files.serving import SharingStarted
 

@@ -183,7 +183,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
     require_extra("gateway", "aiohttp")
     import asyncio
 
-    from zlb.api.process_setup import prepare_process
+    from zlb.drivers.process_setup import prepare_process
     from zlb.gateway.proxy import Sticky
     from zlb.gateway.serving import GatewayOptions, run_gateway
 

@@ -16,7 +16,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 
 if TYPE_CHECKING:
-    from zlb.api.grid_membership import GridMembership
+    from zlb.membership.grid_membership import GridMembership
 
 GRID, INVITATION, OUTPUT = "Grid", "Invitation", "Output"
 ROLES = "worker", "submitter", "tracker"
@@ -87,10 +87,10 @@ def create(**given: Any) -> None:
 
     The grid's key stays on this machine, so only this machine can invite and revoke members.
     """
-    from zlb.api.grid_owner import create_grid, require_usable_endpoint
-    from zlb.api.run_peer import PeerOptions
     from zlb.cli.commands.peer import serve
-    from zlb.drivers.signing_key import own_key
+    from zlb.membership.grid_owner import create_grid, require_usable_endpoint
+    from zlb.membership.signing_key import own_key
+    from zlb.peer.run_peer import PeerOptions
 
     state_dir: Path = given["state_dir"]
     require_usable_endpoint(given["listen"])
@@ -117,8 +117,8 @@ def invite(**given: Any) -> None:
 @_state_option
 def join(**given: Any) -> None:
     """Join a grid without running a peer, for example to submit jobs."""
-    from zlb.api.grid_membership import join_grid
     from zlb.drivers.system_calls import hide_argument
+    from zlb.membership.grid_membership import join_grid
 
     hide_argument(given["invitation"])
     record = join_grid(given["invitation"], given["state_dir"], given["name"]).record
@@ -129,7 +129,7 @@ def join(**given: Any) -> None:
 @_state_option
 def leave(**given: Any) -> None:
     """Leave the grid."""
-    from zlb.api.grid_membership import leave_grid
+    from zlb.membership.grid_membership import leave_grid
 
     leave_grid(given["state_dir"])
 
@@ -139,7 +139,7 @@ def leave(**given: Any) -> None:
 @_json_option
 def members(**given: Any) -> None:
     """List current and revoked members."""
-    from zlb.api.grid_owner import list_members
+    from zlb.membership.grid_owner import list_members
     from zlb.protocols.membership.admission import GridRole, fingerprint_of
 
     now_s, rows = int(time.time()), []
@@ -166,7 +166,7 @@ def members(**given: Any) -> None:
 @_state_option
 def revoke(**given: Any) -> None:
     """Revoke a machine's key permanently; all members disconnect it."""
-    from zlb.api import grid_owner
+    from zlb.membership import grid_owner
 
     told = grid_owner.revoke(_find(given), given["name"])
     click.echo(f"{given['name']} is removed from the grid")
@@ -176,7 +176,7 @@ def revoke(**given: Any) -> None:
 
 def _find(given: dict[str, Any]) -> GridMembership:
     """Return this machine's place in its grid; raise `ZlbError` if it has none."""
-    from zlb.api.grid_membership import NO_GRID, find_grid
+    from zlb.membership.grid_membership import NO_GRID, find_grid
 
     found = find_grid(given["state_dir"])
     if found is None:
@@ -185,7 +185,7 @@ def _find(given: dict[str, Any]) -> GridMembership:
 
 
 def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
-    from zlb.api import grid_owner
+    from zlb.membership import grid_owner
     from zlb.protocols.membership.admission import GridRole
 
     text = grid_owner.invite(made, GridRole[given["role"].upper()], given["uses"], given["expires"])

@@ -20,9 +20,9 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import PRIORITY_MAX
 
 if TYPE_CHECKING:
-    from zlb.api.tracker_client import Trackers
     from zlb.protocols.tracker.commands import Command
     from zlb.protocols.tracker.queries import JobLine
+    from zlb.tracker.tracker_client import Trackers
 
 Endpoints = tuple[Endpoint, ...]
 AT, OUTPUT = "Trackers", "Output"
@@ -57,8 +57,8 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
 @shared.tracker_question_options(AT, "One JSON object per peer.")
 def peers(tracker: Endpoints, json: bool) -> None:
     """List registered peers with their hash rate, load, round-trip time and coordinated jobs."""
-    from zlb.api.peer_status import survey
     from zlb.cli.output import tables
+    from zlb.membership.peer_status import survey
 
     with open_trackers(tracker) as trackers:
         lines = trackers.list_peers()
@@ -76,9 +76,9 @@ def peers(tracker: Endpoints, json: bool) -> None:
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
-    from zlb.api.job_follower import describe
     from zlb.cli.options.job_from_tracker import recall_request
     from zlb.cli.output import tables
+    from zlb.search.job_follower import describe
 
     with open_trackers(tracker) as trackers:
         job = job or _find_job(trackers)

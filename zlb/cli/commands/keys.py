@@ -20,7 +20,7 @@ def keys() -> None:
 @option("--json", heading="Output", is_flag=True, help="One JSON object.")
 def show(state_dir: Path, json: bool) -> None:
     """Print the public key, for zlb verify --key, and its fingerprint; make the key if there is none."""
-    from zlb.drivers.signing_key import FILE, own_key
+    from zlb.membership.signing_key import FILE, own_key
 
     key = own_key(state_dir)
     public, file = key.public.hex(), str(state_dir / FILE)

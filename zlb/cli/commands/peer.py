@@ -20,10 +20,10 @@ from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
 from zlb.core.events import DataFetched, Event, WorkerAccused
 from zlb.core.ids import Endpoint
-from zlb.drivers.idle_policy import NICE_DEFAULT, NICE_MAX, LendingPolicy
+from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 
 if TYPE_CHECKING:
-    from zlb.api.run_peer import PeerOptions
+    from zlb.peer.run_peer import PeerOptions
 
 FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
@@ -140,10 +140,10 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
-    from zlb.api.balancing_policies import load_policy
-    from zlb.api.grid_membership import find_grid, join_grid
-    from zlb.api.run_peer import PeerOptions
     from zlb.drivers.system_calls import hide_argument
+    from zlb.membership.grid_membership import find_grid, join_grid
+    from zlb.peer.run_peer import PeerOptions
+    from zlb.tasks.balancing_policies import load_policy
 
     state_dir = given["state_dir"]
     invitation = given["join"]
@@ -215,10 +215,10 @@ def find_free_port(usual: Endpoint) -> Endpoint:
 
 def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> None:
     """Be a peer until a signal comes, and write what happens as `output` says: `json`, `quiet`, `verbose`."""
-    from zlb.api.process_setup import prepare_process
-    from zlb.api.run_peer import run_peer
-    from zlb.drivers.idle_policy import lower_session_priority
+    from zlb.drivers.lending import lower_session_priority
+    from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
+    from zlb.peer.run_peer import run_peer
 
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
     with (
@@ -242,8 +242,8 @@ class PeerJournal(Journal):
 
     def on_event(self, event: Event | Any) -> None:
         """Write what people or programs may want to know."""
-        from zlb.api.run_peer import PeerStarted
-        from zlb.api.work_report import WorkBegan, WorkDone
+        from zlb.peer.run_peer import PeerStarted
+        from zlb.peer.work_report import WorkBegan, WorkDone
 
         match event:
             case PeerStarted():

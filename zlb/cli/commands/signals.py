@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-from zlb.api.stop_token import StopToken
+from zlb.drivers.stop_token import StopToken
 
 AGAIN_S = 0.2
 """A signal that comes sooner after the first belongs to it: timeout(1), and shells whose terminal is closed, send two.

@@ -115,7 +115,7 @@ def balance(
 
     The queues, the gossip and the policies are those that real peers use. The same seed gives the same result.
     """
-    from zlb.api.balancing_policies import load_policy
+    from zlb.tasks.balancing_policies import load_policy
 
     known: list[BalancingResult] = []
     try:

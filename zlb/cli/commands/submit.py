@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from zlb.api.place import find_grid_peers
-from zlb.api.result_checker import make_oracle
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import puzzle_types, types
@@ -34,10 +32,12 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import PRIORITY_MAX
 from zlb.core.work import Oracle
 from zlb.kernels.hashes.registry import describe_hashes
+from zlb.membership.grid_target import find_grid_peers
+from zlb.search.result_checker import make_oracle
 
 if TYPE_CHECKING:
-    from zlb.api.certificate_writer import CertificateWriter
     from zlb.drivers.state_dir import State
+    from zlb.search.certificate_writer import CertificateWriter
 
 SEARCH, STOP, RUN, WHERE, OUTPUT = "What to search", "When to stop", "How to run", "Where", "Output"
 
@@ -260,8 +260,8 @@ def submit(ctx: click.Context, /, **given: Any) -> None:
     if options.dry_run:
         ctx.exit()
     if destination.trackers:
-        from zlb.api.search import fit_to_trackers
-        from zlb.api.tracker_client import TrackersUnreachable
+        from zlb.search.start import fit_to_trackers
+        from zlb.tracker.tracker_client import TrackersUnreachable
 
         try:
             request = replace(request, job=fit_to_trackers(request.job, _oracle(request)))
@@ -307,13 +307,13 @@ def _print_plan(
 
     Raise what the job would, if its certificate could not be written.
     """
-    from zlb.api.peer_status import survey
-    from zlb.api.runtime import count_cores
-    from zlb.api.tracker_client import find_peers
     from zlb.cli.output import dry_run
+    from zlb.drivers.runtime import count_cores
+    from zlb.membership.peer_status import survey
+    from zlb.tracker.tracker_client import find_peers
 
     if options.certificate is not None:
-        from zlb.api.certificate_writer import require_writable
+        from zlb.search.certificate_writer import require_writable
 
         require_writable(options.certificate)
     state = _open_state(destination, options)
@@ -348,7 +348,7 @@ def _turn_to_known_peers(
 
     Raise `error` if there are none, or if the job was to outlive this process.
     """
-    from zlb.api.peer_status import survey
+    from zlb.membership.peer_status import survey
 
     known = _open_state(destination, options).find_peers()
     found = [] if options.detach else survey(known)
@@ -372,11 +372,11 @@ def _run_at_trackers(request: JobRequest, destination: Destination, options: Sub
 
 def _run_here(request: JobRequest, destination: Destination, options: SubmitOptions) -> int:
     """Coordinate the job in this process, to its end; return the exit code."""
-    from zlb.api.checkpoint_file import SearchCheckpoint
-    from zlb.api.process_setup import prepare_process
-    from zlb.api.run_submitter import SubmitterOptions, run_submitter
     from zlb.cli.output.job_report import exit_code, name_cheats, open_report
     from zlb.cli.output.screen import open_screen
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.search.checkpoint_file import SearchCheckpoint
+    from zlb.search.run_submitter import SubmitterOptions, run_submitter
 
     state, oracle = _open_state(destination, options), _oracle(request)
     certificate = _open_certificate(request, state, options)
@@ -432,7 +432,7 @@ def _open_certificate(request: JobRequest, state: State, options: SubmitOptions)
     """Return what will write the certificate, if one is asked for. Raise what makes that impossible."""
     if options.certificate is None:
         return None
-    from zlb.api.certificate_writer import CertificateWriter
+    from zlb.search.certificate_writer import CertificateWriter
 
     word = _oracle(request).word
     return CertificateWriter(options.certificate, request.job, options.verify.text, word, state.path)

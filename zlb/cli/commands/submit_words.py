@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from zlb.api.grid import Grid
-from zlb.api.word_search import start_word_search
+from zlb.calls.task_processes import cores_here
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options.destination import Destination
 from zlb.cli.options.job_request import JobRequest, SearchSpec, choose_kernel, choose_stop_rule, mean_tests
@@ -16,7 +16,7 @@ from zlb.core import humanize
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchJob
-from zlb.drivers.task_processes import cores_here
+from zlb.search.word_search import start_word_search
 
 OF_INTEGERS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
 OF_JOBS = ("name", "detach", "priority", "deadline", "dry_run", "checkpoint")

@@ -69,9 +69,9 @@ def tasks(
     Each result is a JSON object on stdout, as soon as it is there: the line it belongs to, its hits, who found them.
     Whatever peers die meanwhile, each task has one result. If all have succeeded, the exit code is 0, else 6.
     """
-    from zlb.api.run_tasks import run_tasks
     from zlb.cli.output.run_recorder import record_run
     from zlb.core.events import EndpointSilent, TaskEnded
+    from zlb.tasks.submit import run_tasks
 
     wanted = list(read_tasks(file))
     if not wanted:

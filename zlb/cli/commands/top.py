@@ -21,7 +21,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
-    from zlb.api.watch_grid import GridWatch
+    from zlb.membership.watch_grid import GridWatch
     from zlb.nodes.observer import PeerWatched
     from zlb.protocols.tracker.queries import JobLine
 
@@ -38,8 +38,8 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
 
     Jobs are shown if a tracker is named. Without a terminal, or with --json, it prints lines: every second, or --once.
     """
-    from zlb.api.watch_grid import watch_grid
     from zlb.cli.output.status_line import is_terminal
+    from zlb.membership.watch_grid import watch_grid
 
     with ExitStack() as stack:
         peer = find_endpoints(peer, tracker)
@@ -58,8 +58,8 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
 
 def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...]) -> Jobs:
     """Return a function that asks the trackers for the open jobs."""
-    from zlb.api.tracker_client import Trackers
     from zlb.protocols.tracker.commands import OPEN
+    from zlb.tracker.tracker_client import Trackers
 
     trackers = stack.enter_context(Trackers(tracker))
     return lambda: [line for line in trackers.list_jobs() if line.status in OPEN]

@@ -8,10 +8,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from zlb.api import tracker_client
-from zlb.api.certificate_writer import CertificateWriter
-from zlb.api.job_follower import JobFollower, describe
-from zlb.api.result_checker import checker
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.commands.tracker_connection import open_trackers, report_delays
 from zlb.cli.options.command import OutputOptions
@@ -31,6 +27,10 @@ from zlb.core.work import Row
 from zlb.drivers.state_dir import State
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.commands import Denied
+from zlb.search.certificate_writer import CertificateWriter
+from zlb.search.job_follower import JobFollower, describe
+from zlb.search.result_checker import checker
+from zlb.tracker import tracker_client
 
 NOBODY = "nobody"
 """Coordinator of a job that ended before any peer took it."""

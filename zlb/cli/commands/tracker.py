@@ -108,8 +108,8 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         return
     if given["data"] is None:
         raise click.UsageError("where is the log kept? Give --data DIR; or a command, see --help")
-    from zlb.api.process_setup import prepare_process
-    from zlb.api.run_tracker import TrackerOptions, run_tracker
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.tracker.run_tracker import TrackerOptions, run_tracker
 
     if given["insecure"]:
         require_no_grid()
@@ -163,7 +163,7 @@ def _choose_founders(given: dict[str, Any]) -> tuple[Configuration, dict[NodeId,
 
 def _find_machine_name() -> NodeId:
     """Return what this machine is called in its grid: there, a tracker has its machine's name."""
-    from zlb.api.grid_membership import find_grid
+    from zlb.membership.grid_membership import find_grid
 
     grid = find_grid()
     return NodeId(grid.record.name) if grid is not None else DEFAULT_ID
@@ -197,7 +197,7 @@ class TrackerJournal(Journal):
 
     def on_event(self, event: Event | Any) -> None:
         """Write what people or programs may want to know."""
-        from zlb.api.run_tracker import TrackerStarted
+        from zlb.tracker.run_tracker import TrackerStarted
 
         match event:
             case TrackerStarted(node, endpoint, cluster, founders):

@@ -11,12 +11,12 @@ import click
 from zlb.core.ids import Endpoint
 
 if TYPE_CHECKING:
-    from zlb.api.tracker_client import Trackers
+    from zlb.tracker.tracker_client import Trackers
 
 
 def open_trackers(endpoints: tuple[Endpoint, ...]) -> Trackers:
     """Return a client that reports delays on stderr."""
-    from zlb.api.tracker_client import Trackers
+    from zlb.tracker.tracker_client import Trackers
 
     trackers = Trackers(endpoints)
     report_delays(trackers, lambda line: click.echo(line, err=True))

@@ -40,8 +40,8 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
 
     Kill some of its trackers meanwhile, then check the history for linearizability.
     """
-    from zlb.api.history_clients import HistoryClients
     from zlb.sim.history.operations import dump
+    from zlb.tracker.history_clients import HistoryClients
 
     try:
         file = history.open("w")
@@ -58,9 +58,9 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
 @click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 def check(path: Path) -> None:
     """Check that a recorded history is linearizable."""
-    from zlb.api.history_clients import LIST
     from zlb.sim.history import linearizability
     from zlb.sim.history.operations import Operation, load
+    from zlb.tracker.history_clients import LIST
 
     try:
         with path.open() as file:

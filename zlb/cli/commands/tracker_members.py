@@ -20,8 +20,8 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 
 if TYPE_CHECKING:
-    from zlb.api.tracker_client import Trackers
     from zlb.protocols.tracker.admin import AdminRequest, TrackerMember, TrackerState
+    from zlb.tracker.tracker_client import Trackers
 
 AT = "Trackers"
 LOOK_NS = 100 * MS

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zlb.api.result_checker import checker
 from zlb.cli.options import command as shared
 from zlb.cli.options import puzzle_types
 from zlb.cli.options.command import option
@@ -18,6 +17,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import InputError, decode_lines
 from zlb.core.work import Oracle, SearchJob
 from zlb.drivers.input_files import UnreadableInput, read_chunks
+from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
     from zlb.protocols.verification.certificate import SignedCertificate
@@ -149,7 +149,7 @@ def _check_signature(
     signed: SignedCertificate, given: bytes | None, state_dir: Path
 ) -> tuple[Signature, str]:
     """Who has signed, and a note for a person who might want to know more."""
-    from zlb.drivers import signing_key
+    from zlb.membership import signing_key
 
     public, who, note = signed.certificate.key, "unknown key", ""
     if given is not None:

@@ -306,7 +306,7 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
 
 
 def _is_revoked(state_dir: Path | None) -> bool:
-    from zlb.api.grid_membership import find_grid
+    from zlb.membership.grid_membership import find_grid
 
     try:
         grid = find_grid(state_dir)

@@ -39,9 +39,9 @@ class JobType(types.TextType[JobId]):
         """The jobs there are; only open ones for a command that can do nothing with others."""
 
         def ask(endpoints: tuple[Endpoint, ...]) -> list[CompletionItem]:
-            from zlb.api import tracker_client
             from zlb.core import humanize
             from zlb.protocols.tracker.commands import OPEN
+            from zlb.tracker import tracker_client
 
             with tracker_client.Trackers(endpoints, COMPLETION_NS) as asking:
                 lines = asking.list_jobs()
@@ -63,7 +63,7 @@ class MemberType(types.NodeNameType):
         """The members of the cluster."""
 
         def ask(endpoints: tuple[Endpoint, ...]) -> list[CompletionItem]:
-            from zlb.api import tracker_client
+            from zlb.tracker import tracker_client
 
             with tracker_client.Trackers(endpoints, COMPLETION_NS) as asking:
                 return [CompletionItem(one.node, help=one.endpoint) for one in asking.state().members]

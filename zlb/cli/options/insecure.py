@@ -17,7 +17,7 @@ insecure_option = option(
 
 def require_no_grid(state_dir: Path | None = None) -> None:
     """Raise `click.UsageError` on a member of a grid: its links with other machines always have keys."""
-    from zlb.api.grid_membership import find_grid
+    from zlb.membership.grid_membership import find_grid
 
     if find_grid(state_dir) is not None:
         raise click.UsageError("this machine is in a grid with keys: drop --insecure, or run zlb grid leave")

@@ -29,8 +29,8 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
     Raise `ZlbError` if no tracker answers, or none knows a peer.
     """
     if trackers:
-        from zlb.api.tracker_client import find_peers
         from zlb.core.errors import ExitCode, ZlbError
+        from zlb.tracker.tracker_client import find_peers
 
         found = peers + find_peers(trackers)
         if not found:
@@ -40,7 +40,7 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         return found
     if peers:
         return peers
-    from zlb.api.grid_membership import find_grid
+    from zlb.membership.grid_membership import find_grid
 
     grid = find_grid()
     return (grid.job_peers if grid is not None else ()) or (Endpoint(types.DEFAULT_PEER),)

@@ -16,7 +16,7 @@ from zlb.core import endpoints
 from zlb.core.config import Method, Scheme
 from zlb.core.ids import Endpoint, NodeId, Span
 from zlb.core.limits import COPIES_MAX, GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
-from zlb.drivers.idle_policy import DAY_MINUTES, QuietHours
+from zlb.drivers.lending import DAY_MINUTES, QuietHours
 
 T = TypeVar("T")
 

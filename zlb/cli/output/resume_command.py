@@ -9,11 +9,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from zlb.api.checkpoint_file import CheckpointError, SearchCheckpoint
 from zlb.cli.options.command import RAW_VALUES
 from zlb.cli.options.invocation import quote, suggest
 from zlb.core.limits import RESUME_RANGES_MAX
 from zlb.core.work import StopRule
+from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint
 
 
 def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: int) -> str:

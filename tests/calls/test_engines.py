@@ -1,0 +1,62 @@
+"""Somebody else's executor does the work of a grid."""
+
+from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+
+import zlb
+
+pytestmark = pytest.mark.slow
+
+DEADLINE_S = 60
+
+
+def test_an_executor_finds_the_same_hits_and_runs_functions(state_dir):
+    with zlb.Grid(2, state_dir=state_dir) as grid:
+        expected = grid.search("sha256", range(2**22), until="all", difficulty=18).result(DEADLINE_S)
+    with (
+        ProcessPoolExecutor(2, get_context("spawn")) as pool,
+        zlb.Grid(engine=pool, state_dir=state_dir) as grid,
+    ):
+        assert grid.count_slots() == 2
+        assert grid.search("sha256", range(2**22), until="all", difficulty=18).result(DEADLINE_S) == expected
+        assert list(grid.map(pow, range(3_000), [2] * 3_000)) == [n * n for n in range(3_000)]
+        with pytest.raises(ZeroDivisionError):
+            grid.submit(divmod, 1, 0).result(DEADLINE_S)
+
+
+def test_an_engine_that_fails_is_told():
+    pool = ThreadPoolExecutor(1)
+    with zlb.Grid(engine=pool) as grid:
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+        pool.shutdown()
+        with pytest.raises(zlb.JobFailed, match="after shutdown"):
+            grid.submit(abs, -1).result(DEADLINE_S)
+    with pytest.raises(TypeError, match="an engine has a method submit"):
+        zlb.Grid(engine="dask")
+
+
+class RestartingEngine(ThreadPoolExecutor):
+    """Cancels the next `restarts` calls, as a Dask cluster does when it restarts."""
+
+    restarts = 0
+
+    def submit(self, *call):
+        if not self.restarts:
+            return super().submit(*call)
+        self.restarts -= 1
+        future = Future()
+        future.cancel()
+        return future
+
+
+def test_calls_that_the_engine_cancels_are_retried():
+    with RestartingEngine(1) as engine, zlb.Grid(engine=engine) as grid:
+        engine.restarts = 2
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+        engine.restarts = 2
+        assert list(grid.map(abs, range(50))) == list(range(50))
+        engine.restarts = 3
+        with pytest.raises(zlb.WorkerLost, match="restart or shutdown of the engine"):
+            grid.submit(abs, -1).result(DEADLINE_S)

@@ -1,0 +1,21 @@
+"""joblib's calls run on a grid."""
+
+import pytest
+
+import zlb
+
+pytestmark = pytest.mark.slow
+
+joblib = pytest.importorskip("joblib")
+
+
+def test_joblib_runs_its_calls_on_the_grid():
+    with zlb.Grid(2) as grid, grid.joblib():
+        assert joblib.effective_n_jobs(-1) == 2
+        power = joblib.delayed(pow)
+        assert joblib.Parallel()(power(n, 2) for n in range(100)) == [n * n for n in range(100)]
+        generator = joblib.Parallel(n_jobs=1, return_as="generator")(power(n, 2) for n in range(10))
+        assert list(generator) == [n * n for n in range(10)]
+        with pytest.raises(ZeroDivisionError):
+            joblib.Parallel()(joblib.delayed(divmod)(1, n) for n in (1, 0, 1))
+        assert grid.submit(abs, -1).result() == 1

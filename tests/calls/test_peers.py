@@ -1,0 +1,151 @@
+"""`zlb.Grid("tcp://…")`: functions run on peers that let us."""
+
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+from logging.handlers import QueueHandler
+from queue import SimpleQueue
+
+import pytest
+
+import zlb
+from zlb.membership.grid_target import find_target
+
+pytestmark = pytest.mark.slow
+
+DEADLINE_S = 60
+
+
+def test_functions_run_on_peers_and_say_where(start_peer):
+    peer = start_peer("--slots", "2")
+    with zlb.Grid(peer.endpoint) as grid:
+        factor = 3
+        future = grid.submit(lambda x: print("hello") or x * factor, 5)
+        assert future.result(DEADLINE_S) == 15
+        assert (future.where, future.output) == (peer.node, "hello\n")
+        assert grid.submit(os.getppid).result() == peer.process.pid
+        assert list(grid.map(lambda x: x * factor, range(5_000))) == list(range(0, 15_000, 3))
+        with pytest.raises(ZeroDivisionError) as caught:
+            grid.submit(lambda: 1 // 0).result()
+        assert "ZeroDivisionError" in str(caught.value.__cause__)
+        assert caught.value.__notes__ == [f"raised on {peer.node}"]
+        with pytest.raises(ModuleNotFoundError) as caught:
+            next(grid.map(__import__, ["not_there"]))
+        assert caught.value.__notes__ == [f"raised on {peer.node}: install it there"]
+
+
+PROGRAM = """
+import sys
+import zlb
+from shapes import Square
+
+def measure(square):
+    import shapes.lines  # nobody has imported it before
+    return shapes.lines.stretch(square.side)
+
+with zlb.Grid(sys.argv[1]) as grid:
+    print(grid.submit(measure, Square(5)).result(), grid.submit(Square, 7).result().side)
+"""
+
+
+def test_modules_of_a_program_travel_to_peers_which_keep_programs_apart(start_peer, tmp_path):
+    peer = start_peer("--slots", "1")
+    for name, factor in (("one", 2), ("other", 3), ("one", 4)):
+        package = tmp_path / name / "shapes"
+        package.mkdir(parents=True, exist_ok=True)
+        (package.parent / "program.py").write_text(PROGRAM)
+        (package.parent / "factors.py").write_text(f"FACTOR = {factor}")
+        (package / "__init__.py").write_text(
+            "class Square:\n    def __init__(self, side):\n        self.side = side"
+        )
+        (package / "lines.py").write_text(
+            "from factors import FACTOR\n\ndef stretch(side):\n    return side * FACTOR"
+        )
+        command = [sys.executable, package.parent / "program.py", peer.endpoint]
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+        assert (ended.stdout, ended.stderr) == (f"{5 * factor} 7\n", "")
+
+
+def test_the_variables_of_the_commands_mean_the_same_here(monkeypatch, tmp_path):
+    monkeypatch.setenv("ZLB_PEERS", "127.0.0.1:7001,tcp://127.0.0.1:7002")
+    assert find_target((), tmp_path, 1).peers == ("tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002")
+    assert repr(zlb.Grid("lab:7001")) == "<Grid: tcp://lab:7001>"
+
+
+def test_a_peer_refuses_functions_of_strangers_and_says_what_would_let_them_in(start_peer, tmp_path):
+    peer = start_peer()
+    how = r"takes no functions from this key .zlb-peer --functions-from (\S+)\)"
+    with zlb.Grid(peer.endpoint, state_dir=tmp_path) as grid, pytest.raises(zlb.Refused, match=how) as caught:
+        grid.submit(abs, -1)
+    key = str(caught.value).rpartition(" ")[2].rstrip(")")
+    friend = start_peer("--functions-from", key)
+    warnings = SimpleQueue()
+    handler = QueueHandler(warnings)
+    logging.getLogger("zlb").addHandler(handler)
+    with zlb.Grid(friend.endpoint, peer.endpoint, state_dir=tmp_path) as grid:
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+        warning = warnings.get(timeout=DEADLINE_S).getMessage()
+        assert warning.startswith(f"no functions run on {peer.node}: it takes no functions from this key")
+    logging.getLogger("zlb").removeHandler(handler)
+
+
+def test_a_running_call_is_cancelled_on_its_peer(start_peer, tmp_path):
+    def spin(path):
+        path.write_text(str(os.getpid()))
+        while True:
+            pass
+
+    peer, path = start_peer("--slots", "1"), tmp_path / "pid"
+    with zlb.Grid(peer.endpoint) as grid:
+        future = grid.submit(spin, path)
+        waiting = threading.Event()
+        while not (path.exists() and path.read_text()):
+            waiting.wait(0.01)
+        assert future.cancel()
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+        with pytest.raises(TimeoutError):
+            grid.options(timeout=0.2).submit(spin, path).result(DEADLINE_S)
+        with pytest.raises(zlb.WorkerLost, match=f"SIGKILL on {peer.node}"):
+            grid.options(retries=0).submit(lambda: os.kill(os.getpid(), signal.SIGKILL)).result(DEADLINE_S)
+
+
+def test_a_map_survives_a_killed_peer(start_peer):
+    peers = [start_peer("--slots", "1") for _ in range(2)]
+    with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:
+        results = grid.map(lambda n: threading.Event().wait(n % 7 / 1000) or n, range(600))
+        got = [next(results) for _ in range(100)]
+        peers[0].process.kill()
+        assert got + list(results) == list(range(600))
+
+
+def test_calls_fail_once_all_peers_have_been_gone_for_long(start_peer, monkeypatch):
+    monkeypatch.setattr("zlb.calls.peer_runner.ALONE_S", 0.1)
+    peer = start_peer("--slots", "1")
+    with zlb.Grid(peer.endpoint) as grid:
+        futures = [grid.submit(signal.pause) for _ in range(3)]
+        peer.process.kill()
+        for future in futures:
+            with pytest.raises(zlb.JobFailed, match=r"all peers have been gone for 0.1 s"):
+                future.result(DEADLINE_S)
+
+
+def test_nobody_there_is_told():
+    with zlb.Grid("tcp://127.0.0.1:1") as grid, pytest.raises(zlb.Unreachable, match=r"tcp://127\.0\.0\.1:1"):
+        grid.submit(abs, -1)
+    with pytest.raises(ValueError, match="not a valid endpoint"):
+        zlb.Grid("lab")
+
+
+def test_large_arguments_travel_once_and_large_results_come_back(start_peer):
+    numpy = pytest.importorskip("numpy")
+    peer = start_peer("--slots", "1")
+    table = numpy.arange(1 << 20)
+    with zlb.Grid(peer.endpoint) as grid:
+        futures = [grid.submit(lambda table, by: table * by, table, by) for by in range(3)]
+        table += 1  # what was submitted stays as it was
+        for by, future in enumerate(futures):
+            assert (future.result(DEADLINE_S) == numpy.arange(1 << 20) * by).all()
+        assert grid.submit(len, "x" * 1_000_000).result(DEADLINE_S) == 1_000_000

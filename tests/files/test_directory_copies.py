@@ -1,0 +1,178 @@
+"""Directory copies in both directions, and writes that fail."""
+
+import gzip
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pytest
+
+from tests.support.processes import Process
+from zlb.core.errors import ZlbError
+from zlb.drivers.file_names import check_name
+from zlb.files import FileClient, copying
+from zlb.files.transfers import download
+from zlb.files.trees import LocalTree, RemoteTree
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    (tmp_path / "root/data/sub/empty").mkdir(parents=True)
+    return tmp_path / "root"
+
+
+@pytest.fixture
+def address(root: Path, spawn: Callable[..., Process]) -> str:
+    options = "--writable", "--quota", "20Mi", "--listen", "tcp://127.0.0.1:*"
+    return spawn(Process, "zlb.cli.main", "files", "serve", str(root), *options).wait_for("zlb://[^/]+")[0]
+
+
+@pytest.fixture(params=["get", "put"])
+def copy(request: pytest.FixtureRequest, root: Path, address: str) -> Callable[..., list[str]]:
+    """Copy `data` to a target in the same share, and return the skipped names."""
+
+    def run(target: str, on_progress: Callable[[int, int], None] = lambda *_: None) -> list[str]:
+        skipped: list[str] = []
+        callbacks = on_progress, lambda path, _: skipped.append(path.name)
+        with FileClient(address) as client:
+            if request.param == "get":
+                copying.get(client, b"data", root / target, *callbacks)
+            else:
+                copying.put(client, root / "data", target.encode(), *callbacks)
+            assert client.connection.requests < 100
+        return skipped
+
+    return run
+
+
+def contents(top: Path) -> dict[str, bytes | None]:
+    return {
+        str(path.relative_to(top)): path.read_bytes() if path.is_file() else None for path in top.rglob("*")
+    }
+
+
+def interrupt(*_: object) -> None:
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize("has_batches", [True, False])
+def test_copy_resumes_and_skips_finished_files(
+    copy: Callable[..., list[str]], root: Path, has_batches: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_batches:
+        monkeypatch.setattr(RemoteTree, "has_batches", property(lambda _: False, lambda *_: None), False)
+    for number in range(200 if has_batches else 3):
+        (root / f"data/sub/{number}").write_text("x" * number)
+    (root / "data/large").write_bytes(b"x" * 600_000)
+    with pytest.raises(KeyboardInterrupt):
+        copy("copy", interrupt)
+    assert copy("copy") == []
+    inodes = {path: path.stat().st_ino for path in (root / "copy").rglob("*")}
+    (root / "data/sub/1").write_text("y")
+    os.utime(root / "data/sub/1", (1, 1))
+    assert copy("copy") == []
+    assert contents(root / "copy") == contents(root / "data")
+    assert [path.name for path, inode in inodes.items() if path.stat().st_ino != inode] == ["1"]
+
+
+def test_copy_into_itself_is_refused(copy: Callable[..., list[str]], root: Path) -> None:
+    before = contents(root)
+    for target in ("", "data", "data/new", "data/sub/empty", "data/sub/.."):
+        with pytest.raises(ZlbError, match="into itself"):
+            copy(target)
+    assert contents(root) == before
+
+
+def test_links_and_case_collisions_in_the_target(
+    copy: Callable[..., list[str]], root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for tree in (LocalTree, RemoteTree):
+        monkeypatch.setattr(tree, "exists", lambda *_: True)  # finds the probe in upper case
+    for name in "Aa":
+        (root / "data" / name).write_text(name)
+    (root / "outside").mkdir()
+    (root / "copy/data").mkdir(parents=True)
+    (root / "copy/data/sub").symlink_to(root / "outside")
+    assert copy("copy") == ["a", "sub"]
+    assert (root / "copy/data/A").read_text() == "A"
+    assert contents(root / "outside") == {}
+
+
+def test_names_that_are_unsafe_on_windows() -> None:
+    for name in (b"..\\a", b"C:a", b"a:b", b"nul", b"COM1.txt", b"con .a", b"a.", b".. ", b"\xff"):
+        check_name(name, windows=False)
+        with pytest.raises(OSError, match="Windows"):
+            check_name(name, windows=True)
+    for name in (b"console", b".git", b"com10", "é".encode()):
+        check_name(name, windows=True)
+
+
+def test_failed_writes_change_nothing(root: Path, address: str) -> None:
+    (root / "old").write_text("old")
+    before = contents(root)
+    fs, _ = fsspec.url_to_fs(address, skip_instance_cache=True)
+    writers: list[tuple[Callable[[str], Any], Any]] = [
+        (lambda name: fs.open(name, "wb"), bytes(5 << 20)),
+        (lambda name: fs.open(name, "w"), "half"),
+        (lambda name: fs.open(name + "2", "xb"), b"half"),
+        (lambda name: fsspec.core.OpenFile(fs, name, "wt", compression="gzip"), "half"),
+        (lambda name: fs.open(name, "wb", compression="gzip"), b"half"),
+        (lambda name: fs.open(name, "w", compression="bz2"), "half"),
+        (lambda name: closing(fs.client.open(name, "w+")), "half"),
+        (lambda name: fs.client.open(name + "2", "xb"), b"half"),
+    ]
+    with fs.client:
+        for open_file, data in writers:
+            for name in ("old", "new"):
+                with pytest.raises(KeyboardInterrupt), open_file(name) as file:
+                    interrupt(file.write(data))
+                del file
+                assert contents(root) == before
+        for opener in (fs, fs.client):
+            with opener.open("old", "wb") as file, pytest.raises(OSError, match="quota"):
+                file.write(bytes(22 << 20))
+            with pytest.raises(IsADirectoryError), opener.open("data", "wb") as file:
+                file.write(b"x")
+            with pytest.raises(LookupError):
+                opener.open("old", "w", encoding="unknown")
+            assert contents(root) == before
+        with fs.open("new", "wb", compression="gzip") as file:
+            file.write(b"whole")
+        assert gzip.decompress((root / "new").read_bytes()) == b"whole"
+
+
+def test_error_handlers_can_save_files(root: Path, address: str) -> None:
+    (root / "private").touch(0o600)
+    with FileClient(address) as client:
+        file = client.open("private", "w")
+        try:
+            interrupt(file.write("kept"))
+        except KeyboardInterrupt:
+            file.close()
+        with suppress(KeyboardInterrupt):
+            try:
+                interrupt()
+            finally:
+                with client.open("report", "w") as file:
+                    file.write("kept")
+    assert (root / "private").read_text() == (root / "report").read_text() == "kept"
+    assert (root / "private").stat().st_mode & 0o777 == 0o600
+
+
+def test_download_starts_over_if_the_file_is_replaced(root: Path, address: str) -> None:
+    (root / "file").write_bytes(bytes(16 << 20))
+    (root / "new").write_text("new")
+    with FileClient(address) as client:
+
+        def replace(*_: int) -> None:
+            if (root / "new").exists():
+                client.rename("new", "file")
+
+        download(client, b"file", root / "copy", replace)
+    assert (root / "copy").read_text() == "new"

@@ -1,0 +1,117 @@
+"""`zlb://` for other tools: fsspec's own tests, and pandas while the server is killed."""
+
+import os
+import posixpath
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import fsspec
+import pandas as pd
+import pytest
+from fsspec.tests import abstract
+
+from tests.files.test_files import FileServerProcess
+from tests.support.processes import Process, free_endpoints
+from zlb.files.filesystem import ZlbFileSystem
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def filesystem(files_address: str) -> Iterator[ZlbFileSystem]:
+    found = fsspec.url_to_fs(files_address, auto_mkdir=True)[0]
+    yield found
+    found.client.close()
+
+
+class ZlbFixtures(abstract.AbstractFixtures):  # type: ignore[misc]
+    @pytest.fixture
+    def fs(self, filesystem: ZlbFileSystem) -> ZlbFileSystem:
+        return filesystem
+
+    @pytest.fixture
+    def fs_path(self, fs: ZlbFileSystem, request: pytest.FixtureRequest) -> str:
+        path = f"/{abs(hash(request.node.nodeid))}"
+        fs.mkdir(path)
+        return path
+
+    @pytest.fixture
+    def fs_join(self) -> Callable[..., str]:
+        return posixpath.join
+
+
+class TestCopy(abstract.AbstractCopyTests, ZlbFixtures):  # type: ignore[misc]
+    pass
+
+
+class TestGet(abstract.AbstractGetTests, ZlbFixtures):  # type: ignore[misc]
+    pass
+
+
+class TestPut(abstract.AbstractPutTests, ZlbFixtures):  # type: ignore[misc]
+    pass
+
+
+class TestOpen(abstract.AbstractOpenTests, ZlbFixtures):  # type: ignore[misc]
+    pass
+
+
+class TestPipe(abstract.AbstractPipeTests, ZlbFixtures):  # type: ignore[misc]
+    pass
+
+
+class TestFileSystem(ZlbFixtures):
+    def test_new_content_appears_when_the_file_is_closed(self, fs: ZlbFileSystem, fs_path: str) -> None:
+        fs.pipe_file(f"{fs_path}/f", b"old")
+        with fs.open(f"{fs_path}/f", "wb") as file:
+            file.write(b"new" * 5_000_000)
+            assert fs.cat_file(f"{fs_path}/f") == b"old"
+        assert fs.cat_file(f"{fs_path}/f", start=-3) == b"new"
+        assert fs.ls(fs_path, detail=False) == [f"{fs_path}/f"]
+
+    def test_appends(self, fs: ZlbFileSystem, fs_path: str) -> None:
+        for text in ("one\n", "two\n"):
+            with fs.open(f"{fs_path}/f", "a") as file:
+                file.write(text)
+        with fs.open(f"{fs_path}/f", "r") as file:
+            assert file.readlines() == ["one\n", "two\n"]
+
+    def test_moves_without_copying(self, fs: ZlbFileSystem, fs_path: str) -> None:
+        fs.pipe_file(f"{fs_path}/d/f", b"data")
+        number = fs.info(f"{fs_path}/d/f")["ino"]
+        fs.mv(f"{fs_path}/d", f"{fs_path}/e", recursive=True)
+        assert fs.info(f"{fs_path}/e/f")["ino"] == number
+        assert abs(fs.modified(f"{fs_path}/e/f") - datetime.now(UTC)).total_seconds() < 60
+
+    def test_what_is_written_goes_on_where_it_is(self, fs: ZlbFileSystem, fs_path: str) -> None:
+        with fs.open(f"{fs_path}/written", "wb") as file:
+            for offset, letter in enumerate((b"a", b"b")):
+                assert file.seek(offset) == offset  # so does fsspec's FUSE mount
+                file.write(letter)
+            with pytest.raises(OSError, match="Seek"):
+                file.seek(0)
+        assert fs.cat_file(f"{fs_path}/written") == b"ab"
+
+    def test_addresses(self, fs: ZlbFileSystem, files_address: str) -> None:
+        assert (
+            fs.unstrip_protocol("/a/b") == f"{files_address}a/b"
+            if files_address.endswith("/")
+            else f"{files_address}/a/b"
+        )
+        assert fsspec.url_to_fs(f"{files_address}/a/b/", auto_mkdir=True) == (fs, "/a/b")
+
+
+def test_pandas_reads_on_after_the_server_was_killed(tmp_path: Path, spawn: Callable[..., Process]) -> None:
+    server = FileServerProcess(tmp_path, free_endpoints(1)[0], spawn)
+    server.start()
+    (tmp_path / "n.csv").write_text("n,text\n" + "".join(f"{n},{'x' * 100}\n" for n in range(10**5)))
+    assert os.path.getsize(tmp_path / "n.csv") > 2 * 4 * 2**20  # more than is read ahead
+    total = 0
+    with pd.read_csv(f"{server.address}/n.csv", chunksize=10**4) as chunks:
+        for number, chunk in enumerate(chunks):
+            total += chunk["n"].sum()
+            if number == 1:
+                server.kill()
+                server.start()
+    assert total == 10**5 * (10**5 - 1) // 2

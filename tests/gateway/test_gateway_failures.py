@@ -1,0 +1,185 @@
+"""Several gateways before the same servers, all of them processes or threads, while something fails."""
+
+import asyncio
+import json
+import random
+import socket
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.gateways import Server, get, running_servers, start
+from tests.support.processes import ENOUGH_S, Process, pause
+from zlb.core.ids import Endpoint
+from zlb.gateway import gateway_link
+from zlb.gateway.gateway_link import GatewayLink
+from zlb.protocols.gateway.router import Router
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def servers() -> Iterator[list[Server]]:
+    with running_servers(5) as running:
+        yield running
+
+
+def name_backends(servers: list[Server]) -> list[str]:
+    return [word for server in servers for word in ("--backend", server.address)]
+
+
+def sum_servers(status: str, field: str) -> float:
+    """What a gateway says of all its servers together."""
+    return sum(float(one[field]) for one in json.loads(get(status))["servers"])
+
+
+def test_a_gateway_that_is_killed_takes_only_its_own_requests_with_it(
+    spawn: Callable[..., Process], servers: list[Server]
+) -> None:
+    words = name_backends(servers)
+    first = start(spawn, *words)
+    gateways = [first, *(start(spawn, *words, "--peer", first[3]) for _ in range(2))]
+    for server in servers:
+        server.held.clear()
+    with ThreadPoolExecutor(12) as clients:
+        waiting = [[clients.submit(get, place) for _ in range(4)] for _, place, _, _ in gateways]
+        for _, _, status, _ in gateways:
+            while sum_servers(status, "requests") != 4 or not sum_servers(status, "work_of_others_ms"):
+                pause()
+        gateways[0][0].popen.kill()
+        assert all(isinstance(request.exception(ENOUGH_S), OSError) for request in waiting[0])
+        for server in servers:
+            server.held.set()
+        others = [request.result(ENOUGH_S) for request in waiting[1] + waiting[2]]
+    assert len(others) == 8
+    for _, place, status, _ in gateways[1:]:
+        assert get(place)
+        while sum_servers(status, "work_of_others_ms"):
+            pause()
+
+
+class Relay:
+    """Passes bytes between clients of the socket at `path` and the socket at `target`, until it is cut."""
+
+    def __init__(self, path: Path, target: Path) -> None:
+        self._path, self._target = path, target
+        self._links: list[socket.socket] = []
+        self.open()
+
+    def open(self) -> None:
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.bind(str(self._path))
+        self._listener.listen()
+        threading.Thread(target=self._accept, args=(self._listener,), daemon=True).start()
+
+    def cut(self) -> None:
+        self._path.unlink()
+        for link in (self._listener, *self._links):
+            with suppress(OSError):
+                link.shutdown(socket.SHUT_RDWR)
+            link.close()
+        self._links.clear()
+
+    def _accept(self, listener: socket.socket) -> None:
+        with suppress(OSError):
+            while True:
+                here, _ = listener.accept()
+                there = socket.socket(socket.AF_UNIX)
+                there.connect(str(self._target))
+                self._links += [here, there]
+                for one, other in ((here, there), (there, here)):
+                    threading.Thread(target=self._pass_on, args=(one, other), daemon=True).start()
+
+    def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                target.sendall(data)
+
+
+def test_gateways_that_are_cut_off_go_on_alone_and_find_each_other_again(
+    spawn: Callable[..., Process], servers: list[Server], tmp_path: Path
+) -> None:
+    words = name_backends(servers)
+    paths = [tmp_path / name for name in ("one", "other", "hidden", "relay")]
+    _, place, _, _ = start(spawn, *words, "--gossip", f"ipc://{paths[0]}")
+    paths[0].rename(paths[2])  # so that the relay is the only way
+    relay = Relay(paths[3], paths[2])
+    second = start(spawn, *words, "--gossip", f"ipc://{paths[1]}", "--peer", f"ipc://{paths[3]}")
+    paths[1].unlink()
+    for server in servers:
+        server.held.clear()
+    with ThreadPoolExecutor(1) as clients:
+        waiting = clients.submit(get, place)
+        while not sum_servers(second[2], "work_of_others_ms"):
+            pause()
+        relay.cut()
+        while sum_servers(second[2], "work_of_others_ms"):
+            pause()
+        for server in servers:
+            server.held.set()
+        assert waiting.result(ENOUGH_S) and get(place) and get(second[1])
+
+        relay.open()
+        for server in servers:
+            server.held.clear()
+        waiting = clients.submit(get, place)
+        while not sum_servers(second[2], "work_of_others_ms"):
+            pause()
+        for server in servers:
+            server.held.set()
+        assert waiting.result(ENOUGH_S)
+
+
+def test_a_server_that_turns_slow_gets_next_to_nothing_within_a_second_and_returns_by_itself(
+    spawn: Callable[..., Process], servers: list[Server]
+) -> None:
+    _, place, _, _ = start(spawn, *name_backends(servers))
+    for server in servers:
+        server.takes_s = 0.05
+    with ThreadPoolExecutor(8) as clients:
+
+        def count_its_requests() -> int:
+            """Of the next hundred, which take a second, those of the first server."""
+            return Counter(clients.map(get, [place] * 100))[servers[0].address]
+
+        while count_its_requests() < 10:
+            pass
+        servers[0].takes_s *= 12
+        assert count_its_requests() < 10
+        servers[0].takes_s /= 12
+        while count_its_requests() < 10:
+            pass
+
+
+def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_link, "draw_node_id", lambda kind: f"{kind}-1")
+
+    async def run() -> str:
+        said, loop = asyncio.Queue[str](), asyncio.get_running_loop()
+        links: list[GatewayLink] = []
+        for _ in range(2):
+            links.append(
+                GatewayLink(
+                    Endpoint("tcp://127.0.0.1:*"),
+                    [link.endpoint for link in links],
+                    Router((), 1, random.Random()),
+                    False,
+                    lambda text: loop.call_soon_threadsafe(said.put_nowait, text) and None,
+                )
+            )
+        try:
+            async with asyncio.timeout(ENOUGH_S):
+                return await said.get()
+        finally:
+            for link in links:
+                await asyncio.to_thread(link.close)
+
+    assert (
+        asyncio.run(run())
+        == "another running node is called g-1, too: start this one again, or others mix them up"
+    )

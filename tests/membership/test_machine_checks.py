@@ -1,0 +1,81 @@
+"""`zlb doctor` finds what keeps a machine out of its grid."""
+
+from pathlib import Path
+
+import pytest
+
+from zlb.core.endpoints import with_key
+from zlb.core.ids import Endpoint, NodeId
+from zlb.membership import machine_checks
+from zlb.membership.grid_owner import create_grid
+from zlb.membership.machine_checks import Finding, check_machine
+from zlb.membership.visitors import list_visitors
+from zlb.nodes.peer_survey import PeerSeen
+
+HEAD = "  sl  local_address rem_address   st tx_queue rx_queue\n"
+
+
+def find_problems(state_dir: Path) -> list[Finding]:
+    return [one for one in check_machine(state_dir) if one.is_problem]
+
+
+def test_a_machine_without_a_grid_has_no_problem(tmp_path: Path) -> None:
+    assert not find_problems(tmp_path)
+    assert not any(tmp_path.iterdir()), "and looking leaves nothing behind"
+
+
+def test_keys_that_others_may_read_are_a_problem(tmp_path: Path) -> None:
+    (tmp_path / "key.pem").touch(0o644)
+    (problem,) = find_problems(tmp_path)
+    assert problem.topic == "keys" and f"chmod 600 {tmp_path}/key.pem" in problem.remedy
+
+
+def test_a_state_directory_that_cannot_be_used_is_a_problem(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    (problem,) = find_problems(tmp_path / "file")
+    assert "cannot be used: Not a directory" in problem.text
+
+
+def test_an_owner_without_a_running_peer_has_no_problem(tmp_path: Path) -> None:
+    create_grid(tmp_path, Endpoint("tcp://127.0.0.1:7401"), None, "brave-otter", False)
+    findings = list(check_machine(tmp_path))
+    assert not any(one.is_problem for one in findings)
+    assert any(one.text == "brave-otter, its owner" for one in findings)
+
+
+def test_a_machine_that_answers_at_one_of_its_addresses_is_no_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, other = (with_key(f"tcp://{host}:7401", bytes(32)) for host in ("127.0.0.1", "[::1]"))
+    grid = create_grid(tmp_path, Endpoint("tcp://127.0.0.1:7401"), None, "brave-otter", False)
+    grid.change(lambda record: setattr(record, "peers", (one, other)))
+    seen = PeerSeen(other, NodeId("otter"), 1000, publishes=False)
+    monkeypatch.setattr(machine_checks, "survey", lambda *_, **__: [seen])
+    assert [finding.text for finding in check_machine(tmp_path) if finding.topic == "peer"] == [
+        "otter answers at [::1]:7401 in 1 µs"
+    ]
+
+
+def test_a_damaged_membership_is_one_line(tmp_path: Path) -> None:
+    (tmp_path / "grid.json").write_text("{")
+    (tmp_path / "grid.json").chmod(0o600)
+    (problem,) = find_problems(tmp_path)
+    assert "damaged" in problem.text
+
+
+@pytest.mark.parametrize(
+    ("name", "remote", "address"),
+    [
+        ("tcp", "0202000A:D431", {"10.0.2.2"}),
+        ("tcp6", "0000000000000000FFFF00000202000A:D431", {"10.0.2.2"}),
+        ("tcp", "0100007F:D431", set()),
+    ],
+)
+def test_sees_which_machines_are_connected_to_a_port(
+    tmp_path: Path, name: str, remote: str, address: set[str]
+) -> None:
+    local = f"{'0' * len(remote.partition(':')[0])}:1CE9"
+    lines = [f"   0: {local} {remote} {state} 00000000:00000000" for state in ("01", "06")]
+    (tmp_path / name).write_text(HEAD + "\n".join(lines) + "\n")
+    assert list_visitors(7401, tmp_path) == address
+    assert not list_visitors(7402, tmp_path)

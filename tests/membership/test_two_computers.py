@@ -1,0 +1,242 @@
+"""Two computers in two lines, and nobody else gets in: machines with an address and a fresh home each.
+
+Needs network namespaces (root in a container will do), and is skipped without them.
+"""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.namespaces import network
+from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
+
+pytestmark = pytest.mark.slow
+
+MARKER = "a prefix that is nobody else's business"
+ZLB = "import sys; from zlb.cli.main import main; main()"
+CAPTURE = """
+import socket, sys
+packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
+packets.bind((sys.argv[1], 0))
+with open(sys.argv[2], "wb", 0) as file:
+    print("ready", flush=True)
+    while True:
+        file.write(packets.recv(65536))
+"""
+
+
+@dataclass
+class Machine:
+    """A namespace and a home of its own."""
+
+    where: tuple[str, ...]
+    home: Path
+    spawn: Callable[..., Any]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {"HOME": str(self.home), "ZLB_STATE_DIR": "", "XDG_STATE_HOME": ""}
+
+    def start(self, *arguments: str) -> Peer:
+        """Start `zlb ARGUMENTS`."""
+        started: Peer = self.spawn(Peer, "zlb.cli.main", *arguments, prefix=self.where, more=self.environment)
+        return started
+
+    def zlb(self, *arguments: str) -> Answer:
+        """Run `zlb ARGUMENTS` to its end."""
+        kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
+        command = [*self.where, sys.executable, "-P", "-c", ZLB, *arguments]
+        ended = subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            env=kept | self.environment,
+            timeout=ENOUGH_S,
+            check=False,
+        )
+        return Answer(ended.returncode, ended.stdout, ended.stderr)
+
+
+@dataclass
+class Grid:
+    """Three machines; the first has founded a grid, the second has joined it."""
+
+    machines: list[Machine]
+    first: Peer
+    second: Peer
+    line: str
+
+
+@pytest.fixture(scope="module")
+def grid(environment: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Grid]:
+    """One for all tests that leave it as it was: they may run in any order."""
+    with founded(environment, tmp_path_factory) as made:
+        yield made
+
+
+@pytest.fixture
+def own_grid(environment: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Grid]:
+    """One to be changed."""
+    with founded(environment, tmp_path_factory) as made:
+        yield made
+
+
+@contextmanager
+def founded(environment: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Grid]:
+    """A grid on a network of its own."""
+    with network(3) as net, spawning(environment) as spawn:
+        machines = [
+            Machine(
+                ("ip", "netns", "exec", net.namespace(number)),
+                tmp_path_factory.mktemp(f"home{number}"),
+                spawn,
+            )
+            for number in range(3)
+        ]
+        first = machines[0].start("grid", "create")
+        line = first.wait_for("^zlb-peer --join '(zlb1:.*)'$")[1]
+        first.wait_for("listening on")
+        second = machines[1].start("peer", "--join", line)
+        second.wait_for("joined")
+        yield Grid(machines, first, second, line)
+
+
+WORK = "submit", "-a", "sleep", "--param", "seconds=0.2", "--all", "--json", "-r"
+
+
+def test_a_job_runs_on_both_machines(grid: Grid) -> None:
+    answer = grid.machines[1].zlb(*WORK, ":50")
+    assert answer.code == 0, answer.err
+    assert len({credit["peer"].split(".")[0] for credit in answer.done["credit"]}) == 2, answer.done
+
+
+def test_a_job_of_the_first_machine_reaches_one_that_only_dials_out(grid: Grid) -> None:
+    answer = grid.machines[0].zlb(*WORK, ":50")
+    assert (answer.code, answer.done["tested"]) == (0, "50"), answer.err
+    grid.first.wait_for(f"passes job {answer.done['job']} on to ")
+
+
+CALLS = """
+import time, zlb
+with zlb.Grid() as grid:
+    futures = [grid.submit(time.sleep, 0.5) for _ in range(8)]
+    for future in futures:
+        future.result(60)
+        print(future.where)
+"""
+
+
+def test_functions_run_on_both_machines_if_the_owner_of_the_other_lets_them(grid: Grid) -> None:
+    one, other = grid.machines[:2]
+    (key,) = one.zlb("keys", "show", "--json").events
+    told = other.start("peer", "--join", grid.line, "--functions-from", key["fingerprint"])
+    told.wait_for("joined")
+    told.end(signal.SIGTERM)
+    friend = other.start("peer")
+    friend.wait_for("joined")
+    script = [*one.where, sys.executable, "-P", "-c", CALLS]
+    environment = {**os.environ, **one.environment}
+    said = subprocess.run(
+        script, env=environment, capture_output=True, text=True, timeout=ENOUGH_S, check=False
+    )
+    assert len({line.split(".")[0] for line in said.stdout.split()}) == 2, said.stdout + said.stderr
+    friend.end(signal.SIGTERM)
+
+
+def test_an_invitation_that_is_used_up_lets_nobody_in(grid: Grid) -> None:
+    answer = grid.machines[2].zlb("grid", "join", grid.line)
+    assert (answer.code, "used up" in answer.err) == (6, True), answer.err
+
+
+def test_a_grid_is_not_created_where_its_peer_could_not_listen(grid: Grid) -> None:
+    machine = grid.machines[0]
+    again = machine.zlb("grid", "create", "--state-dir", str(machine.home / "other"))
+    assert (again.code, "7401 is in use" in again.err) == (7, True), again.err
+    there = "--state-dir", str(machine.home / "other"), "--listen", "tcp://127.0.0.1:7409"
+    unreachable = machine.zlb("grid", "create", *there)
+    assert (unreachable.code, "no other machine reaches" in unreachable.err) == (2, True), unreachable.err
+    assert not (machine.home / "other").exists()
+
+
+def test_the_doctor_finds_nothing_wrong_and_sees_who_came_in(grid: Grid) -> None:
+    first, second = (machine.zlb("doctor", "--json") for machine in grid.machines[:2])
+    assert (first.code, second.code) == (0, 0), first.out + second.out
+    (port,) = (line["text"] for line in first.events if line["topic"] == "port")
+    assert port.startswith("7401: 10.") and port.endswith(" came in")
+
+
+def captured(grid: Grid, machine: int, device: str, file: Path, submit: Callable[[], object]) -> bytes:
+    """What went over a device of a machine meanwhile."""
+    inside = grid.machines[machine].where
+    with subprocess.Popen(
+        [*inside, sys.executable, "-c", CAPTURE, device, str(file)], stdout=subprocess.PIPE, text=True
+    ) as capture:
+        assert capture.stdout is not None and capture.stdout.readline() == "ready\n"
+        submit()
+        capture.kill()
+    return file.read_bytes()
+
+
+def test_who_listens_in_learns_nothing(grid: Grid, tmp_path: Path) -> None:
+    one, other = grid.machines[:2]
+    words = "submit", "-d", "16", "--lowest", "--prefix", MARKER
+
+    def over_the_network() -> None:
+        assert other.zlb(*words, "--peer", _keyed(one)).code == 0
+
+    seen = captured(grid, 0, "eth0", tmp_path / "keyed", over_the_network)
+    assert len(seen) > 2_000 and MARKER.encode() not in seen
+
+    def without_keys() -> None:
+        assert other.zlb(*words, "--peer", "tcp://127.0.0.1:7001").code == 0
+
+    assert MARKER.encode() in captured(grid, 1, "lo", tmp_path / "plain", without_keys)
+
+
+def _keyed(machine: Machine) -> str:
+    """Where others reach the peer of that machine."""
+    record = json.loads((machine.home / ".local/state/zlb/grid.json").read_text())
+    host = re.search(r"inet (10\.\S+)/", subprocess.check_output([*machine.where, "ip", "addr"], text=True))
+    assert host is not None
+    return str(record["local"]).replace("127.0.0.1", host[1])
+
+
+def test_a_removed_machine_is_cut_off_within_five_seconds_and_everybody_leaves_when_asked(
+    own_grid: Grid,
+) -> None:
+    grid = own_grid
+    name = json.loads((grid.machines[1].home / ".local/state/zlb/grid.json").read_text())["name"]
+    began = time.monotonic()
+    answer = grid.machines[0].zlb("grid", "revoke", name)
+    assert answer.code == 0 and not answer.err, answer.err
+    grid.first.wait_for(rf"{name}\S* left: was removed from the grid")
+    assert time.monotonic() - began < 5
+    listed = {
+        line["name"]: line["state"] for line in grid.machines[0].zlb("grid", "members", "--json").events
+    }
+    assert listed[name] == "removed"
+    grid.second.wait_for("left: ")
+    doctor = grid.machines[1].zlb("doctor")
+    assert doctor.code == 6 and "was removed by the owner" in doctor.out, doctor.out
+    assert "curve.key" in doctor.out
+    assert "this machine was removed" in grid.machines[1].zlb("jobs").err
+    assert [peer.end(signal.SIGTERM) for peer in (grid.first, grid.second)] == [0, 0]
+
+
+def test_machines_that_have_moved_find_each_other_by_beacons(own_grid: Grid) -> None:
+    assert [peer.end(signal.SIGTERM) for peer in (own_grid.second, own_grid.first)] == [0, 0]
+    second = own_grid.machines[1].start("peer", "--beacon")
+    second.wait_for("listening on")
+    own_grid.machines[0].start("peer", "--beacon", "--listen", "tcp://*:7555")
+    second.wait_for("joined")

@@ -1,0 +1,99 @@
+"""Founders compare their `--cluster` lists."""
+
+from itertools import permutations
+
+import pytest
+
+from tests.nodes.test_tracker_room import Room, at, submit
+from zlb.core.events import Notice
+from zlb.core.limits import SECOND
+from zlb.core.replica import Configuration, Entry, EntryKind, Saved, Vote, fold
+from zlb.protocols.raft.sessions import repeatable
+from zlb.protocols.tracker import admin
+from zlb.protocols.tracker.cluster_start import correct_founders, make_first_snapshot
+from zlb.protocols.tracker.commands import Establish, pack
+from zlb.protocols.tracker.founding import compare_lists
+from zlb.wire.tracker_messages import AskKind, AskOutcome
+
+
+def start(room: Room, compares: bool = True, **lists: str) -> Room:
+    """Start or restart founders with these lists, and let some time pass."""
+    for name, listed in lists.items():
+        founders = Configuration(tuple(sorted(listed)))
+        saved = room.saved.setdefault(name, Saved(snapshot=make_first_snapshot(founders)))
+        if corrected := correct_founders(saved, founders):
+            room.saved[name] = fold(saved, corrected)
+        room.names += name
+        room.start(name, incarnation=room.now + 1, told=listed, compares=compares)
+    room.run(6 * SECOND)
+    return room
+
+
+def differences(room: Room, name: str) -> list[str]:
+    notices = [event.text for node, event in room.events if node == name and isinstance(event, Notice)]
+    return [text for text in notices if "lists differ" in text]
+
+
+@pytest.mark.parametrize("order", ["".join(order) for order in permutations("abc")])
+@pytest.mark.parametrize("wrong", ["ab", "abcd", "abx"])
+def test_a_wrong_list_is_reported_and_corrected_in_any_start_order(wrong: str, order: str) -> None:
+    room, lists = Room(""), {"a": wrong, "b": "abc", "c": "cba"}
+    for name in order:
+        start(room, **{name: lists[name]})
+    assert bool(room.leader) == order.endswith("a")
+    assert differences(room, "a") and len(differences(room, "b")) == 1
+    reply = room.ask("a", AskKind.COMMAND, repeatable(pack(submit())))
+    assert reply.outcome == AskOutcome.NOT_LEADER and b"lists differ" in reply.payload
+    start(room, a="bac")
+    room.command(room.leader, submit())
+    assert room.jobs("a") == ["j"] and room.nodes["a"].replica.configuration.voters == tuple("abc")
+
+
+def test_the_majority_starts_when_the_mistaken_founder_is_gone() -> None:
+    room = start(Room(""), a="ab", b="abc", c="abc")
+    assert not room.leader
+    del room.nodes["a"]
+    assert room.command(room.elect(), submit()) == "j"
+
+
+@pytest.mark.parametrize("late", ["abc", "abcd"])
+def test_a_refused_newcomer_can_be_added_and_a_late_founder_still_joins(late: str) -> None:
+    room = start(start(Room(""), b="abc", c="abc"), d="bcd")
+    assert "zlb tracker add d=" in differences(room, "d")[0]
+    room.steer(room.leader, admin.Add("d", at("d")))
+    room.run(2 * SECOND)
+    start(room, a=late)
+    assert {node.replica.configuration.voters for node in room.nodes.values()} == {tuple("abcd")}
+    assert room.jobs("a") == [] and not differences(room, "a")
+
+
+def test_a_late_founder_of_an_older_release_gets_the_members_from_the_cluster() -> None:
+    room = start(start(Room(""), b="abc", c="abc"), compares=False, a="ab")
+    assert room.nodes["a"].replica.configuration.voters == tuple("abc")
+
+
+def test_a_correction_keeps_the_vote_and_never_drops_a_job() -> None:
+    establish, job = (
+        Entry(1, EntryKind.COMMAND, 0, repeatable(pack(c))) for c in (Establish("id"), submit())
+    )
+    saved = Saved(Vote(1, "a"), make_first_snapshot(Configuration(("a", "b"))), 1, (establish,))
+    founders = Configuration(("a", "b", "c"))
+    corrected = correct_founders(saved, founders)
+    assert fold(saved, corrected) == Saved(saved.vote, corrected)
+    assert correct_founders(saved._replace(entries=(establish, job)), founders) is None
+
+
+@pytest.mark.parametrize(
+    ("address", "is_reported", "is_conflict"),
+    [
+        ("127.0.0.1:7102", True, True),
+        ("127.0.0.2:7101", True, True),
+        ("localhost:7102", True, True),
+        ("localhost:7101", True, False),
+        ("0.0.0.0:7101", True, False),
+        ("k" * 43 + "@127.0.0.1:7101", False, False),
+    ],
+)
+def test_endpoints_are_compared(address: str, is_reported: bool, is_conflict: bool) -> None:
+    difference = compare_lists("a", {"c": "tcp://127.0.0.1:7101"}, "b", {"c": f"tcp://{address}"})
+    assert (address in difference.text, difference.is_conflict) == (is_reported, is_conflict)

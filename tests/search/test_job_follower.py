@@ -1,0 +1,51 @@
+"""What `zlb submit` says of a job at trackers that gets no results."""
+
+from typing import Any, cast
+
+import pytest
+from msgspec.structs import replace
+
+from zlb.core.ids import JobId
+from zlb.core.limits import SECOND
+from zlb.protocols.tracker.commands import Status
+from zlb.protocols.tracker.queries import JobLine
+from zlb.search import job_follower
+from zlb.search.job_follower import JobFollower
+from zlb.tracker.tracker_client import Trackers
+
+LINE = JobLine("j-1", "", "sha256", Status.RUNNING, "", 5, "p-1", 1, 100, 10, 0, 10, 0, 0, 0)
+
+
+class Ask:
+    def __init__(self, *jobs: JobLine) -> None:
+        self.jobs = list(jobs)
+
+    def list_jobs(self) -> list[JobLine]:
+        return self.jobs
+
+
+@pytest.mark.parametrize(
+    ("changed", "after_s", "why"),
+    [
+        ({}, 2, ""),
+        ({}, 30, ""),
+        ({}, 61, "no result for over a minute: can other peers reach p-1? zlb doctor there tells"),
+        ({"coordinator": ""}, 2, ""),
+        ({"coordinator": ""}, 4, "no peer works on it yet"),
+        ({"kernel": "task:count"}, 4, "no result for some seconds: is the task count installed on any peer?"),
+        ({"priority": 3}, 4, "waits for j-2, which has priority 4"),
+        ({"status": Status.PAUSED}, 61, ""),
+    ],
+)
+def test_says_what_a_job_that_stands_still_waits_for(
+    monkeypatch: pytest.MonkeyPatch, changed: dict[str, Any], after_s: int, why: str
+) -> None:
+    now = [0]
+    monkeypatch.setattr(job_follower.time, "monotonic_ns", lambda: now[0])
+    job = replace(LINE, **changed)
+    asked = cast(Trackers, Ask(job, replace(LINE, job="j-2", priority=4)))
+    follower = JobFollower(asked, JobId("j-1"), lambda event: None, lambda text: None)
+    assert follower.explain_wait(job) == ""
+    now[0] = after_s * SECOND
+    assert follower.explain_wait(job) == why
+    assert follower.explain_wait(replace(job, done=11)) == ""

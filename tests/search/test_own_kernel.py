@@ -1,0 +1,124 @@
+"""Functions of one integer as kernels: exact where numba's integers would wrap, and found by their name."""
+
+import math
+from types import ModuleType
+
+import numpy as np
+import pytest
+
+import zlb
+from zlb.kernels import KernelError, load_kernel, register_kernel
+
+pytestmark = pytest.mark.slow
+
+TOP = 2**63
+
+
+@zlb.kernel
+def busy(n: int, base: int, scale: float = 1.0, negate: bool = False) -> int:
+    """Uses each kind of arithmetic."""
+    total = n * base + (base << 3) - pow(base, 2)
+    total += n + (n >> 64) + int(n**0.5)
+    if negate:
+        total = -total
+    return total % 1_000_003 if total * scale % 7 < 1 else 0
+
+
+@zlb.kernel
+def complement(n: int) -> bool:
+    """Uses an integer that numba takes for an unsigned one."""
+    return (n ^ 0xFFFFFFFFFFFFFFFF) % 3 == 1
+
+
+settings = ModuleType("settings")
+
+
+@zlb.kernel
+def multiple(n: int) -> bool:
+    """Uses a value of another module."""
+    return n % settings.divisor == 0
+
+
+@zlb.kernel
+def third(n: int) -> bool:
+    """Hits multiples of 3, by a division whose result is no integer."""
+    return n / 3 == n // 3
+
+
+@zlb.kernel  # noqa: RET503
+def halve(n: int):
+    """Hits even integers. The others get to the end without a return."""
+    if n % 2 == 0:
+        return n
+
+
+def test_searches_agree_with_python_though_numbers_outgrow_64_bits():
+    flag = np.zeros(1, np.uint8)
+    for params in ({"base": 3}, {"base": 2**40}, {"base": 5, "scale": 2.5, "negate": True}):
+        search, check = busy.prepare(params), busy.checker(params)
+        for start in (0, 2**24 - 20, 2**62 - 20, TOP - 40):
+            expected = [(n, digest) for n in range(start, start + 40) if (digest := check(n)) is not None]
+            found = search.search(start, start + 40, flag, 1000)
+            assert (found.stopped_at, [tuple(hit) for hit in found.hits]) == (start + 40, expected)
+            if expected:
+                assert search.search(start, start + 40, flag, 1).stopped_at == expected[0][0] + 1
+        flag[0] = 1
+        assert search.search(5, 40, flag, 9) == (5, (), ())
+        flag[0] = 0
+
+
+@pytest.mark.parametrize(("function", "start"), [(complement, 0), (third, 2**62)])
+def test_large_integers_mean_what_they_do_in_python(function, start):
+    found = function.prepare({}).search(start, start + 9, np.zeros(1, np.uint8), 9)
+    assert [hit.n for hit in found.hits] == [n for n in range(start, start + 9) if function(n)]
+
+
+def test_a_value_of_another_module_may_change(monkeypatch, tmp_path):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path))
+    for divisor in (4, 2):
+        monkeypatch.setattr(settings, "divisor", divisor, raising=False)
+        found = multiple.prepare({}).search(1, 5, np.zeros(1, np.uint8), 9)
+        assert [hit.n for hit in found.hits] == list(range(divisor, 5, divisor))
+
+
+def test_a_grid_searches_with_a_function(state_dir):
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        assert [hit.n for hit in grid.search(halve, range(1, 9), until="all").result(60)] == [2, 4, 6, 8]
+        assert halve(4) == 4 and load_kernel("halve") is halve
+
+
+@pytest.mark.parametrize(
+    ("params", "why"),
+    [
+        ({}, "busy needs its parameter base"),
+        ({"base": 1.5}, "base of busy is an integer of 64 bits"),
+        ({"base": True}, "base of busy is an integer"),
+        ({"base": TOP}, "base of busy is an integer of 64 bits"),
+        ({"base": 1, "bas": 1}, "busy has no parameter 'bas': its parameters are base, scale, negate"),
+    ],
+)
+def test_wrong_parameters_are_named(params, why):
+    for ask in (busy.checker, busy.prepare, busy.tests_per_hit):
+        with pytest.raises(KernelError, match=why):
+            ask(params)
+
+
+def test_what_cannot_be_a_kernel_is_refused():
+    with pytest.raises(KernelError, match="from 0 to 2"):
+        busy.validate({"base": 1}, [(0, TOP + 1)])
+    with pytest.raises(TypeError, match="parameter key of kernel bare needs a type"):
+        zlb.kernel(lambda_named("bare"))
+    with pytest.raises(TypeError, match="kernel <lambda> needs parameters like"):
+        zlb.kernel(lambda n, *, key=1: key)
+    with pytest.raises(KernelError, match="installed kernel called sha256"):
+        register_kernel(zlb.kernel(lambda_named("sha256", "n")))
+    with pytest.raises(KernelError, match="cannot be read: define it in a file"):
+        zlb.kernel(lambda_named("unseen", "n")).prepare({})
+    assert busy.tests_per_hit({"base": 1}) == math.inf
+
+
+def lambda_named(name, arguments="n, key"):
+    """A function whose source nobody has."""
+    made = {}
+    exec(f"def {name}({arguments}): return n", made)
+    return made[name]

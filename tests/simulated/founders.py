@@ -1,0 +1,138 @@
+"""Simulates the founding of a cluster in which one founder has a wrong `--cluster` list.
+
+Founders start in any order, under faults, and every leader is given jobs. Later the user corrects the list and
+restarts that founder with its disk. All must then be one cluster that has every job that was committed.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from functools import partial
+
+from tests.simulated.two_clusters import ClustersFailure, ClustersOutcome
+from zlb.core.config import RaftConfig
+from zlb.core.effects import Effect
+from zlb.core.events import Event, Notice, Stopped
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import MS, SECOND
+from zlb.core.replica import Configuration, ReplicaRecord, Saved, fold
+from zlb.core.work import Record, StopRule
+from zlb.nodes.tracker import Tracker
+from zlb.protocols.raft.sessions import repeatable
+from zlb.protocols.tracker import commands
+from zlb.protocols.tracker.cluster_start import correct_founders, list_founders, make_first_snapshot
+from zlb.sim.engine.cpu import Cpu
+from zlb.sim.engine.faults import draw_replica_faults, stream
+from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
+
+MISTAKES = "shorter", "longer", "wrong name", "wrong port"
+FAULTS_END_NS = 6 * SECOND
+RECOVERY_NS = 20 * SECOND
+STEP_NS = 250 * MS
+
+
+def run(seed: int) -> ClustersOutcome:
+    """Simulate the founders of `seed`. Raises `ClustersFailure` if a check fails."""
+    scenario = _FoundersScenario(seed)
+    world = scenario.world
+    try:
+        scenario.run()
+    except AssertionError as error:
+        last = "\n".join(line[:400] for line in world.transcript.lines[-40:])
+        raise ClustersFailure(f"seed {seed}: {error}\nfaults: {scenario.faults}\n{last}") from error
+    return ClustersOutcome(seed, world.transcript.digest, world.transcript.count, world.now, world.counts)
+
+
+class _FoundersScenario(WorldObserver):
+    def __init__(self, seed: int) -> None:
+        rng = stream(seed, "founders")
+        self.faults = replace(draw_replica_faults(seed), end_ns=FAULTS_END_NS, delay_ns_max=20 * MS)
+        self.world = World(seed, self.faults, self._on_event)
+        self.world.observer = self
+        self.correct = {
+            NodeId(f"t{i}"): Endpoint(f"tcp://127.0.0.1:{7101 + i}") for i in range(rng.choice([3, 3, 5]))
+        }
+        self.lists = {
+            name: dict(rng.sample(list(self.correct.items()), len(self.correct))) for name in self.correct
+        }
+        self.mistaken, victim = rng.sample(list(self.correct), 2)
+        self._make_mistake(rng.choice(MISTAKES), victim)
+        self.warned: set[NodeId] = set()
+        self.committed: set[str] = set()
+        for name, endpoint in self.correct.items():
+            boot = partial(self._boot, name)
+            self.world.add(name, boot, lambda: Cpu(0, 1.0, {}), listen=endpoint, syncs=True, starts=False)
+            self.world.start(rng.choice([0, rng.randint(0, 4 * SECOND)]), name)
+
+    def run(self) -> None:
+        world = self.world
+        while world.now < FAULTS_END_NS:
+            self._step()
+        world.end_faults()
+        while self.mistaken not in self.warned:
+            self._step()
+        world.counts["formed first" if self.committed else "corrected first"] += 1
+        self.lists[self.mistaken] = self.correct
+        world.crash(world.machines[self.mistaken])
+        world.start(world.now, self.mistaken)
+        before = set(self.committed)
+        while not all(
+            isinstance(machine.node, Tracker) and before < set(machine.node.registry.jobs)
+            for machine in world.machines.values()
+        ):
+            self._step()
+
+    def after_step(self, machine: SimulatedMachine) -> None:
+        tracker = machine.node
+        if isinstance(tracker, Tracker) and tracker.registry.history and not machine.held:
+            voters = tracker.replica.configuration.voters
+            assert voters == tuple(self.correct), f"{machine.name} counts a majority among {voters}"
+            assert self.lists[machine.name] == self.correct, f"{machine.name} was admitted with a wrong list"
+            self.committed.update(tracker.registry.jobs)
+
+    def _make_mistake(self, mistake: str, victim: NodeId) -> None:
+        self.world.counts[mistake] += 1
+        founders, unused = self.lists[self.mistaken], Endpoint("tcp://127.0.0.1:7199")
+        match mistake:
+            case "shorter":
+                del founders[victim]
+            case "longer":
+                founders[NodeId("extra")] = unused
+            case "wrong name":
+                founders[NodeId("typo")] = founders.pop(victim)
+            case "wrong port":
+                founders[victim] = unused
+
+    def _step(self) -> None:
+        world = self.world
+        assert world.now < FAULTS_END_NS + RECOVERY_NS, f"no progress; warned: {sorted(self.warned)}"
+        for name in self.correct:
+            world.call(world.now, name, _submit)
+        world.run(world.now + STEP_NS)
+
+    def _on_event(self, name: NodeId, event: Event) -> None:
+        assert not isinstance(event, Stopped), f"{name} was removed from the cluster"
+        if isinstance(event, Notice) and "lists differ" in event.text:
+            self.warned.add(name)
+
+    def _boot(self, name: NodeId, incarnation: int, disk: list[Record], rng: random.Random) -> Tracker:
+        saved, listed = Saved(), self.lists[name]
+        for record in disk:
+            assert isinstance(record, ReplicaRecord)
+            saved = fold(saved, record)
+        configuration = Configuration(tuple(sorted(listed)))
+        first = correct_founders(saved, configuration) if disk else make_first_snapshot(configuration)
+        if first is not None:
+            self.world.machines[name].disk.durable.append(first)
+            saved = fold(saved, first)
+        founders = list_founders(saved, name, listed)
+        return Tracker(name, incarnation, listed[name], "zlb", listed, saved, RaftConfig(), rng, founders)
+
+
+def _submit(tracker: Tracker, now: int) -> list[Effect]:
+    if tracker.registry.history and tracker.duties is not None:
+        job = f"{tracker.me}-{now}"
+        submit = commands.Submit(job, job, "", "k", b"", ((0, 9),), StopRule.ALL, 0)
+        tracker.replica.propose(now, repeatable(commands.pack(submit)))
+    return []

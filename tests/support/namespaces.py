@@ -1,0 +1,76 @@
+"""Machines with an address each on one desk: network namespaces, linked by a bridge. Needs root, in a container say."""
+
+import itertools
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.processes import ENOUGH_S
+
+NETWORKS = itertools.cycle("abcdefgh")
+"""What is taken down takes its time to go, and its name with it."""
+
+
+def ip(*words: str) -> None:
+    """Run `ip WORDS`; raises what its failure is."""
+    subprocess.run(["ip", *words], check=True, capture_output=True, timeout=ENOUGH_S)
+
+
+class Network:
+    """A bridge, and a namespace for each machine, linked to it. `here` is this one's address there."""
+
+    def __init__(self, name: str, machines: int) -> None:
+        self.name, self.bridge = name, f"{name}b"
+        octet = 1 + (os.getpid() + ord(name[-1])) % 250
+        self.hosts = [f"10.213.{octet}.{number + 1}" for number in range(machines)]
+        ip("link", "add", self.bridge, "type", "bridge")
+        self.here = f"10.213.{octet}.254"
+        ip("addr", "add", f"{self.here}/24", "dev", self.bridge)
+        ip("link", "set", self.bridge, "up")
+        for number, host in enumerate(self.hosts):
+            inside = self.namespace(number)
+            ip("netns", "add", inside)
+            ip("link", "add", f"{name}{number}", "type", "veth", "peer", "name", "eth0", "netns", inside)
+            ip("link", "set", f"{name}{number}", "master", self.bridge, "up")
+            ip("-n", inside, "addr", "add", f"{host}/24", "dev", "eth0")
+            for device in ("lo", "eth0"):
+                ip("-n", inside, "link", "set", device, "up")
+
+    def namespace(self, number: int) -> str:
+        """Return the name of a machine's namespace."""
+        return f"{self.name}{number}"
+
+    def cut(self, *numbers: int) -> None:
+        """Nothing reaches these machines, nor comes from them."""
+        for number in numbers:
+            ip("link", "set", f"{self.name}{number}", "down")
+
+    def heal(self) -> None:
+        """Everybody reaches everybody."""
+        for number in range(len(self.hosts)):
+            ip("link", "set", f"{self.name}{number}", "up")
+
+    def close(self) -> None:
+        """Take it all away."""
+        for number in range(len(self.hosts)):
+            ip("netns", "del", self.namespace(number))
+        ip("link", "del", self.bridge)
+
+
+@contextmanager
+def network(machines: int) -> Iterator[Network]:
+    """Meanwhile there is one; skips the test where that is not allowed."""
+    if shutil.which("ip") is None or os.geteuid() != 0:
+        pytest.skip("needs `ip netns`, and the right to use it")
+    try:
+        made = Network(f"zlb{os.getpid() % 10_000}{next(NETWORKS)}", machines)
+    except subprocess.CalledProcessError as error:
+        pytest.skip(f"no network namespaces here: {error.stderr.decode().strip()}")
+    try:
+        yield made
+    finally:
+        made.close()

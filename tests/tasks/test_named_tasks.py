@@ -1,0 +1,88 @@
+"""`@zlb.task`: functions of installed packages are called by name, wherever the package is."""
+
+import importlib
+import logging
+import threading
+
+import pytest
+
+import zlb
+from zlb.calls.named_tasks import is_installed, load_task
+from zlb.kernels import KernelError
+
+pytestmark = pytest.mark.slow
+
+DEADLINE_S = 60
+
+
+@pytest.fixture
+def words(words_package, monkeypatch):
+    """The package, installed here; peers that are started from now on have it, too."""
+    monkeypatch.syspath_prepend(words_package)
+    monkeypatch.setenv("PYTHONPATH", words_package)
+    is_installed.cache_clear()
+    yield importlib.import_module("words")
+    is_installed.cache_clear()
+
+
+def test_a_task_runs_on_this_machine_as_in_a_package(words, state_dir):
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        job = grid.map(words.count_words, ["to be", "or not to be", ""])
+        assert (len(job), list(job), job.result(), next(job)) == (3, [2, 4, 0], [2, 4, 0], 2)
+        assert grid.submit("count_words", "a bb ccc", least=2).result(DEADLINE_S) == 2
+        assert grid.map("shift", range(0)).result() == []
+        assert words.count_words("one two") == 2
+        with pytest.raises(zlb.JobFailed, match=r"call 1 of j-\w+ raised ValueError: unlucky"):
+            grid.map("shift", [12, 13]).result(DEADLINE_S)
+        with pytest.raises(zlb.JobFailed, match="task:die ended its process by SIGABRT"):
+            grid.submit(words.die, 1).result(DEADLINE_S)
+
+
+def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
+    grid = zlb.Grid(1, state_dir=state_dir)
+    with pytest.raises(KernelError, match="no task is named 'nought'; installed tasks: count_words, die"):
+        grid.map("nought", [1])
+    with pytest.raises(TypeError, match="cannot call the task shift with that: object is not a plain value"):
+        grid.submit("shift", object())
+    with pytest.raises(TypeError, match="at most 163840 are allowed"):
+        grid.submit("shift", bytes(200_000))
+    with pytest.raises(ValueError, match="at most 100,000"):
+        grid.map("shift", range(10**9))
+    with pytest.raises(ValueError, match="only results of named tasks can be verified"):
+        grid.options(verify="quorum:2").submit(abs, 1)
+    with pytest.raises(ValueError, match="only priority and verify are"):
+        grid.options(timeout=1).submit("shift", 1)
+    with pytest.raises(TypeError, match="a function with a name, not <class 'int'>"):
+        zlb.task(int)
+    grid.shutdown()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        grid.map("shift", [1])
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        grid.search("sha256", range(9), difficulty=1)
+    assert load_task("shift") is words.shift
+
+
+def test_a_task_that_no_peer_has_waits_says_so_and_runs_once_one_has_it(
+    start_peer, words_package, monkeypatch, tmp_path, caplog
+):
+    """Nor does the program need the package, or a peer the submitter's key."""
+    said = threading.Event()
+    logger = logging.getLogger("zlb")
+    monkeypatch.setattr(logger, "warning", lambda *words: (logger.log(logging.ERROR, *words), said.set()))
+    without = start_peer()
+    with zlb.Grid(without.endpoint, state_dir=tmp_path) as grid:
+        future = grid.submit("count_words", "three little words")
+        assert said.wait(DEADLINE_S)
+        assert "no peer that is free has the task count_words installed" in caplog.text
+        monkeypatch.setenv("PYTHONPATH", words_package)
+        start_peer("--peer", without.endpoint)
+        assert future.result(DEADLINE_S) == 3
+
+
+def test_two_peers_outvote_one_that_has_another_result(start_peer, words, monkeypatch):
+    peers = [start_peer("--slots", "1") for _ in range(2)]
+    monkeypatch.setenv("WORDS_SHIFT", "7")
+    peers.append(start_peer("--slots", "1"))
+    with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:
+        results = grid.options(verify="quorum:2").map("shift", range(100, 140)).result(DEADLINE_S)
+    assert results == list(range(101, 141))

@@ -1,0 +1,184 @@
+"""Runs work on another engine: anything with `submit` that returns futures, as executors and Dask clients do.
+
+The functions at the end run there, in processes that have zlb installed. What an engine has begun it finishes: a run
+that is stopped ends with its slice.
+"""
+
+from __future__ import annotations
+
+import itertools
+import pickle
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import CancelledError
+from functools import lru_cache, partial
+from typing import Any
+
+from zlb.calls.call_batch import Batch, Died, NotRun, Returned
+from zlb.calls.task_child import describe_error, pack_values
+from zlb.calls.task_processes import cores_here
+from zlb.core.ids import RunId
+from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
+from zlb.drivers.run_executor import RunExecutor
+
+FUNCTIONS_MAX = 32
+"""Functions, and kernels, that a process of an engine keeps ready."""
+
+
+def count_workers(engine: Any) -> int:
+    """Return how many calls an engine runs at once; if it does not tell, the number of this machine's cores."""
+    if hasattr(engine, "nthreads"):  # Dask
+        return max(1, sum(map(int, engine.nthreads().values())))
+    return int(getattr(engine, "_max_workers", 0)) or cores_here()
+
+
+class EngineRuns(RunExecutor):
+    """Performs searches of a node on an engine."""
+
+    def __init__(self, engine: Any) -> None:
+        super().__init__()
+        self._engine = engine
+        self._futures: dict[RunId, Any] = {}
+
+    def run(self, run_id: RunId, work: Work) -> None:
+        """Begin `work`."""
+        assert isinstance(work, SearchRange), "a local search does nothing else"
+        try:
+            future = self._engine.submit(search_slice, run_id, *work[:5], tuple(map(tuple, work.patterns)))
+        except Exception as error:  # noqa: BLE001 - any error of any engine
+            self._end(run_id, Failed(f"{type(error).__name__}: {error}"))
+            return
+        self._futures[run_id] = future
+        future.add_done_callback(partial(self._on_done, run_id, work.start))
+
+    def stop(self, run_id: RunId) -> None:
+        """Cancel a run, if it has not begun."""
+        if run_id in self._futures:
+            self._futures[run_id].cancel()
+
+    def close(self) -> None:
+        """Cancel all runs. The engine stays open."""
+        for run_id in list(self._futures):
+            self.stop(run_id)
+
+    def _on_done(self, run_id: RunId, start: int, future: Any) -> None:
+        """Take an outcome. Called from a thread of the engine."""
+        self._futures.pop(run_id, None)
+        outcome: Outcome
+        if future.cancelled():
+            outcome = Searched(start, (), 0)
+        else:
+            try:
+                stopped_at, hits, busy_ns, samples = future.result()
+                outcome = Searched(stopped_at, tuple(Hit(*hit) for hit in hits), busy_ns, samples)
+            except Exception as error:  # noqa: BLE001 - any error of any engine
+                outcome = Failed(f"{type(error).__name__}: {error}")
+        self._end(run_id, outcome)
+
+
+class EngineRunner:
+    """Gives batches of calls to an engine, one for each of its workers; see `api.call_queue.Runner`."""
+
+    def __init__(self, engine: Any, slots: int, feed: Callable[[bool], Batch | None]) -> None:
+        self.slots = slots
+        self._engine, self._feed = engine, feed
+        self._running: dict[Batch, Any] = {}
+        self._numbers = itertools.count()
+
+    def kick(self) -> None:
+        """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
+        while (room := 2 * self.slots - len(self._running)) > 0:
+            batch = self._feed(room <= self.slots)
+            if batch is None:
+                return
+            calls = batch.function, batch.calls, tuple(batch.buffers)
+            try:
+                future = self._engine.submit(call_all, next(self._numbers), *calls)
+            except Exception as error:  # noqa: BLE001 - any error of any engine
+                batch.end(NotRun(f"{type(error).__name__}: {error}"))
+                continue
+            self._running[batch] = future
+            future.add_done_callback(partial(self._on_done, batch))
+
+    def stop(self, batch: Batch) -> None:
+        """Cancel a batch, if it has not begun."""
+        if (future := self._running.get(batch)) is not None:
+            batch.stopped = True
+            future.cancel()
+
+    def close(self, kill: bool = False) -> None:
+        """Cancel all batches. The engine stays open."""
+
+    def _on_done(self, batch: Batch, future: Any) -> None:
+        self._running.pop(batch, None)
+        try:
+            results, busy_ns = future.result()
+        except Exception as error:  # noqa: BLE001 - any error of any engine
+            if batch.stopped:
+                batch.end(Returned(b"", 0, interrupted=True))
+            elif isinstance(error, CancelledError) or future.cancelled():
+                # An executor cancels futures while it holds the lock that `submit` needs.
+                threading.Thread(target=self._on_cancelled, args=(batch,), daemon=True).start()
+                return
+            else:
+                batch.end(NotRun(f"{type(error).__name__}: {error}"))
+        else:
+            batch.end(Returned(results, busy_ns, interrupted=False))
+        self.kick()
+
+    def _on_cancelled(self, batch: Batch) -> None:
+        """Treat a batch that the engine dropped like one whose peer was lost: it is retried."""
+        batch.end(Died("a restart or shutdown of the engine", 0, guilty=True, memory_bytes=0))
+        self.kick()
+
+
+def search_slice(
+    number: int,
+    kernel: str,
+    params: bytes,
+    start: int,
+    stop: int,
+    hits_max: int,
+    patterns: Sequence[tuple[int, int]],
+) -> tuple[int, tuple[tuple[int, bytes], ...], int, tuple[tuple[int, ...], ...]]:
+    """Search a range, in a process of an engine. `number` differs for each call, as some engines cache results."""
+    import numpy as np
+
+    from zlb.kernels.interface import Pattern
+
+    prepared = _prepare(kernel, params)
+    began = time.perf_counter_ns()
+    given = (start, stop, np.zeros(1, np.uint8), hits_max)
+    found = (
+        prepared.search(*given, [Pattern(*one) for one in patterns]) if patterns else prepared.search(*given)
+    )
+    return found.stopped_at, tuple(map(tuple, found.hits)), time.perf_counter_ns() - began, found.samples
+
+
+@lru_cache(FUNCTIONS_MAX)
+def _prepare(kernel: str, params: bytes) -> Any:
+    from zlb.kernels import load_kernel
+    from zlb.wire import values
+
+    return load_kernel(kernel).prepare(values.unpack(params))
+
+
+@lru_cache(FUNCTIONS_MAX)
+def _load(function: bytes) -> Any:
+    return pickle.loads(function)
+
+
+def call_all(number: int, function: bytes, calls: bytes, buffers: Sequence[bytes]) -> tuple[bytes, int]:
+    """Call a function with each row of arguments in a process of an engine; see `drivers.task_child`."""
+    began = time.perf_counter_ns()
+    rows, keywords = pickle.loads(calls, buffers=list(buffers))
+    values: list[Any] = []
+    errors: dict[int, tuple[bytes, str]] = {}
+    for row in rows:
+        try:
+            values.append(_load(function)(*row, **keywords))
+        except Exception as error:  # noqa: BLE001 - it is the caller's
+            errors[len(values)] = describe_error(error)
+            values.append(None)
+    return pack_values(values, errors), time.perf_counter_ns() - began

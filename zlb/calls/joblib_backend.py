@@ -1,0 +1,51 @@
+"""Runs joblib's calls, and so scikit-learn's, on a `zlb.Grid`. Only loaded by `Grid.joblib`, as joblib is optional."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from typing import Any
+
+from joblib._parallel_backends import AutoBatchingMixin  # what all backends of joblib are made of
+from joblib.parallel import ParallelBackendBase
+
+
+class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
+    """A backend of joblib; see `joblib.parallel.ParallelBackendBase` for what the methods promise."""
+
+    supports_retrieve_callback = True
+    uses_threads = False
+    supports_sharedmem = False
+    default_n_jobs = -1
+
+    def __init__(self, grid: Executor, count_slots: Callable[[], int], **options: Any) -> None:
+        super().__init__(**options)
+        self.grid, self._count_slots = grid, count_slots
+        self._futures: set[Future[Any]] = set()
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        """Return how many calls run at once: `n_jobs`, or as many as there are slots if it is negative or None."""
+        if n_jobs == 0:
+            raise ValueError("n_jobs == 0 in Parallel has no meaning")
+        slots = self._count_slots()
+        return slots if n_jobs is None else n_jobs if n_jobs > 0 else max(1, slots + 1 + n_jobs)
+
+    def submit(self, func: Callable[[], Any], callback: Callable[[Any], None] | None = None) -> Future[Any]:
+        """Run a batch of calls."""
+        future = self.grid.submit(func)
+        self._futures.add(future)
+        future.add_done_callback(self._futures.discard)
+        if callback is not None:
+            future.add_done_callback(callback)
+        return future
+
+    apply_async = submit  # its name before joblib 1.5
+
+    def retrieve_result_callback(self, out: Future[Any]) -> Any:
+        """Return what a batch has returned."""
+        return out.result()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        """Cancel what runs."""
+        for future in list(self._futures):
+            future.cancel()

@@ -1,0 +1,68 @@
+"""The owner's limits on computing: CPU share, nice value and quiet hours."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from zlb.drivers.host_activity import PROC
+
+DAY_MINUTES = 24 * 60
+NICE_DEFAULT = 10
+"""Kernel threads stand back behind the reactor, and behind whatever else the owner of the machine does."""
+NICE_MAX = 19
+"""The most that Unix knows."""
+
+
+class QuietHours(NamedTuple):
+    """Hours without work, from `start` to before `stop`, in minutes of the local day. They may include midnight."""
+
+    start: int
+    stop: int
+
+    def holds(self, minute: int) -> bool:
+        """Return whether that minute of the day is one of them."""
+        if self.start < self.stop:
+            return self.start <= minute < self.stop
+        return minute >= self.start or minute < self.stop
+
+
+class LendingPolicy(Struct, frozen=True):
+    """How much of a machine a peer may use, and when.
+
+    `share` of the time of each slot may be used. `nice`: of kernel threads. Work is done outside of `quiet` hours, and
+    with `idle_only` only while nobody else uses the machine.
+    """
+
+    share: float = 1.0
+    nice: int = NICE_DEFAULT
+    idle_only: bool = False
+    quiet: tuple[QuietHours, ...] = ()
+
+
+DEFAULT_LENDING = LendingPolicy()
+"""All of every slot, at any hour."""
+
+
+def lower_thread_priority(nice: int) -> None:
+    """Raise the niceness of this thread, and of those that it will start, to `nice` at least."""
+    if sys.platform == "linux":  # elsewhere a thread has no niceness of its own
+        thread = threading.get_native_id()
+        os.setpriority(os.PRIO_PROCESS, thread, max(nice, os.getpriority(os.PRIO_PROCESS, thread)))
+
+
+def lower_session_priority(nice: int, proc: Path = PROC) -> None:
+    """Raise the niceness of our session to `nice` at least, where sessions share the cores equally (Linux: autogroup).
+
+    A shell's session is not: what else it runs stays as it is.
+    """
+    file = proc / "self" / "autogroup"
+    with suppress(OSError, ValueError, IndexError):
+        if os.getsid(0) == os.getpid() and int(file.read_text().split()[-1]) < nice:
+            file.write_text(str(nice))

@@ -1,0 +1,130 @@
+"""Reads and writes many small files in one request. A round trip and an fsync for each would dominate a copy."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+
+from zlb.core.files import FileBatch, ReadFiles, SmallFile, WriteFiles
+from zlb.core.limits import FILE_PIECE_BYTES
+from zlb.drivers.file_names import check_name, partial_name
+from zlb.drivers.system_calls import CAN_SYNC_FILE_SYSTEM, sync_file_system
+from zlb.files.file_contents import write_whole
+from zlb.files.quota import Quota
+
+OpenDirectory = Callable[[bytes], AbstractContextManager[int]]
+FSYNCS_MAX = 8
+"""Up to this many files are synced one by one, because syncfs also waits for the writes of other programs."""
+
+
+def read_small_file(path: bytes, size: int, directory: int | None = None) -> tuple[bytes, int] | None:
+    """Return content and modification time, or None unless it is a readable regular file of exactly `size` bytes.
+
+    After None, callers copy the file on its own, which reports the cause.
+    """
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        try:
+            found = os.fstat(fd)
+            if stat.S_ISREG(found.st_mode) and len(data := os.read(fd, size + 1)) == size:
+                return data, found.st_mtime_ns
+            return None
+        finally:
+            os.close(fd)
+    except OSError:
+        return None
+
+
+def read_batch(request: ReadFiles, open_directory: OpenDirectory) -> FileBatch:
+    """Return those of the requested files that are readable, have the expected size and fit in the reply."""
+    sizes = dict(request.files)
+    found, room = [], FILE_PIECE_BYTES
+    for parent, members in _by_directory(list(sizes)).items():
+        with open_directory(parent) as directory:
+            for name, path in members:
+                room -= sizes[path] + len(path)
+                if room >= 0 and (content := read_small_file(name, sizes[path], directory)):
+                    found.append(SmallFile(path, *content))
+    return FileBatch(tuple(found))
+
+
+def write_batch(request: WriteFiles, open_directory: OpenDirectory, quota: Quota | None) -> None:
+    """Replace each file atomically and durably. After an error, each has its old or its new content."""
+    contents = {file.path: file for file in request.files}
+    groups = _by_directory(list(contents))
+    partials = {path: partial_name(f"{request.nonce} {path!r}") for path in contents}
+    sync_each = len(contents) <= FSYNCS_MAX or not CAN_SYNC_FILE_SYSTEM
+    devices: dict[int, bytes] = {}  # a directory on each file system that was written to
+
+    def sync_devices() -> None:
+        for path in devices.values():
+            with open_directory(path) as fd:
+                sync_file_system(fd)
+
+    try:
+        for parent, members in groups.items():
+            with open_directory(parent) as directory:
+                for _, path in members:
+                    write_partial(partials[path], contents[path], directory, quota, sync_each)
+                if not sync_each:
+                    devices[os.fstat(directory).st_dev] = parent
+        sync_devices()
+        for parent, members in groups.items():
+            with open_directory(parent) as directory:
+                for name, path in members:
+                    inherit_mode(directory, partials[path], name)
+                    os.rename(partials[path], name, src_dir_fd=directory, dst_dir_fd=directory)
+                if sync_each:
+                    os.fsync(directory)
+        sync_devices()
+    except OSError:
+        for path, partial in partials.items():
+            with suppress(OSError), open_directory(path.rpartition(b"/")[0]) as directory:
+                os.unlink(partial, dir_fd=directory)
+        raise
+
+
+def write_partial(
+    partial: bytes,
+    file: SmallFile,
+    directory: int | None = None,
+    quota: Quota | None = None,
+    sync: bool = False,
+) -> None:
+    """Store `file` under a temporary name, which must be specific to its content."""
+    fd = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o666, dir_fd=directory)
+    try:
+        with nullcontext() if quota is None else quota.grow(fd, len(file.data)):
+            write_whole(fd, file.data, 0)
+        os.utime(fd, ns=(file.modified_ns, file.modified_ns))
+        if sync:
+            os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def inherit_mode(directory: int, partial: bytes, name: bytes) -> None:
+    """Give `partial` the permissions of the file it is about to replace, so that a private file stays private."""
+    try:
+        mode = os.stat(name, dir_fd=directory, follow_symlinks=False).st_mode
+    except FileNotFoundError:
+        return
+    if stat.S_ISREG(mode):
+        fd = os.open(partial, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        try:
+            if os.fstat(fd).st_mode != mode:
+                os.fchmod(fd, mode & 0o777)
+        finally:
+            os.close(fd)
+
+
+def _by_directory(paths: list[bytes]) -> dict[bytes, list[tuple[bytes, bytes]]]:
+    """Return the validated last name and the path of each file, by parent directory."""
+    groups: dict[bytes, list[tuple[bytes, bytes]]] = {}
+    for path in paths:
+        parent, _, name = path.rpartition(b"/")
+        check_name(name)
+        groups.setdefault(parent, []).append((name, path))
+    return groups

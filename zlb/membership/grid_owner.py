@@ -1,0 +1,114 @@
+"""What only the owner of a grid can do, as the grid's key is on this machine: found it, invite, admit, revoke."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from pathlib import Path
+
+import zmq
+
+from zlb.core import endpoints
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import ADDRESSES_TOLD_MAX, SECOND
+from zlb.drivers.bus import Bus
+from zlb.drivers.curve import new_curve_key, own_curve_key
+from zlb.drivers.dns import list_own_addresses
+from zlb.drivers.link_guard import Keys
+from zlb.drivers.random_names import draw_machine_name
+from zlb.membership.grid_files import (
+    GRID_FILE,
+    GRID_KEY_FILE,
+    MEMBERS_FILE,
+    GridRecord,
+    change_record,
+    read_record,
+)
+from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.keyed_call import call_peers
+from zlb.membership.member_list import MembersRecord, change_members, find_grid_key
+from zlb.membership.signing_key import is_signed, own_key
+from zlb.protocols.membership.admission import Admission, GridRole
+from zlb.protocols.membership.certificate_authority import Member
+from zlb.protocols.membership.distance import make_probe
+from zlb.protocols.membership.invitation_text import InvitationText, write_invitation
+from zlb.wire.membership_messages import Credential, Revoked
+from zlb.wire.messages import Welcome
+
+TELL_S = 3.0
+"""How long peers have to confirm that they know who was removed."""
+
+
+def require_usable_endpoint(listen: Endpoint) -> None:
+    """Raise `ZlbError` if a peer of a grid could not listen there, or no machine could join it."""
+    if not endpoints.needs_key(listen):
+        why = f"no other machine reaches {listen}: listen on tcp://*:7401; for an SSH tunnel add --advertise"
+        raise ZlbError(why, ExitCode.USAGE)
+    context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+    try:
+        keys = Keys(new_curve_key(), Admission(bytes(32), is_signed))
+        Bus(NodeId("probe"), context, listen, None, keys=keys).close()
+    finally:
+        context.destroy(0)
+
+
+def create_grid(
+    state_dir: Path, listen: Endpoint, advertise: Endpoint | None, name: str | None, is_open: bool
+) -> GridMembership:
+    """Found a grid whose key is on this machine. Its peer will listen at `listen`. Raise `ZlbError` if it has one."""
+    if find_grid(state_dir) is not None:
+        why = "this machine is in a grid already: zlb grid invite lets others in, zlb-peer runs its peer"
+        raise ZlbError(why, ExitCode.USAGE)
+    key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
+    name = name or draw_machine_name()
+    certificate = change_members(
+        state_dir, lambda grid: grid.certify_owner(int(time.time()), name, curve.public, signing.public)
+    )
+    record = GridRecord(key.public, name, is_open, certificate, listen=listen, advertise=advertise or "")
+    change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
+    return GridMembership(state_dir, record, curve)
+
+
+def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int) -> str:
+    """Return an invitation for `uses` machines, good for `lasts_ns`. Raise `ZlbError` unless this is the owner."""
+    expires_s = int(time.time()) + lasts_ns // SECOND
+    signed = change_members(
+        grid.state_dir, lambda authority: authority.invite(secrets.token_bytes(8), role, uses, expires_s)
+    )
+    addresses = [endpoints.shown(where).removeprefix("tcp://") for where in _list_endpoints(grid)]
+    record = grid.record
+    return write_invitation(
+        InvitationText(tuple(addresses), grid.curve.public, record.grid, record.is_open, signed)
+    )
+
+
+def list_members(grid: GridMembership) -> list[Member]:
+    """Return all machines that were let in. Raise `ZlbError` unless this is the owner."""
+    find_grid_key(grid.state_dir)
+    record = read_record(grid.state_dir / MEMBERS_FILE, MembersRecord)
+    return [] if record is None else record.members
+
+
+def revoke(grid: GridMembership, name: str) -> int:
+    """Remove a machine from the grid, and tell the peers. Return how many have confirmed that they cut it off."""
+    revocation = change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name))
+    if revocation is None:
+        raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
+    grid.change(lambda record: setattr(record, "revocation", revocation))
+    assert grid.record.certificate is not None, "the owner has one"
+    probe = make_probe(grid.name_node(NodeId("revoke")), 0, 0)
+    question = Credential(grid.record.certificate), Revoked(revocation), probe
+    return len(call_peers(grid.curve, grid.peers, question, (Welcome,), TELL_S))
+
+
+def _list_endpoints(grid: GridMembership) -> list[str]:
+    """Return where other machines may reach the peer of this one, the likeliest first."""
+    record = grid.record
+    if record.advertise:
+        return [record.advertise]
+    if not endpoints.is_wildcard(record.listen):
+        return [record.listen]
+    return [endpoints.with_host(record.listen, host.strip("[]")) for host in list_own_addresses()][
+        :ADDRESSES_TOLD_MAX
+    ]

@@ -1,0 +1,67 @@
+"""Where a `zlb.Grid` is: what its user named, else the grid that the commands would use, else this machine."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+from zlb.core.ids import Endpoint
+
+GRID_FILE = "grid.json"
+"""In the state directory of a machine that belongs to a grid."""
+
+
+class GridTarget(NamedTuple):
+    """At `trackers`, on `peers`, or in this process on `slots` threads. `is_named`: the user has said so."""
+
+    state_dir: Path
+    slots: int
+    peers: tuple[Endpoint, ...] = ()
+    trackers: tuple[Endpoint, ...] = ()
+    is_named: bool = False
+    engine: object = None
+    """Runs what would run in this process."""
+
+    @property
+    def endpoints(self) -> tuple[Endpoint, ...]:
+        """Where others listen; none if it is this machine."""
+        return self.trackers or self.peers
+
+
+def find_target(named: tuple[Endpoint, ...], state_dir: Path, slots: int) -> GridTarget:
+    """Find out who listens at the endpoints that were `named`; without any, look where the commands do."""
+    if named:
+        from zlb.membership.peer_status import survey
+
+        trackers = tuple(one.endpoint for one in survey(named, only_who=True) if one.is_tracker)
+        return GridTarget(state_dir, slots, () if trackers else named, trackers, is_named=True)
+    trackers, peers = _read_variable("ZLB_TRACKERS"), _read_variable("ZLB_PEERS")
+    if not (trackers or peers):
+        peers = find_grid_peers(state_dir)
+    return GridTarget(state_dir, slots, () if trackers else peers, trackers)
+
+
+def find_grid_peers(state_dir: Path) -> tuple[Endpoint, ...]:
+    """Return the peers on which jobs of this machine may run; none if it is in no grid."""
+    if not os.path.exists(state_dir / GRID_FILE):  # False also if the user may not enter it
+        return ()
+    from zlb.membership.grid_membership import find_grid  # with sockets and keys, which take long to load
+
+    grid = find_grid(state_dir)
+    return () if grid is None else grid.job_peers
+
+
+def _read_variable(name: str) -> tuple[Endpoint, ...]:
+    from zlb.core import endpoints
+
+    return tuple(map(endpoints.read, endpoints.split(os.environ.get(name, ""))))
+
+
+def parse_endpoint(text: object) -> Endpoint:
+    """Return an endpoint; raise `ValueError` if it is none."""
+    from zlb.core import endpoints
+
+    if not isinstance(text, str):
+        raise ValueError(f"a peer is named by an endpoint like tcp://host:7001, not {text!r}")
+    return endpoints.read(text)

@@ -1,0 +1,218 @@
+"""Looks for what keeps this machine out of its grid, and says what to do about it: `zlb doctor`."""
+
+from __future__ import annotations
+
+import ctypes
+import platform
+import socket
+import stat
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import zmq
+
+from zlb.core import endpoints, humanize
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint
+from zlb.drivers.curve import FILE as CURVE_FILE
+from zlb.drivers.dns import list_own_addresses, resolve_now
+from zlb.drivers.extras import install_command
+from zlb.drivers.secret_files import OTHERS
+from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
+from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.keyed_call import call_peers
+from zlb.membership.peer_status import survey
+from zlb.membership.signing_key import FILE as SIGNING_FILE
+from zlb.membership.visitors import list_visitors
+from zlb.protocols.membership.admission import GridRole
+from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S
+from zlb.version import __version__
+from zlb.wire.codec import KEYED_VERSION, VERSION
+from zlb.wire.membership_messages import Credential, ReachReply, ReachRequest
+
+SOON_S = 30 * 86_400
+"""A membership that ends within so long is worth a word."""
+REACH_S = 6.0
+"""How long others may take to say whether they reach this machine."""
+PROBE_S = 2.0
+"""How long a connection may take."""
+TIME_ERROR = 5
+"""What ntp_adjtime(3) returns if nothing keeps the clock right."""
+
+
+class Finding(NamedTuple):
+    """What was checked, what was found, and what to do (`remedy`, empty if all is well)."""
+
+    topic: str
+    text: str
+    remedy: str = ""
+    is_problem: bool = False
+
+
+def check_machine(state_dir: Path) -> Iterator[Finding]:
+    """Look at one thing after the other. Takes some seconds if peers do not answer."""
+    yield _check_versions()
+    yield _check_files(state_dir)
+    yield _check_clock()
+    try:
+        grid = find_grid(state_dir)
+    except ZlbError as error:
+        yield Finding("grid", str(error), "see what the message says", True)
+        return
+    if grid is None:
+        text = "none: all commands use this machine only"
+        yield Finding("grid", text, "zlb grid create begins one, zlb-peer --join enters one")
+        return
+    yield _check_membership(grid)
+    key = endpoints.with_key(f"tcp://{next(iter(list_own_addresses()), 'HOST')}", grid.curve.public)
+    yield Finding("key", f"machines that did not join here reach this one as {key.removeprefix('tcp://')}")
+    yield from _check_peers(grid)
+    if endpoints.needs_key(Endpoint(grid.record.listen or grid.record.local or "tcp://127.0.0.1:1")):
+        yield _check_reach(grid)
+
+
+def _check_versions() -> Finding:
+    versions = (
+        f"zlb {__version__}, protocol {VERSION} and {KEYED_VERSION}, Python {platform.python_version()}"
+    )
+    text = f"{versions}, libzmq {zmq.zmq_version()}"
+    if zmq.has("curve"):
+        return Finding("versions", text)
+    return Finding(
+        "versions", f"{text} without encryption", install_command("--force-reinstall", "pyzmq"), True
+    )
+
+
+def _check_files(state_dir: Path) -> Finding:
+    """See whether this user can keep files there, and whether others can read the keys."""
+    names = CURVE_FILE, SIGNING_FILE, GRID_KEY_FILE, GRID_FILE, MEMBERS_FILE
+    try:
+        if state_dir.exists():
+            with tempfile.TemporaryFile(dir=state_dir) as probe:
+                probe.write(b"room?")
+        paths = [path for name in names if (path := state_dir / name).exists()]
+    except OSError as error:
+        text = f"state directory {state_dir} cannot be used: {error.strerror}"
+        return Finding("keys", text, "fix that, or choose another: export ZLB_STATE_DIR=DIRECTORY", True)
+    wrong = [path for path in paths if stat.S_IMODE(path.stat().st_mode) & OTHERS]
+    if not wrong:
+        where = str(state_dir).replace(str(Path.home()), "~", 1)
+        what = (
+            f"{humanize.count(len(paths), 'file')} in {where}, readable only by you" if paths else "none yet"
+        )
+        return Finding("keys", what)
+    which = " ".join(str(path) for path in wrong)
+    return Finding(
+        "keys", f"others may read {which}", f"chmod 600 {which}; replace keys that somebody has read", True
+    )
+
+
+def _check_clock() -> Finding:
+    """Memberships and invitations expire: clocks must not differ by hours."""
+    now = time.strftime("%Y-%m-%d %H:%M %Z")
+    try:
+        is_kept = ctypes.CDLL(None).ntp_adjtime(ctypes.create_string_buffer(1024)) != TIME_ERROR
+    except (OSError, AttributeError):  # a system that does not tell
+        return Finding("clock", now)
+    if is_kept:
+        return Finding("clock", f"{now}, synchronized")
+    return Finding("clock", f"{now}, not synchronized", "if that is wrong, set it, or turn on NTP")
+
+
+def _check_membership(grid: GridMembership) -> Finding:
+    record, now_s = grid.record, time.time()
+    again = "zlb grid leave, then join with a new invitation"
+    if record.certificate is None:
+        return Finding("grid", f"{record.name}, a guest of an open grid: it computes, and submits no jobs")
+    member = grid.read_membership()
+    if member is None:
+        return Finding("grid", "its certificate is not for the key of this machine", again, True)
+    if grid.make_keys().rules.is_revoked(member.curve):
+        new_key = f"zlb grid leave, delete {grid.state_dir / CURVE_FILE}, then join with a new invitation"
+        return Finding("grid", f"{record.name} was removed by the owner", new_key, True)
+    left_s = member.expires_s - now_s
+    if left_s <= 0:
+        return Finding("grid", f"the membership of {record.name} has expired", again, True)
+    if member.role == GridRole.OWNER:
+        return Finding("grid", f"{record.name}, its owner")
+    if left_s > MEMBERSHIP_S + 3600:
+        text = f"the clock is {humanize.seconds(left_s - MEMBERSHIP_S)} behind: its membership begins later"
+        return Finding("grid", text, "set the clock", True)
+    role = GridRole(member.role).name.lower()
+    text = f"{record.name}, {role}, for another {humanize.seconds(left_s)}"
+    return Finding("grid", text, "ask for a new invitation in time" if left_s < SOON_S else "")
+
+
+def _check_peers(grid: GridMembership) -> Iterator[Finding]:
+    """See who answers of those that this machine knows. Of several addresses of a machine one is enough."""
+    answering = {one.endpoint: one for one in survey(grid.peers, grid=grid)}
+    reached = {endpoints.parse(one).key for one in answering}
+    for peer in grid.peers:
+        where = endpoints.shown(peer).removeprefix("tcp://")
+        seen = answering.get(peer)
+        if seen is not None:
+            yield Finding("peer", f"{seen.node} answers at {where} in {humanize.seconds(seen.rtt_ns / 1e9)}")
+        elif peer == grid.record.local:
+            yield Finding("peer", "none runs on this machine", "zlb-peer lends it to the grid")
+        elif endpoints.parse(peer).key not in reached:
+            yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
+
+
+def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:
+    """Return why no peer answers there, and what to do."""
+    resolved = resolve_now(Endpoint(endpoints.shown(peer)))
+    if resolved is None:
+        return (
+            f"{where}: no such host",
+            "check the name, or join again with an invitation that has an address",
+        )
+    parts = endpoints.parse(resolved)
+    try:
+        socket.create_connection((parts.host.strip("[]"), int(parts.port)), PROBE_S).close()
+    except ConnectionRefusedError:
+        return f"{where}: nobody listens there", "start zlb-peer on that machine"
+    except OSError:
+        return f"{where} cannot be reached", f"let port {parts.port} through firewall and router there"
+    return (
+        f"{where} does not talk to this machine",
+        "zlb grid members on the owner's machine says whether it belongs",
+    )
+
+
+def _listens_here(port: int) -> bool:
+    """Whether any program of this machine accepts connections at a port."""
+    try:
+        socket.create_connection(("localhost", port), PROBE_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def _check_reach(grid: GridMembership) -> Finding:
+    """Only others can tell whether they reach us: see whether any has, else ask them to try."""
+    port = endpoints.parse(grid.record.local or grid.record.listen).port
+    if port == "*":
+        return Finding("port", "another one each time", "--listen tcp://*:7401 gives it one that others know")
+    visitors = list_visitors(int(port))
+    if visitors:
+        return Finding("port", f"{port}: {', '.join(sorted(visitors))} came in")
+    if not _listens_here(int(port)):
+        return Finding("port", f"{port}: no peer of this machine listens there now")
+    certificate = grid.record.certificate
+    question = [*([Credential(certificate)] if certificate else []), ReachRequest(int(port))]
+    others = [peer for peer in grid.peers if peer != grid.record.local]
+    for asked, reply in call_peers(grid.curve, others, question, (ReachReply,), REACH_S).items():
+        assert isinstance(reply, ReachReply), "the only kind that is an answer"
+        by = endpoints.shown(asked).removeprefix("tcp://")
+        if reply.is_reached:
+            return Finding("port", f"{port}: {by} reaches this machine at {reply.host}")
+        text = f"{port}: {by} cannot connect to this machine at {reply.host}"
+        return Finding(
+            "port", text, f"let port {port} through firewall and router here; jobs still come in", True
+        )
+    return Finding(
+        "port", f"{port}: no other machine is connected, or could try to", "run zlb doctor on another one"
+    )

@@ -1,0 +1,81 @@
+"""Watches a grid: who is there, how busy, and which jobs are open."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from queue import SimpleQueue
+from typing import TypeVar
+
+import zmq
+
+from zlb.core.effects import Effect
+from zlb.core.ids import Endpoint, NodeId
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.membership.grid_membership import open_bus
+from zlb.nodes.observer import Observer, PeerWatched
+
+T = TypeVar("T")
+CONNECT_S = 3.0
+"""If no peer has answered by then, none is there."""
+COMPLETE_S = 0.7
+"""Peers tell their load twice a second: if nobody new has come for so long, all are there."""
+
+
+class GridWatch:
+    """Asks an observer, which lives in a thread of its own."""
+
+    def __init__(self, peers: tuple[Endpoint, ...]) -> None:
+        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), peers, insecure=True)
+        self._observer = Observer(bus.me, time.time_ns(), peers, random.Random())
+        self._reactor = Reactor(self._observer, bus, lambda _event: None)
+        self._thread = ReactorThread(self._reactor, "observer")
+
+    def list_peers(self) -> list[PeerWatched]:
+        """Return what each peer said last."""
+        return self._ask(self._observer.list_peers)
+
+    def list_hidden(self) -> list[NodeId]:
+        """Return the peers that work for others here, and that this machine cannot dial."""
+        return self._ask(self._observer.list_hidden)
+
+    def wait_for_peers(self, stop: threading.Event) -> bool:
+        """Wait for the load of all peers that can be found, or until `stop` is set. Return whether there are any."""
+        began = changed = time.monotonic()
+        count = 0
+        while not stop.wait(COMPLETE_S / 10):
+            found, now = len(self.list_peers()), time.monotonic()
+            if found != count:
+                count, changed = found, now
+            if now - (changed if count else began) >= (COMPLETE_S if count else CONNECT_S):
+                return count > 0
+        return True
+
+    def close(self) -> None:
+        """Leave the grid."""
+        self._thread.join()
+
+    def _ask(self, question: Callable[[int], T]) -> T:
+        """Return the answer of the observer, in whose thread it is asked."""
+        answer: SimpleQueue[T] = SimpleQueue()
+
+        def look(now: int) -> list[Effect]:
+            answer.put(question(now))
+            return []
+
+        self._reactor.call(look)
+        return answer.get()
+
+
+@contextmanager
+def watch_grid(peers: tuple[Endpoint, ...]) -> Iterator[GridWatch]:
+    """Watch the peers at these endpoints, and those that they know, until the end of the `with` block."""
+    watch = GridWatch(peers)
+    try:
+        yield watch
+    finally:
+        watch.close()

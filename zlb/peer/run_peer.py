@@ -1,0 +1,307 @@
+"""Runs a peer: it lends threads of this machine to jobs of others."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import zmq
+
+from zlb.core import endpoints
+from zlb.core.config import NeighboursConfig, PeerConfig, WorkerConfig
+from zlb.core.effects import Effect, Emit
+from zlb.core.errors import ErrorCode, ExitCode, ZlbError
+from zlb.core.events import Event, NameTaken, Notice
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.work import TASK_FAMILY
+from zlb.drivers.bus import Bus
+from zlb.drivers.dns import resolve_all
+from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
+from zlb.drivers.host_activity import Machine
+from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.runtime import count_cores, run_reactor
+from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
+from zlb.drivers.stop_token import StopToken
+from zlb.membership.grid_membership import GridMembership, open_bus
+from zlb.nodes.peer import Peer
+from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
+from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
+from zlb.protocols.balancing.policy import Policy
+from zlb.protocols.verification.trust import read_standing
+from zlb.search.result_checker import checker
+
+if TYPE_CHECKING:
+    from zlb.calls.function_runs import FunctionOwners
+
+
+@dataclass(frozen=True, slots=True)
+class PeerOptions:
+    """Where a peer listens, whom it dials, and what it lends.
+
+    `publish`: None is a free port of the same host. `slots`: None is one per core. `rtt_ns_max`: coordinators that are
+    further away get no work done; None is any distance. `advertise`: where others dial it, if that is not `listen`.
+    `idle_ns_max`: it stops after so long without work; None is never.
+    `functions_from`: fingerprints of keys whose Python functions run here, besides those of the same user.
+    `policy`: which peer gets a single task; None is the usual one.
+    `beacon`: whether peers of the grid on the local network find it, and it finds them, by UDP.
+    In a `grid`, the peer dials that grid's peers, too, and may listen beyond this machine.
+    `insecure` (deprecated): it links with other machines without keys, and runs searches only.
+    """
+
+    listen: Endpoint
+    publish: Endpoint | None = None
+    peers: tuple[Endpoint, ...] = ()
+    trackers: tuple[Endpoint, ...] = ()
+    slots: int | None = None
+    lending: LendingPolicy = DEFAULT_LENDING
+    rtt_ns_max: int | None = None
+    advertise: Endpoint | None = None
+    functions_from: tuple[str, ...] = ()
+    idle_ns_max: int | None = None
+    grid: GridMembership | None = None
+    policy: Policy | None = None
+    beacon: bool = False
+    insecure: bool = False
+
+
+class PeerStarted(NamedTuple):
+    """The peer listens: the first event of `run_peer`. `publish` is empty if it publishes over its links only."""
+
+    node: NodeId
+    endpoint: Endpoint
+    publish: Endpoint
+    slots: int
+
+
+PeerEvent = Event | PeerStarted | WorkBegan | WorkDone
+
+
+def run_peer(
+    options: PeerOptions, state: State, on_event: Callable[[PeerEvent], None], stop: StopToken | None = None
+) -> None:
+    """Be a peer until `stop` is requested. Blocks.
+
+    If another running node has the same name, go on under a new one. Raise `ZlbError`: BIND when an endpoint is taken,
+    USAGE when it may not be bound.
+    """
+    stop = stop or StopToken()
+    # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
+    me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
+    listened = _run_as(me, options, state, on_event, stop, gives_way=True)
+    if listened is not None:
+        new = state.replace_identity()
+        on_event(Notice(f"another running peer is also called {me.node}: this one is now {new.node}"))
+        _run_as(new, replace(options, listen=listened), state, on_event, stop, gives_way=False)
+
+
+def make_peer_reactor(
+    incarnation: int,
+    bus: Bus,
+    config: PeerConfig,
+    state: State,
+    on_event: Callable[[Event], None],
+    endpoints: tuple[Endpoint, ...] = (),
+    lending: LendingPolicy = DEFAULT_LENDING,
+    hints: tuple[Endpoint, ...] = (),
+    advertise: Endpoint | None = None,
+    owners: FunctionOwners | None = None,
+) -> Reactor:
+    """Return a reactor that drives a peer with kernel threads. Its bus listens.
+
+    The peer is called `bus.me`. It dials `endpoints`, and `hints` if no tracker answers. It runs Python functions of
+    `owners`. Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
+    """
+    from zlb.calls.function_runs import FunctionOwners, FunctionRuns
+    from zlb.drivers.kernel_threads import Workers
+
+    assert bus.listen is not None
+    owners = owners or FunctionOwners(refusal="it runs no functions of others")
+    node = Peer(
+        bus.me,
+        incarnation,
+        bus.listen if advertise is None else advertise,
+        bus.publish_endpoint or "",
+        endpoints,
+        config,
+        random.SystemRandom(),
+        state.rates(),
+        checker,
+        {standing.node: read_standing(standing) for standing in state.standings()},
+        hints,
+        owners.explain_refusal,
+    )
+    slots = config.worker.slots
+    workers = FunctionRuns(Workers(slots, lending), slots, owners, lending.nice)
+    node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1 and not config.searches_only)
+    return Reactor(node, bus, on_event, workers, state.save)
+
+
+def _knows_kernel(runs_tasks: bool, kernel: str) -> bool:
+    """Return whether this machine takes jobs of that kernel. A kernel that is missing fails; a named task waits."""
+    from zlb.calls.named_tasks import is_installed
+
+    family, _, task = kernel.partition(":")
+    return family != TASK_FAMILY or (runs_tasks and is_installed(task))
+
+
+def publish_beside(listen: Endpoint) -> Endpoint | None:
+    """Return where a peer that listens there publishes; None for one that other machines reach: over its links.
+
+    Raise `ZlbError` (USAGE) if `listen` is no endpoint.
+    """
+    try:
+        return None if endpoints.needs_key(listen) else endpoints.publish_beside(listen)
+    except ValueError as error:
+        raise ZlbError(str(error), ExitCode.USAGE) from None
+
+
+def _run_as(
+    me: Identity,
+    options: PeerOptions,
+    state: State,
+    on_event: Callable[[PeerEvent], None],
+    stop: StopToken,
+    gives_way: bool,
+) -> Endpoint | None:
+    """Be the peer `me` until `stop` is requested; or, if it `gives_way`, until another node turns out to have its name.
+
+    Only then return the endpoint that it listened on: others still look for a peer there.
+    """
+    context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+    dialled = options.peers + (resolve_all(options.trackers) if options.trackers else ())
+    beside = ""
+    if options.grid is not None:
+        dialled += tuple(map(Endpoint, options.grid.record.peers))
+        beside = options.grid.record.local  # the latest peer of this machine, which may still run
+    if options.insecure:  # it publishes over its links, which reach other machines
+        bus = Bus(me.node, context, options.listen, None, insecure=True)
+    else:
+        publish = options.publish or publish_beside(options.listen)
+        bus = open_bus(me.node, context, dialled, options.listen, publish, options.grid)
+    assert bus.listen is not None
+    slots = options.slots or count_cores()
+    known = state.contacts()
+    own = options.grid.note_peer(bus.listen) if options.grid is not None else bus.listen
+    hints = known.trackers + known.coordinators if options.trackers else ()
+    hints += (Endpoint(beside),) if beside not in ("", own) else ()
+    taken = False
+
+    def watch(event: Event) -> None:
+        nonlocal taken
+        if isinstance(event, NameTaken) and gives_way and not taken:
+            taken = True
+            reactor.stop()
+        on_event(event)
+
+    reactor = make_peer_reactor(
+        me.incarnation,
+        bus,
+        _configure(options, slots),
+        state,
+        watch,
+        endpoints=tuple(dict.fromkeys(one for one in dialled if one not in (bus.listen, own))),
+        lending=options.lending,
+        hints=hints,
+        advertise=_advertise_in(options, bus.listen),
+        owners=_name_owners(options, state),
+    )
+    assert isinstance(reactor.node, Peer)
+    reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
+    on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
+    reporter = WorkReporter(reactor, reactor.node.worker, on_event)
+    beacon = _make_beacon(reactor, options, bus.listen) if options.beacon else nullcontext()
+    with _rest_when_due(reactor, options.lending, on_event), reporter, beacon:
+        run_reactor(reactor, stop)
+    refused = {code.name: bus.counts[code.name] for code in ErrorCode if bus.counts[code.name]}
+    if refused:
+        on_event(Notice(f"refused messages of others: {refused}"))
+    context.term()  # its ports are free then
+    return bus.listen if taken and not stop.requested else None
+
+
+def _configure(options: PeerOptions, slots: int) -> PeerConfig:
+    """Choose what the peer's node has to know of its options."""
+    return PeerConfig(
+        neighbours=NeighboursConfig(rtt_ns_max=options.rtt_ns_max),
+        worker=WorkerConfig(slots=slots, rtt_ns_max=options.rtt_ns_max),
+        trackers=len(options.trackers),
+        idle_ns_max=options.idle_ns_max,
+        searches_only=options.insecure,
+    )
+
+
+def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
+    """Say whose Python functions run here."""
+    from zlb.calls.function_runs import FunctionOwners
+
+    if options.insecure:
+        return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
+    if options.lending.share < 1:
+        return FunctionOwners(
+            refusal="it lends a part of its time only (--max-cpu), which functions would not keep to"
+        )
+    return FunctionOwners((state.path, default_state_dir()), options.functions_from)
+
+
+def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:
+    """Return where others are told to dial a peer that listens there; empty if only this machine reaches it."""
+    if options.grid is None:
+        dials_out = options.insecure and not all(map(endpoints.is_local, options.peers + options.trackers))
+        return options.advertise or (Endpoint("") if dials_out and endpoints.is_local(listen) else listen)
+    if not endpoints.needs_key(listen):
+        return Endpoint("")
+    advertised = options.advertise or options.grid.record.advertise
+    return endpoints.with_key(advertised, options.grid.curve.public) if advertised else listen
+
+
+def _make_beacon(reactor: Reactor, options: PeerOptions, listen: Endpoint) -> AbstractContextManager[object]:
+    """Have the peer of that reactor and others of its local network find each other."""
+    from zlb.membership.beacon import Beacon
+
+    peer, grid = reactor.node, options.grid.record.grid if options.grid is not None else b""
+    assert isinstance(peer, Peer)
+
+    def hear(endpoint: Endpoint) -> None:
+        reactor.call(lambda now: peer.on_mentioned(now, endpoint))
+
+    return Beacon(_advertise_in(options, listen) or listen, grid, hear)
+
+
+def _rest_when_due(
+    reactor: Reactor, lending: LendingPolicy, on_event: Callable[[Event], None]
+) -> AbstractContextManager[object]:
+    """Meanwhile the peer of that reactor rests in quiet hours, and while its owner uses the machine."""
+    if not (lending.idle_only or lending.quiet):
+        return nullcontext()
+    from zlb.calls.function_runs import FunctionRuns
+
+    peer, workers = reactor.node, reactor.workers
+    assert isinstance(peer, Peer) and isinstance(workers, FunctionRuns)
+
+    def rest(why: str) -> None:
+        def step(now: int) -> list[Effect]:
+            if peer.worker.resting:  # then the node has nothing to say, but the reason is another one
+                return [Emit(Notice(f"still resting: {why}"))]
+            return peer.on_rest(now, why)
+
+        workers.kernels.hold()
+        reactor.call(step)
+
+    def resume() -> None:
+        def step(now: int) -> list[Effect]:
+            workers.kernels.release()
+            return peer.on_resume(now)
+
+        reactor.call(step)
+
+    machine = None
+    if lending.idle_only:
+        machine = Machine(workers.children)
+        on_event(Notice(describe_idle_detection(machine)))
+    return IdleMonitor(IdleDetector(lending, random.Random()), machine, rest, resume)

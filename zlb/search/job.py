@@ -1,0 +1,245 @@
+"""`zlb.Job`: a search that goes on while the program does something else."""
+
+from __future__ import annotations
+
+import concurrent.futures.thread  # noqa: F401 - before `_finish_all` is registered: thread pools must end after jobs
+import sys
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from concurrent.futures import CancelledError
+from html import escape
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from zlb.calls.call_queue import was_interrupted
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobWaits
+from zlb.core.grid_errors import JobFailed
+from zlb.core.ids import JobId
+from zlb.core.limits import SECOND
+from zlb.core.work import Hit
+from zlb.drivers.stop_token import StopToken
+
+Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
+"""Sees a job to its end, and calls back with its events; None if it was left before."""
+NOTEBOOK_REFRESH_S = 0.5
+
+
+class Progress(NamedTuple):
+    """How far a job is: integers `done` of `size`, hits so far, integers a second, seconds since it began."""
+
+    done: int
+    size: int
+    hits: int
+    per_s: float
+    elapsed_s: float
+
+    @property
+    def left_s(self) -> float | None:
+        """Seconds until the whole range is searched at this speed; None if the speed is not known."""
+        return (self.size - self.done) / self.per_s if self.per_s else None
+
+
+_running: weakref.WeakSet[Job] = weakref.WeakSet()
+"""Jobs that end with this process."""
+
+
+def _finish_all() -> None:
+    """Before the interpreter ends: jobs are done first, but after a Ctrl-C they are cancelled."""
+    try:
+        for job in list(_running):
+            if was_interrupted():
+                job.cancel()
+            elif hasattr(sys, "ps1") and job.running():  # somebody who types exit() sees nothing happen
+                print(f"zlb: waiting for the end of {job.id}; Ctrl-C cancels it", file=sys.stderr)
+            job.join()
+    except KeyboardInterrupt:
+        for job in list(_running):
+            job.cancel()
+        raise
+
+
+threading._register_atexit(_finish_all)  # type: ignore[attr-defined]  # atexit is too late: no pool starts threads then
+
+
+class Job:
+    """A search: iterate over its hits as they are found, await it, or ask for its `result`.
+
+    It goes on until it has ended, also after its grid was closed. At trackers it also outlives this program.
+    """
+
+    def __init__(self, job: JobId, size: int, run: Run, outlives_us: bool = False) -> None:
+        self.id: str = job
+        self._hits: list[Hit] = []
+        self._changed = threading.Condition()
+        self._progress = Progress(0, size, 0, 0.0, 0.0)
+        self._ended: JobEnded | None = None
+        self._failure: BaseException | None = None
+        self._callbacks: list[Callable[[], None]] = []
+        self._stop = StopToken()
+        self._run = run
+        self._thread = threading.Thread(target=self._follow, name=f"zlb-{job}", daemon=outlives_us)
+        self._thread.start()
+        if not outlives_us:
+            _running.add(self)
+
+    def result(self, timeout: float | None = None) -> list[Hit]:
+        """Return all hits, in ascending order, once the job has ended.
+
+        Raise `TimeoutError` if it has not within `timeout` seconds, `CancelledError` if it was cancelled, and
+        `zlb.JobFailed` or `zlb.Unreachable` if it could not be done.
+        """
+        if not self.wait(timeout):
+            raise TimeoutError(f"{self.id} has not ended within {timeout:g} s")
+        self._raise_failure()
+        return sorted(self._hits)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Return whether the job has ended; wait for that up to `timeout` seconds."""
+        with self._changed:
+            return self._changed.wait_for(lambda: not self.running(), timeout)
+
+    def on_end(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the job has ended, in another thread; at once if it has."""
+        with self._changed:
+            if self.running():
+                self._callbacks.append(callback)
+                return
+        callback()
+
+    def running(self) -> bool:
+        """Return whether the job has not ended yet."""
+        return self._ended is None and self._failure is None
+
+    def cancel(self) -> None:
+        """End the job everywhere, and wait for that."""
+        self._stop.request()
+        self._thread.join()
+
+    def join(self) -> None:
+        """Wait until the job has ended, and all that is called back."""
+        self._thread.join()
+
+    def progress(self) -> Progress:
+        """Return how far the job is."""
+        return self._progress
+
+    @property
+    def outcome(self) -> str:
+        """How it ended: `found`, `exhausted`, `complete`, `cancelled`, `timeout` or `failed`; empty while it runs."""
+        return "" if self._ended is None else self._ended.outcome
+
+    def __iter__(self) -> Iterator[Hit]:
+        """Yield each hit as soon as it is found."""
+        number = 0
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: len(self._hits) > number or not self.running())  # noqa: B023
+                if number == len(self._hits):
+                    break
+                hit = self._hits[number]
+            yield hit
+            number += 1
+        self._raise_failure()
+
+    async def __aiter__(self) -> AsyncIterator[Hit]:
+        import asyncio
+
+        hits, end = iter(self), Hit(-1, b"")
+        while (hit := await asyncio.to_thread(next, hits, end)) is not end:
+            yield hit
+
+    def __await__(self) -> Generator[Any, None, list[Hit]]:
+        import asyncio
+
+        return asyncio.to_thread(self.result).__await__()
+
+    def _ipython_display_(self) -> None:
+        """Show a bar that moves."""
+        _show_in_notebook(self)
+
+    def __repr__(self) -> str:
+        done, size, hits, per_s, _ = self._progress
+        state = self.outcome or ("failed" if self._failure else f"{per_s:,.0f} integers a second")
+        return f"<Job {self.id}: {done / max(1, size):.0%} of {size:,} integers, {hits} hits, {state}>"
+
+    def _raise_failure(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+        if self._ended is not None and self._ended.outcome == "timeout":
+            raise TimeoutError(f"{self.id} took longer than it may")
+        if self._ended is not None and self._ended.status == "cancelled":
+            raise CancelledError(f"{self.id} was cancelled")
+        if self._ended is not None and self._ended.status == "failed":
+            raise JobFailed(f"{self.id} failed: {self._ended.detail}")
+
+    def _follow(self) -> None:
+        """See the job to its end, in a thread of its own."""
+        ended, failure = None, None
+        try:
+            ended = self._run(self._on_event, self._stop)
+        except BaseException as error:  # noqa: BLE001 - raised by `result`
+            failure = explain(error)
+        with self._changed:
+            self._ended, self._failure = ended, failure
+            if ended is not None:
+                elapsed_s = ended.elapsed_ns / SECOND
+                self._progress = self._progress._replace(
+                    done=ended.done, hits=ended.hits, elapsed_s=elapsed_s
+                )
+            if ended is None and failure is None:
+                self._failure = CancelledError(f"{self.id} is not followed any more")
+            self._changed.notify_all()
+            callbacks = self._callbacks
+        for callback in callbacks:
+            callback()
+
+    def _make_hit(self, n: int, digest: bytes) -> Hit:
+        return Hit(n, digest)
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case HitFound(_, n, digest):
+                with self._changed:
+                    self._hits.append(self._make_hit(n, digest))
+                    self._changed.notify_all()
+            case JobWaits(_, why) if why:
+                import logging  # 20 ms
+
+                logging.getLogger("zlb").warning("%s: %s", self.id, why)
+            case JobProgress(_, size, done, hits, per_s, elapsed_ns):
+                self._progress = Progress(done, size, hits, per_s, elapsed_ns / SECOND)
+
+
+def explain(error: BaseException) -> BaseException:
+    """Return an error of commands as the one that programs catch."""
+    from zlb.core.grid_errors import Unreachable
+
+    if type(error) is not ZlbError:
+        return error
+    return Unreachable(str(error)) if error.exit_code is ExitCode.UNREACHABLE else JobFailed(str(error))
+
+
+def _render_html(job: Job) -> str:
+    """Return a bar, and how the job is, as HTML."""
+    done, size, hits, per_s, elapsed_s = job.progress()
+    state = job.outcome or (f"{per_s:,.0f} integers a second" if job.running() else "failed")
+    return (
+        f"<div><code>{escape(job.id)}</code> <progress max=1 value={done / max(1, size):.4f}></progress> "
+        f"{done / max(1, size):.0%} of {size:,}, {hits} hits, {elapsed_s:.1f} s, {state}</div>"
+    )
+
+
+def _show_in_notebook(job: Job) -> None:
+    """Show a job in the cell that runs now, and keep that up to date until the job has ended."""
+    ipython = import_module("IPython.display")  # there in each notebook; it has no types
+    shown = ipython.display(ipython.HTML(_render_html(job)), display_id=True)
+
+    def follow() -> None:
+        is_over = False
+        while not is_over:
+            is_over = job.wait(NOTEBOOK_REFRESH_S)
+            shown.update(ipython.HTML(_render_html(job)))
+
+    threading.Thread(target=follow, name="zlb-notebook", daemon=True).start()

@@ -1,0 +1,139 @@
+"""Searches of `zlb.Grid` for words: a list of them reaches each machine once, and its processes test parts of it."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import CancelledError, Executor
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from zlb.calls.mapping import Results
+from zlb.core.events import Event, HitFound, JobEnded, JobProgress
+from zlb.core.ids import NodeId
+from zlb.core.limits import SECOND, TASK_DATA_BYTES_MAX
+from zlb.core.text_input import InputError, decode_words
+from zlb.core.work import Hit
+from zlb.drivers.input_files import UnreadableInput, read_chunks
+from zlb.drivers.random_names import draw_job_id
+from zlb.drivers.stop_token import StopToken
+from zlb.kernels import Kernel, KernelError, load_kernel
+from zlb.kernels.interface import WordKernel
+from zlb.kernels.word_lists import cut_list, search_part
+from zlb.search.job import Job
+
+log = logging.getLogger(__name__)
+
+
+class WordHit(Hit):
+    """A line of a list whose `word` is a hit, with its digest. `n` counts lines from 1. It prints as the word."""
+
+    __module__ = "zlb.api.word_search"  # where a peer of any release finds it when unpickling
+    word: str
+
+    def __new__(cls, n: int, digest: bytes, word: str = "") -> WordHit:
+        """Make a hit."""
+        hit = super().__new__(cls, n, digest)
+        hit.word = word
+        return hit
+
+    def __str__(self) -> str:
+        return self.word
+
+
+class WordSearch:
+    """A search that has begun: call it to see it to its end, once. `words` has those found, by their line."""
+
+    def __init__(self, results: Results[Any], lines: int, hits_wanted: int) -> None:
+        self.id, self.lines = draw_job_id(), lines
+        self.words: dict[int, str] = {}
+        self._results, self._hits_wanted = results, hits_wanted
+        self._began_ns = time.monotonic_ns()
+
+    def __call__(self, on_event: Callable[[Event], None], stop: StopToken) -> JobEnded:
+        """Report hits in the order of their lines, and how far the search is."""
+        # not in a signal handler
+        stop.on_request(lambda: threading.Thread(target=self._results.close).start())
+        done, status, detail = 0, "exhausted" if self._hits_wanted else "complete", ""
+        try:
+            for tested, found in self._results:
+                for place, word, digest in found:
+                    line = done + place + 1
+                    self.words[line] = _read_word(word)
+                    on_event(HitFound(self.id, line, digest, NodeId("")))
+                    if len(self.words) == self._hits_wanted:
+                        return self._end("found", "", line)
+                done += tested
+                took_ns = time.monotonic_ns() - self._began_ns
+                per_s = done * SECOND / took_ns
+                on_event(JobProgress(self.id, self.lines, done, len(self.words), per_s, took_ns, ()))
+        except CancelledError:
+            status, detail = "cancelled", "interrupted"
+        except TimeoutError:
+            status, detail = "cancelled", "timeout"
+        finally:
+            self._results.close()
+        return self._end(status, detail, done)
+
+    def _end(self, status: str, detail: str, done: int) -> JobEnded:
+        took_ns = time.monotonic_ns() - self._began_ns
+        return JobEnded(self.id, status, detail, len(self.words), done, done, 0, took_ns, ())
+
+
+class WordJob(Job):
+    """A search for words. Its hits are `WordHit`s."""
+
+    def __init__(self, search: WordSearch) -> None:
+        self._words = search.words
+        super().__init__(search.id, search.lines, search)
+
+    def _make_hit(self, n: int, digest: bytes) -> Hit:
+        return WordHit(n, digest, self._words[n])
+
+
+def start_word_search(
+    grid: Executor,
+    wanted: str | Kernel,
+    words: str | Path,
+    hits_wanted: int,
+    timeout: float | None,
+    params: Mapping[str, object],
+) -> WordSearch:
+    """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
+
+    Raise `ValueError` with one clear line if it makes no sense.
+    """
+    kernel: Any = load_kernel(wanted) if isinstance(wanted, str) else wanted
+    if not hasattr(kernel, "find_words"):
+        raise KernelError(f"kernel {kernel.name} searches integers, not words")
+    tester: WordKernel = kernel
+    tester.find_words(params, [])  # complains of wrong parameters
+    content = _read_list(Path(words))
+    lines = content.count(b"\n")
+    results = grid.map(
+        partial(search_part, tester, dict(params), content), cut_list(content), timeout=timeout
+    )
+    assert isinstance(results, Results)
+    return WordSearch(results, lines, hits_wanted)
+
+
+def _read_list(path: Path) -> bytes:
+    """Return the words of a file, one a line. Raise `ValueError` if it is too large, or no text."""
+    try:
+        content = decode_words(read_chunks(path, TASK_DATA_BYTES_MAX), str(path), log.warning)
+    except UnreadableInput as error:
+        raise error.__cause__ or error from None  # programs expect FileNotFoundError and the like
+    if len(content) > TASK_DATA_BYTES_MAX:
+        raise InputError(str(path), f"longer than the limit of {TASK_DATA_BYTES_MAX:,} bytes in UTF-8")
+    return content
+
+
+def _read_word(word: bytes) -> str:
+    """Return a word as text. Old lists are in Latin-1."""
+    try:
+        return word.decode()
+    except UnicodeDecodeError:
+        return word.decode("latin-1")

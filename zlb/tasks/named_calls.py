@@ -1,0 +1,77 @@
+"""Calls of named tasks by `zlb.Grid`: a job, as a search is, in which each integer is a call."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from zlb.calls.call_queue import DEFAULT_OPTIONS, Options
+from zlb.calls.future import Future
+from zlb.core.events import JobEnded
+from zlb.core.ids import JobId
+from zlb.core.limits import SECOND
+from zlb.membership.grid_target import GridTarget
+
+if TYPE_CHECKING:
+    from zlb.search.task_job import TaskJob
+
+
+def find_name(function: object) -> str | None:
+    """Return the name of a named task; None for any other function."""
+    if isinstance(function, str):
+        return function
+    if type(function).__name__ != "NamedTask":  # so that others do not load what tasks need
+        return None
+    return str(function.__name__)  # type: ignore[attr-defined]
+
+
+def start_task(
+    place: GridTarget,
+    name: str,
+    iterables: Iterable[Iterable[Any]],
+    keywords: dict[str, Any],
+    options: Options,
+    timeout: float | None,
+) -> TaskJob:
+    """Call a task with each row of arguments. Raise `TypeError` for arguments that are no plain data, or too many.
+
+    Raise `ValueError` if the task has to run here and is not installed.
+    """
+    from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
+    from zlb.search.start import Wish, start_search
+    from zlb.search.task_job import TaskJob
+    from zlb.wire import values
+
+    if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
+        raise ValueError("timeout, retries and memory are not for named tasks: only priority and verify are")
+    if not place.endpoints:
+        load_task(name)
+    params = pack_iterables(iterables, keywords)
+    try:
+        values.pack(params)
+    except ValueError as error:
+        raise TypeError(f"cannot call the task {name} with that: {error}") from None
+    count = Arguments(params).count
+    if not count:
+        ended = JobEnded(JobId(""), "complete", "", 0, 0, 0, 0, 0, ())
+        return TaskJob(ended.job, 0, lambda on_event, stop: ended)
+    if timeout is not None:  # as in `Executor.map`, any number is valid
+        timeout = min(max(timeout, 1 / SECOND), threading.TIMEOUT_MAX)
+    wish = Wish(options.verify, timeout, options.priority, "")
+    return start_search(place, f"task:{name}", range(count), "all", wish, params, TaskJob)
+
+
+def submit_task(job: TaskJob) -> Future[Any]:
+    """Return the future of a job with a single call."""
+    future: Future[Any] = Future(lambda _: job.cancel())
+    future.begin()
+
+    def finish() -> None:
+        try:
+            future.finish(job.result()[0], None)
+        except BaseException as error:  # noqa: BLE001 - raised to whoever asks for the result
+            future.finish(None, error)
+
+    job.on_end(finish)
+    return future

@@ -1,0 +1,172 @@
+"""Runs a tracker: a member of the replicated registry of peers and jobs."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import zmq
+
+from zlb.core import endpoints
+from zlb.core.config import RaftConfig
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import Event, Notice
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import REPLICAS_MAX
+from zlb.core.replica import Configuration, ReplicaRecord, Saved
+from zlb.drivers.bus import Bus
+from zlb.drivers.dns import with_own_address
+from zlb.drivers.link_guard import Keys
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.runtime import run_reactor
+from zlb.drivers.stop_token import StopToken
+from zlb.membership.grid_membership import find_grid
+from zlb.protocols.membership.admission import GridRole
+from zlb.tracker.incarnation import next_incarnation
+
+if TYPE_CHECKING:
+    from zlb.tracker.raft_store import Store
+
+
+@dataclass(frozen=True, slots=True)
+class TrackerOptions:
+    """A tracker's name, its cluster, and the directory of its log.
+
+    `founders` is empty for a tracker that joins a cluster. `survivor` is the directory of a tracker whose cluster is
+    lost: a new cluster continues from it.
+    """
+
+    me: NodeId
+    cluster: str
+    founders: Configuration
+    endpoints: dict[NodeId, Endpoint]
+    data: Path
+    adopt: bool
+    listen: Endpoint
+    advertise: Endpoint | None
+    election_ns: int
+    survivor: Path | None = None
+    insecure: bool = False
+    """Deprecated: link with other machines without keys."""
+
+
+class TrackerStarted(NamedTuple):
+    """The tracker listens: the first event of `run_tracker`. `founders`: trackers of a cluster that is new, else 0."""
+
+    node: NodeId
+    endpoint: Endpoint
+    cluster: str
+    founders: int
+
+
+def run_tracker(
+    options: TrackerOptions, on_event: Callable[[Event | TrackerStarted], None], stop: StopToken | None = None
+) -> None:
+    """Be a tracker until `stop` is requested, or until it is removed from the cluster. Blocks.
+
+    Raise `ZlbError`: BIND when an endpoint is taken, USAGE when it may not be bound or the directory is another
+    tracker's, FAILED when the directory is damaged or a save fails.
+    """
+    from zlb.nodes.tracker import Tracker
+    from zlb.protocols.tracker.cluster_start import list_founders
+    from zlb.tracker.raft_store import Store
+
+    if not options.founders.voters and not options.endpoints and not Store.is_at(options.data):
+        why = "a new tracker needs --cluster, or --bootstrap to start a cluster of its own"
+        raise ZlbError(why, ExitCode.USAGE)
+    if len(options.founders.voters) > REPLICAS_MAX:
+        raise ZlbError(f"--cluster may list at most {REPLICAS_MAX} trackers", ExitCode.USAGE)
+    # Before the directory is made: a refusal leaves none behind.
+    first = None if Store.is_at(options.data) else _first_records(options)
+    keys = _find_keys(options.me) if endpoints.needs_key(options.listen) else None
+    bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys, insecure=options.insecure)
+    assert bus.listen is not None
+    store = Store(options.data, options.cluster, options.me, adopt=options.adopt)
+    saved, is_new, line = _load_state(store, options, first)
+    raft = RaftConfig(
+        election_ns_min=options.election_ns,
+        heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
+    )
+    node = Tracker(
+        options.me,
+        next_incarnation(options.data),
+        options.advertise or options.endpoints.get(options.me) or with_own_address(bus.listen),
+        options.cluster,
+        options.endpoints,
+        saved,
+        raft,
+        random.Random(),
+        list_founders(saved, options.me, options.endpoints),
+    )
+    on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
+    if line:
+        on_event(Notice(line))
+    try:
+        run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
+    finally:
+        store.close()
+
+
+def _load_state(
+    store: Store, options: TrackerOptions, first: tuple[list[ReplicaRecord], str] | None
+) -> tuple[Saved, bool, str]:
+    """Apply the options to the store. Return its state, whether it was empty, and a notice for the user, if any."""
+    from zlb.protocols.raft.log import Log
+    from zlb.protocols.raft.majority import members
+    from zlb.protocols.tracker.cluster_start import continue_alone, correct_founders
+
+    saved = store.load()
+    if store.adopted and Log(saved, Configuration(())).configuration[1].voters == (options.me,):
+        # Perhaps an old backup: peers, which may have seen a later state, take it for a new cluster that goes on.
+        store.save(continue_alone(saved, options.me, random.SystemRandom()).records)
+        saved = store.load()
+    is_new, line = saved == Saved(), ""
+    if is_new and options.founders.voters:
+        records, line = first or _first_records(options)
+        store.save(records)
+        saved = store.load()
+    elif options.endpoints and (corrected := correct_founders(saved, options.founders)):
+        store.save([corrected])
+        saved = store.load()
+        line = f"{options.data} is not part of a cluster yet: using the new --cluster list"
+    elif options.founders.voters == (options.me,):
+        line = f"{options.data} already has a log: continuing with it, no new cluster is started"
+    elif missing := set(options.founders.voters) - set(
+        members(Log(saved, Configuration(())).configuration[1])
+    ):
+        line = (
+            f"--cluster differs from the members saved in {options.data}, which remain in effect: "
+            f"use 'zlb tracker add' to add {', '.join(sorted(missing))}"
+        )
+    return saved, is_new, line
+
+
+def _find_keys(me: NodeId) -> Keys | None:
+    """Return this machine's keys; None if it is in no grid. Raise `ZlbError` (USAGE) if it may run no such tracker."""
+    grid = find_grid()
+    if grid is None:
+        return None
+    member = grid.read_membership()
+    if member is None or member.role < GridRole.TRACKER:
+        why = "this machine may run no tracker: ask the grid's owner for zlb grid invite --role tracker, and join again"
+        raise ZlbError(why, ExitCode.USAGE)
+    if me != member.name:
+        why = f"in a grid, a tracker has the name of its machine: {member.name}, not {me}"
+        raise ZlbError(why, ExitCode.USAGE)
+    return grid.make_keys()
+
+
+def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
+    """Return what a founder saves first, and a line for people if there is something to say about it."""
+    if options.survivor is not None:
+        from zlb.tracker.cluster_recovery import first_records
+
+        return first_records(options.survivor, options.cluster, options.me, options.listen)
+    from zlb.protocols.membership.cluster_identity import draw_history
+    from zlb.protocols.tracker.cluster_start import make_first_snapshot
+
+    alone = options.founders.voters == (options.me,)
+    return [make_first_snapshot(options.founders, draw_history(random.SystemRandom()) if alone else "")], ""

@@ -1,0 +1,243 @@
+"""Asks the trackers one thing after the other, and waits for each answer."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+from types import TracebackType
+from typing import Any, TypeVar
+
+import zmq
+
+from zlb.core import humanize
+from zlb.core.effects import Effect
+from zlb.core.errors import ErrorCode, ExitCode, NobodyAnswers, ZlbError
+from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTracker
+from zlb.core.grid_errors import JobFailed
+from zlb.core.ids import Endpoint
+from zlb.core.limits import ENTRY_BYTES_MAX, MS, SECOND
+from zlb.core.work import SearchJob
+from zlb.drivers.dns import resolve_all
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.membership.grid_membership import open_bus
+from zlb.nodes.client import Client
+from zlb.protocols.tracker import admin, commands, queries
+from zlb.protocols.tracker.client import SILENCE
+from zlb.protocols.tracker.commands import Denied
+from zlb.wire.tracker_messages import AskKind, AskOutcome
+
+T = TypeVar("T")
+
+PATIENCE_NS = 10 * SECOND
+"""Twice what any election takes: without an answer by then, the request fails with the reason."""
+CONNECT_NS = 3 * SECOND
+"""Where no tracker has answered the first call by then, none is waited for any longer, as with peers."""
+DELAY_NS = 2 * SECOND
+"""Longer than a normal election: a user who has waited this long is told why."""
+LOOK_NS = 50 * MS
+"""Between two looks whether an answer is still wanted."""
+TOO_LARGE = "it is too large: ranges and parameters together take 256 KiB at most"
+OUTCOMES = {
+    AskOutcome.TOO_LARGE: TOO_LARGE,
+    AskOutcome.EXPIRED: "our session has expired; try again",
+    AskOutcome.STALE: "our session has gone on; try again",
+    AskOutcome.MALFORMED: "the trackers do not know that: are they of another version?",
+}
+
+
+class TrackersUnreachable(ZlbError):
+    """No tracker has ever answered, so nothing has happened."""
+
+
+class TrackersRefuse(JobFailed):
+    """The trackers answer, and the answer is no."""
+
+    def __init__(self, why: Denied, subject: str) -> None:
+        super().__init__(f"{why.value}: {subject}")
+        self.why = why
+
+
+class Trackers:
+    """The trackers at `endpoints`. Every method blocks until it is answered.
+
+    Raise `ZlbError` (UNREACHABLE) if nobody answers, and `TrackersRefuse` if the answer is no.
+    """
+
+    def __init__(self, endpoints: tuple[Endpoint, ...], patience_ns: int = PATIENCE_NS) -> None:
+        self.endpoints, self.patience_ns = endpoints, patience_ns
+        self.unwanted: Callable[[], bool] = lambda: False
+        """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered."""
+        self.on_delay: Callable[[str], None] = lambda line: None
+        """Called once per outage, when a request has been waiting for `DELAY_NS`."""
+        self._delayed = False
+        self._answers: SimpleQueue[Answered] = SimpleQueue()
+        self._why = ""
+        """Why no tracker does what is asked; empty: none answers."""
+        self._strangers: dict[str, None] = {}
+        """Nodes that answered but are not trackers, or run an incompatible release."""
+        self.linked = False
+        """Whether any has ever answered."""
+        self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
+        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), endpoints, insecure=True)
+        self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
+        self._reactor = Reactor(self._client, bus, self._on_event)
+        self._thread = ReactorThread(self._reactor, "trackers")
+
+    def __enter__(self) -> Trackers:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None or issubclass(kind, ZlbError):
+            self.close()
+
+    def close(self) -> None:
+        """Leave."""
+        self._thread.join()
+
+    def tell(self, command: commands.Command, once: bool = False) -> object:
+        """Put a command into the log, and return its value. `once`: it would do harm if it took effect twice."""
+        ok, value = commands.unpack_result(self._ask(AskKind.COMMAND, commands.pack(command), once=once))
+        if not ok:
+            raise TrackersRefuse(value, name_subject(command))
+        return value
+
+    def ask(self, query: queries.Query, kind: type[T]) -> T:
+        """Return the answer to a query, which is of that `kind`."""
+        answer = queries.read(self._ask(AskKind.QUERY, queries.ask(query)), kind)
+        if isinstance(answer, Denied):
+            raise TrackersRefuse(answer, name_subject(query))
+        return answer
+
+    def list_jobs(self) -> list[queries.JobLine]:
+        """Return all jobs, the newest last."""
+        return self.ask(queries.ListJobs(), list[queries.JobLine])
+
+    def list_peers(self) -> list[queries.PeerLine]:
+        """Return the peers on the roster."""
+        return self.ask(queries.ListPeers(), list[queries.PeerLine])
+
+    def steer(self, asked: admin.AdminRequest) -> bytes:
+        """Have the leader do something with the cluster."""
+        return self._ask(AskKind.STEERING, admin.pack(asked))
+
+    def state(self) -> admin.TrackerState:
+        """How the leader is, or without one some tracker that answers."""
+        for _ in range(len(self.endpoints) + 1):  # each time the leader, or who has not been asked yet
+            state = admin.unpack_state(self.steer(admin.Tell()))
+            if state.leader == state.node:
+                break
+        return state
+
+    # -- helpers
+
+    def _ask(self, kind: AskKind, payload: bytes, once: bool = False) -> bytes:
+        by = time.monotonic_ns() + self.patience_ns
+        delayed_at = time.monotonic_ns() + DELAY_NS
+        numbers: SimpleQueue[int] = SimpleQueue()
+
+        def step(now: int) -> list[Effect]:
+            tracker_client = self._client.tracker_client
+            numbers.put(tracker_client.once(now, payload) if once else tracker_client.ask(now, kind, payload))
+            return []
+
+        self._reactor.call(step)
+        try:
+            number = numbers.get(timeout=self.patience_ns / SECOND)
+        except Empty:
+            raise self._failure() from None
+        while (now := time.monotonic_ns()) < by and not self._pointless(now):
+            if now >= delayed_at and self.linked and not self._delayed:
+                self._delayed = True
+                self.on_delay(f"waiting for the trackers: {self._failure()}")
+            try:
+                answered = self._answers.get(timeout=min(by - now, LOOK_NS) / SECOND)
+            except Empty:
+                continue
+            if answered.number == number:
+                self._delayed = False
+                return _unwrap(answered)
+        self._reactor.call(lambda now: self._client.tracker_client.give_up(number) or [])  # type: ignore[func-returns-value]
+        raise self._failure()
+
+    def _pointless(self, now: int) -> bool:
+        """Return whether no answer will come, or the caller wants none any more."""
+        if self.unwanted() or self._thread.failure is not None:
+            return True
+        all_strange = len(self._strangers) >= len(self.endpoints)
+        return not self.linked and (all_strange or now >= self._connect_by)
+
+    def _failure(self) -> BaseException:
+        """Why there is no answer."""
+        if self._thread.failure is not None:
+            return self._thread.failure
+        return (
+            ZlbError(self._why, ExitCode.UNREACHABLE)
+            if self._why
+            else NobodyAnswers("tracker", self.endpoints)
+        )
+
+    def _on_event(self, event: Event) -> None:
+        """In the reactor's thread."""
+        match event:
+            case Answered():
+                self._answers.put(event)
+            case NeighbourUp(node) if self._client.neighbours.cluster_of(node):
+                self.linked = True
+            case NeighbourUp(node):
+                self._strangers[node] = None
+                self._why = f"{self._client.neighbours.listen_of(node) or node} is a peer, no tracker"
+            case NoTracker(why) if why != SILENCE:
+                self._why = why
+            case NoTracker() if self.linked:
+                self._why = ""
+            case NeighbourRefused(where, code, detail):
+                self._why = f"{where} refused: {detail}"
+                if code == ErrorCode.VERSION:
+                    self._strangers[where] = None
+
+
+def find_peers(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+    """Return where the peers on the roster of these trackers listen. Raises `ZlbError` as `Trackers` does."""
+    with Trackers(endpoints) as trackers:
+        return tuple(Endpoint(line.endpoint) for line in trackers.list_peers() if line.endpoint)
+
+
+def describe_job(job: SearchJob, name: str, **more: Any) -> commands.Submit:
+    """Return the command that puts a job into the log. `more`: further fields of `Submit`."""
+    return commands.Submit(
+        job=job.id,
+        key=job.id,
+        name=name,
+        kernel=job.kernel,
+        params=job.params,
+        spans=commands.write_spans(job.spans),
+        rule=job.rule,
+        hits_wanted=job.hits_wanted,
+        submitted_wall_ns=time.time_ns(),
+        **more,
+    )
+
+
+def require_fit(command: commands.Command) -> None:
+    """Raise `ZlbError` (FAILED) for what no log takes, and perhaps not even a message."""
+    size = len(commands.pack(command))
+    if size > ENTRY_BYTES_MAX:
+        raise ZlbError(f"{TOO_LARGE}, these {humanize.number(size / 1024)}", ExitCode.FAILED)
+
+
+def name_subject(asked: commands.Command | queries.Query) -> str:
+    """Return which job or jobs a question is about."""
+    return getattr(asked, "job", "") or " or ".join(getattr(asked, "jobs", ()))
+
+
+def _unwrap(answered: Answered) -> bytes:
+    outcome = AskOutcome(answered.outcome)
+    if outcome is AskOutcome.DONE:
+        return answered.payload
+    why = OUTCOMES.get(outcome) or answered.payload.decode(errors="replace")
+    raise ZlbError(why, ExitCode.FAILED)
