@@ -1,6 +1,7 @@
 """What every test may count on: hypothesis the same in every run, and the list of the project's files."""
 
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -95,6 +96,12 @@ def project_files(root: Path) -> list[Path]:
     ]
     names = subprocess.run(listing, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
     return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
+
+
+def pytest_configure() -> None:
+    """A shell starts background jobs with SIGINT ignored, which processes under test would inherit."""
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
