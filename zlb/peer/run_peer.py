@@ -179,11 +179,7 @@ def _run_as(
     if options.grid is not None:
         dialled += tuple(map(Endpoint, options.grid.record.peers))
         beside = options.grid.record.local  # the latest peer of this machine, which may still run
-    if options.insecure:  # it publishes over its links, which reach other machines
-        bus = Bus(me.node, context, options.listen, None, insecure=True)
-    else:
-        publish = options.publish or publish_beside(options.listen)
-        bus = open_bus(me.node, context, dialled, options.listen, publish, options.grid)
+    bus = _open_peer_bus(me.node, context, dialled, options)
     assert bus.listen is not None
     slots = options.slots or count_cores()
     known = state.contacts()
@@ -223,6 +219,15 @@ def _run_as(
         on_event(Notice(f"refused messages of others: {refused}"))
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
+
+
+def _open_peer_bus(
+    me: NodeId, context: zmq.Context[zmq.Socket[bytes]], dialled: tuple[Endpoint, ...], options: PeerOptions
+) -> Bus:
+    if options.insecure:  # it publishes over its links, which reach other machines
+        return Bus(me, context, options.listen, None, insecure=True)
+    publish = options.publish or publish_beside(options.listen)
+    return open_bus(me, context, dialled, options.listen, publish, options.grid)
 
 
 def _configure(options: PeerOptions, slots: int) -> PeerConfig:
