@@ -408,7 +408,7 @@ def test_one_peer_is_no_quorum(submit: Call, grid: Any) -> None:
 def test_schemes(submit: Call, grid: Any) -> None:
     submit("-d", "9", "--scheme", "seed:2.5")
     assert (grid.calls[0].options.coordinator.scheme, grid.calls[0].options.coordinator.seed_factor) == (
-        Scheme.SEED,
+        Scheme.ROUND_TRIP,
         2.5,
     )
     for text in ("seed:5", "seed:0.5", "factoring:2", "x"):

@@ -77,7 +77,7 @@ def test_options(call: Call, tracked: Any) -> None:
 
 def test_scheme(call: Call, tracked: Any) -> None:
     assert call("submit", "-d", "20", "--scheme", "seed:2.5", *AT).exit_code == 0
-    assert (submitted(tracked).scheme, submitted(tracked).seed_factor) == (Scheme.SEED, 2.5)
+    assert (submitted(tracked).scheme, submitted(tracked).seed_factor) == (Scheme.ROUND_TRIP, 2.5)
 
 
 @pytest.mark.parametrize(("chunk", "expected"), [("1s", (10**9, 0)), ("4Mi", (0, 1 << 22))])

@@ -1,20 +1,26 @@
 """One frozen configuration per protocol. Each field says what it means, and what changing it costs. Times in ns."""
 
 from enum import StrEnum
+from typing import Annotated
 
-from msgspec import Struct
+from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from zlb.core.limits import (
     BATCH_BYTES_MAX,
+    COPIES_MAX,
     EXPLORED_MAX,
     HEARSAY_MAX,
     MS,
     NEIGHBOURS_MAX,
     PAUSE_NS,
     PEERS_KNOWN_MAX,
+    PRIORITY_DEFAULT,
+    PRIORITY_MAX,
     SECOND,
     SLICE_NS,
 )
+from zlb.core.message import Count
 
 
 class NeighboursConfig(Struct, frozen=True):
@@ -40,7 +46,7 @@ class NeighboursConfig(Struct, frozen=True):
 
 
 QUIET_LINKS = NeighboursConfig(is_quiet=True)
-"""For nodes that only ask or watch: peers would believe them dead whenever they have nothing to ask."""
+"""Send HELLO more often: nodes that only ask questions may be silent for long."""
 WIDE_LINKS = NeighboursConfig(is_quiet=True, explored_max=PEERS_KNOWN_MAX)
 """For nodes that list all peers of a grid, or give each of them work themselves."""
 
@@ -100,7 +106,7 @@ class Scheme(StrEnum):
     """How the sizes of subjobs are chosen."""
 
     FACTORING = "factoring"
-    SEED = "seed"
+    ROUND_TRIP = "seed"  # the value is stored in tracker logs
     """A fixed size, rate x round trip x `seed_factor`, without splits and duplicates at the end. For comparisons."""
 
 
@@ -143,6 +149,47 @@ class CoordinatorConfig(Struct, frozen=True):
     adopt_ns: int = 2 * SECOND
     """A coordinator that takes a job over leases nothing for this long, and hears what workers have finished. At least
     the time in which they learn of it; shorter: a little less idling, more hashed twice."""
+
+
+class SearchOptions(Struct, frozen=True, kw_only=True):
+    """How a job is scheduled and checked, wherever it is coordinated.
+
+    Trackers store these fields by position, as the tail of `Submit`. Only append, with a default.
+    """
+
+    priority: Annotated[int, Meta(ge=0, le=PRIORITY_MAX)] = PRIORITY_DEFAULT
+    within_ns: Count = 0
+    """Trackers fail the job this long after its submission, in log time; 0 means never."""
+    chunk_ns: Count = 0
+    chunk_count: Count = 0
+    """The subjob size as a duration or a number of integers. If both are 0, the coordinator's default applies."""
+    submitted_wall_ns: Count = 0
+    """The submitter's wall clock, set on submission and used only for display."""
+    verify: Method = Method.SHARES
+    copies: Annotated[int, Meta(ge=1, le=COPIES_MAX)] = 1
+    """How many peers search each integer."""
+    certified: bool = False
+    """Whether evidence is kept for a certificate."""
+    scheme: Scheme = Scheme.FACTORING
+    seed_factor: Annotated[float, Meta(ge=1, le=4)] = 1.0
+
+    @property
+    def verify_text(self) -> str:
+        """The verification level as `--verify` takes it."""
+        return f"{self.verify}:{self.copies}" if self.verify is Method.QUORUM else str(self.verify)
+
+    @property
+    def coordinator(self) -> CoordinatorConfig:
+        config = CoordinatorConfig(
+            verify=self.verify,
+            copies=self.copies,
+            rows=self.certified,
+            scheme=self.scheme,
+            seed_factor=self.seed_factor,
+        )
+        if self.chunk_count:
+            return replace(config, chunk_count=self.chunk_count)
+        return replace(config, chunk_ns=self.chunk_ns or config.chunk_ns)
 
 
 BALANCING_POLICY = "two-choices+stealing+trust"

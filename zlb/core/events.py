@@ -140,6 +140,21 @@ class JobWaits(NamedTuple):
     why: str
 
 
+class JobPolled(NamedTuple):
+    """The state of an open job at the trackers. `waits` says why it makes no progress, if that is known."""
+
+    job: JobId
+    is_paused: bool
+    coordinator: str
+    waits: str
+
+
+class TrackerOutage(NamedTuple):
+    """The trackers of a job that is being followed have stopped answering, or answer again."""
+
+    text: str
+
+
 class LoadHeard(NamedTuple):
     """The load of a neighbour that takes tasks."""
 
@@ -299,6 +314,8 @@ Event = (
     | JobEnded
     | WorkerAccused
     | JobWaits
+    | JobPolled
+    | TrackerOutage
     | LoadHeard
     | TaskEnded
     | FunctionsAnswered

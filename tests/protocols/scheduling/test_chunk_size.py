@@ -112,6 +112,6 @@ def test_the_first_subjob_lasts_four_round_trips_at_least() -> None:
 
 
 def test_the_seeds_scheme_is_a_fixed_number_of_round_trips() -> None:
-    sizer = proven(scheme=Scheme.SEED, seed_factor=2.5)  # type: ignore[arg-type]
+    sizer = proven(scheme=Scheme.ROUND_TRIP, seed_factor=2.5)  # type: ignore[arg-type]
     assert [sizer.next_count(left, 3e6, 40 * MS) for left in (100, PLENTY)] == [100_000, 100_000]
     assert sizer.next_count(PLENTY, 3e6, 0) == 1, "until a round trip is known"

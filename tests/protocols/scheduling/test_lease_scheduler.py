@@ -296,7 +296,7 @@ def test_looks_for_stragglers_are_some_time_apart() -> None:
 
 
 def test_the_seeds_scheme_neither_splits_nor_backs_up_nor_tells_anybody() -> None:
-    bench = Bench(chunk=None, scheme=Scheme.SEED, seed_factor=1.0)
+    bench = Bench(chunk=None, scheme=Scheme.ROUND_TRIP, seed_factor=1.0)
     bench.hand(A, rate=float(SIZE), rtt_ms=1000)
     bench.hand(B)
     assert [lease.size for lease in bench.grant(A)] == [SIZE] and bench.grant(B) == []

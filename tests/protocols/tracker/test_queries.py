@@ -7,7 +7,18 @@ from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.registry import Registry
 
 SPEC = commands.Submit(
-    "j-1", "key", "scan", "sha256", b"\x80", ((0, 100), (200, 1)), StopRule.ALL, 0, 7, 5, 6, 0, 8
+    "j-1",
+    "key",
+    "scan",
+    "sha256",
+    b"\x80",
+    ((0, 100), (200, 1)),
+    StopRule.ALL,
+    0,
+    priority=7,
+    within_ns=5,
+    chunk_ns=6,
+    submitted_wall_ns=8,
 )
 
 

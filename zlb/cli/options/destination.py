@@ -80,7 +80,7 @@ def require_sense(options: SubmitOptions) -> None:
         raise click.UsageError(
             "--checkpoint and --certificate cannot be combined: a certificate covers one run"
         )
-    if options.scheme[0] is Scheme.SEED and options.chunk is not None:
+    if options.scheme[0] is Scheme.ROUND_TRIP and options.chunk is not None:
         raise click.UsageError("--chunk and --scheme seed cannot be combined: that scheme sets the size")
     if options.name is not None:
         if len(options.name) > TEXT_BYTES_MAX:

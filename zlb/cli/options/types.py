@@ -279,7 +279,7 @@ class SchemeType(TextType[tuple[Scheme, float]]):
     def parse(self, text: str) -> tuple[Scheme, float]:
         """The scheme, and its factor."""
         scheme, colon, factor = text.partition(":")
-        if scheme not in [one.value for one in Scheme] or (colon and scheme != Scheme.SEED):
+        if scheme not in [one.value for one in Scheme] or (colon and scheme != Scheme.ROUND_TRIP):
             raise ValueError(f"{text!r} is not factoring, seed or seed:FACTOR")
         if not colon:
             return Scheme(scheme), 1.0

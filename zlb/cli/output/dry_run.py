@@ -296,7 +296,7 @@ def _peer(seen: PeerSeen) -> str:
 
 
 def _subjob(sizes: Sizes, config: CoordinatorConfig) -> str:
-    if config.chunk_count is not None or config.scheme is Scheme.SEED:
+    if config.chunk_count is not None or config.scheme is Scheme.ROUND_TRIP:
         return f"{humanize.count(sizes.first, 'integer')} each"
     return f"{humanize.number(sizes.first)} integers at first, then up to {humanize.number(sizes.grown)}"
 
@@ -327,7 +327,7 @@ def find_sizes(size: int, config: CoordinatorConfig, force: Workforce) -> Sizes:
     # as if much had been done: what it may be, not what it may grow to with the next step
     sizer.allow_double(size)
     grown = sizer.next_count(size, power, force.rtt_ns)
-    fixed = structs.replace(config, scheme=Scheme.SEED, chunk_count=None)
+    fixed = structs.replace(config, scheme=Scheme.ROUND_TRIP, chunk_count=None)
     capacity = ChunkSizer(fixed, force.slot_per_s).next_count(size, power, force.rtt_ns)
     return Sizes(min(first, size), min(grown, size), capacity, find_height(size, capacity, force.peers))
 

@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from zlb.core import limits
-from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Emit, Persist
 from zlb.core.events import Answered, JobEnded, JobProgress, Notice
 from zlb.core.ids import JobId, NodeId
@@ -257,7 +256,7 @@ class AssignedJobs(Core):
             self.incarnation,
             SearchJob(job, spec.kernel, spec.params, spans, spec.rule, spec.hits_wanted),
             oracle,
-            _config(spec),
+            replace(spec.coordinator, progress_ns=NEVER, remembers=True),
             self._rng,
             assigned.epoch,
             ResumedState(
@@ -359,18 +358,3 @@ class AssignedJobs(Core):
                     self._out.append(effect)
                 case _:
                     self._out.append(effect)
-
-
-def _config(spec: commands.Submit) -> CoordinatorConfig:
-    config = CoordinatorConfig(
-        progress_ns=NEVER,
-        verify=spec.verify,
-        copies=spec.copies,
-        remembers=True,
-        rows=spec.certified,
-        scheme=spec.scheme,
-        seed_factor=spec.seed_factor,
-    )
-    if spec.chunk_count:
-        return replace(config, chunk_count=spec.chunk_count)
-    return replace(config, chunk_ns=spec.chunk_ns) if spec.chunk_ns else config

@@ -41,7 +41,7 @@ class ChunkSizer(Struct):
         config = self.config
         if config.chunk_count is not None:
             return min(config.chunk_count, FIXED_COUNT_MAX)
-        if config.scheme is Scheme.SEED:
+        if config.scheme is Scheme.ROUND_TRIP:
             return self._capacity(rtt_ns)
         if not self._count_max:
             self._count_max = max(1, self._first_count(rtt_ns)) if self.rate else config.first_count

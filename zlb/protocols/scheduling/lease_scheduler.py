@@ -96,7 +96,7 @@ class LeaseScheduler(Core):
             lease.queue_ns = queue_ns
         if len(granted) == want:
             self._underserved.pop(record.node, None)
-        elif self.config.scheme is not Scheme.SEED:
+        elif self.config.scheme is not Scheme.ROUND_TRIP:
             self._underserved.setdefault(record.node, now)
             self._look_at = min(self._look_at, now + self.config.split_ns)
         return granted

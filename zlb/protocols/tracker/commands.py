@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.config import Method, Scheme
+from zlb.core.config import SearchOptions
 from zlb.core.ids import NodeId, Span
 from zlb.core.message import Count, Name
 from zlb.core.work import Pattern, Row, StopRule
@@ -94,8 +94,11 @@ class Establish(Command, frozen=True):
     history: Name
 
 
-class Submit(Command, frozen=True):
-    """Add a job. With a `key` that was used before, return the job of that time instead."""
+class Submit(Command, SearchOptions, frozen=True):
+    """Add a job. With a `key` that was used before, return the job of that time instead.
+
+    The fields of `SearchOptions` are encoded after these.
+    """
 
     job: Name
     key: Text
@@ -105,22 +108,6 @@ class Submit(Command, frozen=True):
     spans: Annotated[tuple[WireSpan, ...], Meta(min_length=1)]
     rule: StopRule
     hits_wanted: Count
-    priority: Priority = limits.PRIORITY_DEFAULT
-    within_ns: Count = 0
-    """Log time from its submission after which the job has failed; 0: none."""
-    chunk_ns: Count = 0
-    chunk_count: Count = 0
-    """Size of a subjob, as a time or as a number of integers; both 0: the coordinator's default."""
-    submitted_wall_ns: Count = 0
-    """The submitter's wall clock, for people only."""
-    verify: Method = Method.SHARES
-    copies: Annotated[int, Meta(ge=1, le=limits.COPIES_MAX)] = 1
-    """`verify` says how results are checked, `copies` how many peers search each integer."""
-    certified: bool = False
-    """Whether evidence is kept, for a certificate."""
-    scheme: Scheme = Scheme.FACTORING
-    seed_factor: Annotated[float, Meta(ge=1, le=4)] = 1.0
-    """See `CoordinatorConfig`."""
 
 
 class Steer(Command, frozen=True):
