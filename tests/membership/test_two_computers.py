@@ -217,6 +217,7 @@ def test_a_removed_machine_is_cut_off_within_five_seconds_and_everybody_leaves_w
 ) -> None:
     grid = own_grid
     name = json.loads((grid.machines[1].home / ".local/state/zlb/grid.json").read_text())["name"]
+    grid.machines[0].start("peer", "--listen", "127.0.0.1:*").wait_for("listening on")
     began = time.monotonic()
     answer = grid.machines[0].zlb("grid", "revoke", name)
     assert answer.code == 0 and not answer.err, answer.err

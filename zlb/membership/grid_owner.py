@@ -99,7 +99,10 @@ def revoke(grid: GridMembership, name: str) -> int:
     assert grid.record.certificate is not None, "the owner has one"
     probe = make_probe(grid.name_node(NodeId("revoke")), 0, 0)
     question = Credential(grid.record.certificate), Revoked(revocation), probe
-    return len(call_peers(grid.curve, grid.peers, question, (Welcome,), TELL_S))
+    # The peer started last may listen on loopback without a key, beside the one that other machines reach.
+    public = endpoints.with_key(endpoints.with_host(grid.record.listen, "127.0.0.1"), grid.curve.public)
+    peers = {peer if endpoints.parse(peer).key else public for peer in grid.peers}
+    return len(call_peers(grid.curve, peers, question, (Welcome,), TELL_S))
 
 
 def _list_endpoints(grid: GridMembership) -> list[str]:
