@@ -430,7 +430,7 @@ def test_output_that_cannot_be_written_is_told_in_one_line(
 def test_the_help_names_no_option_that_is_none(call: Call) -> None:
     said = call("verify", "--help").stdout
     assert "Options:" not in said and "[OPTIONS] FILE" in said
-    assert "prints it there.  [default: any]" in " ".join(said.split()).replace("there. ", "there.  ")
+    assert "zlb keys show. [default: any]" in " ".join(said.split())
 
 
 def test_a_process_needs_no_sockets_and_no_compiler_for_it(root: Path, file: Path) -> None:
