@@ -130,4 +130,4 @@ def test_an_endpoint_that_is_a_peers(peer: Callable, zlb: Callable, command: str
     only = peer()
     answer = zlb(*command.split(), "--tracker", only.endpoint)
     assert (answer.code, answer.out) == (5, "")
-    assert answer.err == f"zlb {command}: {only.endpoint} is a peer, no tracker\n"
+    assert answer.err == f"zlb {command}: {only.endpoint} is a peer, not a tracker\n"

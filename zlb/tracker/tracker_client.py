@@ -190,7 +190,7 @@ class Trackers:
                 self.linked = True
             case NeighbourUp(node):
                 self._strangers[node] = None
-                self._why = f"{self._client.neighbours.listen_of(node) or node} is a peer, no tracker"
+                self._why = f"{self._client.neighbours.listen_of(node) or node} is a peer, not a tracker"
             case NoTracker(why) if why != SILENCE:
                 self._why = why
             case NoTracker() if self.linked:

@@ -20,7 +20,7 @@ COLUMNS = {
     "policy": "who gets a task, and which tasks move on",
     "tasks": "finished, of those submitted",
     "response": "mean time from submission to result",
-    "p99": "the longest but for one task in a hundred",
+    "p99": "99th percentile of the response time",
     "ideal": "the mean response if one dispatcher knew everything: one queue for all peers, the same tasks",
     "variance": "of the peers' loads at one time, averaged over time; a load is seconds of work that a peer holds",
     "messages": "a second and peer",
