@@ -42,6 +42,7 @@ HEADER = bytes(range(76))
 FIRST = 2**31
 NO_HIT = 1 << 40
 HASHLIB_COUNT = 400_000
+BATCH = 256
 OPENSSL_BYTES = 16384
 BLOCK_BYTES = 64
 NATIVE, NATIVE_S = "native sha256d", 2
@@ -51,6 +52,7 @@ HEADER_PUZZLE = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "dif
 WAYS = (*[path.name for path in cpu_variants.list_supported()], cpu_variants.NUMBA)
 PATTERNS = tuple(Pattern(0xFFFFFFF, n) for n in range(4))
 ENCODINGS = ("u32be", "u32le", "u64be", "u64le", "dec", "hex")
+HEADLINE = ("sha256d", "sha256d, 4 versions", "sha256d by numba", "sha256 u32be", "sha256_batch")
 
 Measure = Callable[[], float]
 """One measurement: hashes (or compressions) a second."""
@@ -154,12 +156,25 @@ def sum_last_bytes(first: int, count: int) -> int:
     return total
 
 
-def numba_loop() -> float:
-    """Hashes a second of that."""
-    sum_last_bytes(FIRST, 1)  # compiles
+@numba.njit(nogil=True)
+def sum_last_bytes_in_batches(first: int, count: int) -> int:
+    messages, digests, total = np.empty((BATCH, 4), np.uint8), np.empty((BATCH, 32), np.uint8), 0
+    for start in range(first, first + count, BATCH):
+        for row in range(BATCH):
+            for place in range(4):
+                messages[row, place] = start + row >> 8 * place
+        numba_functions.sha256_batch(messages, digests)
+        for row in range(BATCH):
+            total += digests[row, 31]
+    return total
+
+
+def numba_loop(function: Callable[[int, int], int], count: int) -> float:
+    """Return the hashes a second of one of the two functions above."""
+    function(FIRST, 1)  # compiles
     started = time.thread_time()
-    sum_last_bytes(FIRST, HASHLIB_COUNT)
-    return HASHLIB_COUNT / (time.thread_time() - started)
+    function(FIRST, count)
+    return count / (time.thread_time() - started)
 
 
 def openssl() -> float:
@@ -206,7 +221,8 @@ def measures(native_path: str | None) -> dict[str, Measure]:
     found: dict[str, Measure] = {
         "hashlib sha256": hashlib_loop,
         "hashlib sha256d": hashlib_header_loop,
-        "sha256 in a numba function": numba_loop,
+        "sha256 in a numba function": partial(numba_loop, sum_last_bytes, HASHLIB_COUNT),
+        "sha256_batch": partial(numba_loop, sum_last_bytes_in_batches, BATCH << 14),
         "sha256d": Searching("sha256d", HEADER_PUZZLE),
         "sha256d, 2 threads": Searching("sha256d", HEADER_PUZZLE, threads=2),
         "sha256, 2 threads": Searching("sha256", {"encoding": "u32be", "difficulty": 120}, threads=2),
@@ -267,6 +283,8 @@ def figures(names: Iterable[str]) -> list[Figure]:
         Figure("2 threads / 1, sha256d", "sha256d, 2 threads", "sha256d", goal=1.9),
         Figure("2 threads / 1, sha256", "sha256, 2 threads", "sha256 u32be", goal=1.9),
         Figure("all hits at 8 bits / none", "sha256 all at 8 bits", "sha256 u32be", goal=0.5),
+        Figure("numba variant / default", "sha256d by numba", "sha256d", goal=0.9),
+        Figure("own kernel with sha256_batch / built-in", "sha256_batch", "sha256 u32be", goal=0.5),
         Figure("sha256d / native miner", "sha256d", NATIVE),
         Figure("sha256d, 4 versions / native miner", "sha256d, 4 versions", NATIVE),
     ]
@@ -317,7 +335,7 @@ def start_up(rounds: int) -> dict[str, list[float]]:
 
 @click.command(help=__doc__.partition("\n")[0] if __doc__ else None)
 @options(rounds=5, seconds=Searching.seconds, of="Of each measurement of a search.")
-@click.option("--only", default="", help="Measure only what has this in its name.")
+@click.option("--only", default="", help="Measure only what has this in its name, or 'headline'.")
 @click.option("--native", "native_path", type=click.Path(exists=True), help="A native miner to compare with.")
 def main(rounds: int, seconds: float, only: str, native_path: str | None, save: bool) -> None:
     """Measure, print, record."""
@@ -328,7 +346,9 @@ def main(rounds: int, seconds: float, only: str, native_path: str | None, save: 
             record("kernel", {"rounds": rounds, "seconds": seconds}, result)
 
     chosen = {
-        name: measure for name, measure in measures(native_path).items() if only in name or name == NATIVE
+        name: measure
+        for name, measure in measures(native_path).items()
+        if name == NATIVE or (name in HEADLINE if only == "headline" else only in name)
     }
     for measure in chosen.values():
         if isinstance(measure, Searching):

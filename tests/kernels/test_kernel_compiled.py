@@ -311,7 +311,9 @@ def test_a_way_this_cpu_cannot_go_is_refused_in_one_line(
 ) -> None:
     monkeypatch.setattr(cpu_variants, "list_supported", lambda: (cpu_variants.VARIANTS["generic"],))
     monkeypatch.setenv(cpu_variants.VARIABLE, "avx512")
-    with pytest.raises(KernelError, match=r"^ZLB_SIMD=avx512: this CPU cannot$"):
+    with pytest.raises(
+        KernelError, match=r"^ZLB_SIMD=avx512 is not supported by this CPU; it supports generic$"
+    ):
         kernel.prepare(PARAMS)
 
 
@@ -342,3 +344,32 @@ def test_every_source_file_is_part_of_the_cache_key(root, tmp_path):
         file.write_bytes(file.read_bytes() + b"#")
         digests.append(compile_cache.digest_sources(copy))
     assert len(set(digests)) == len(digests) > 20
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "features", "variants"),
+    [
+        ("linux", "aarch64", {"neon": True, "sha2": True}, ["armsha", "generic"]),
+        ("linux", "aarch64", {"neon": True, "crypto": True}, ["armsha", "generic"]),
+        ("linux", "aarch64", {"neon": True, "sha2": False}, ["generic"]),
+        ("darwin", "arm64", {}, ["armsha", "generic"]),
+        ("darwin", "x86_64", {"sse2": True}, ["sse2", "generic"]),
+    ],
+)
+def test_arm_sha_instructions_are_detected(system, machine, features, variants, monkeypatch):
+    monkeypatch.setattr("llvmlite.binding.get_host_cpu_features", lambda: features)
+    monkeypatch.setattr("sys.platform", system)
+    monkeypatch.setattr("platform.machine", lambda: machine)
+    assert [variant.name for variant in cpu_variants.list_supported.__wrapped__()] == variants
+
+
+@pytest.mark.parametrize("command", ["bench", "submit --local 1 -d 20"])
+def test_commands_refuse_an_unsupported_variant_in_one_line(command, tmp_path):
+    missing = next(name for name in cpu_variants.VARIANTS if name not in WAYS)
+    arguments = [sys.executable, "-m", "zlb", *command.split(), "--state-dir", tmp_path]
+    ended = subprocess.run(
+        arguments, env=os.environ | {"ZLB_SIMD": missing}, capture_output=True, text=True, check=False
+    )
+    (line,) = ended.stderr.splitlines()
+    assert ended.returncode
+    assert f": ZLB_SIMD={missing} is not supported by this CPU" in line

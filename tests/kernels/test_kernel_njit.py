@@ -10,8 +10,10 @@ from typing import Any
 import numpy as np
 import pytest
 from numba import njit
+from numba.core.errors import TypingError
 
-from zlb.kernels.hashes.numba_functions import sha1, sha256
+from zlb.kernels.hashes.cpu_variants import choose_for_trials
+from zlb.kernels.hashes.numba_functions import sha1, sha256, sha256_batch
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
 
@@ -59,3 +61,48 @@ def test_a_cpu_that_numba_is_told_to_compile_for_may_lack_instructions() -> None
         check=False,
     )
     assert (ended.returncode, ended.stdout) == (0, "True\n"), ended.stderr
+
+
+@njit(nogil=True)
+def compiled_batch(messages, digests):
+    sha256_batch(messages, digests)
+
+
+BATCHES = pytest.mark.parametrize("batch", [compiled_batch, sha256_batch], ids=["compiled", "Python"])
+
+
+@BATCHES
+def test_batches_of_any_shape_agree_with_hashlib(batch):
+    rng = np.random.default_rng(1)
+    for size in range(200):
+        count = (0, 1, 3, 17, 64, 65, 131)[size % 7 - 3]
+        messages = rng.integers(256, size=(count, size), dtype=np.uint8)
+        guarded = np.zeros((count + 1, 32), np.uint8)
+        digests = guarded[:-1]
+        for source in (messages, digests):
+            expected = [hashlib.sha256(bytes(row)).digest() for row in source]
+            batch(source, digests)
+            assert list(map(bytes, digests)) == expected, size
+        assert not guarded[-1].any()
+
+
+def test_batches_without_sha_instructions():
+    """In a new process: numba compiles the function once."""
+    code = "import runpy, sys; t = runpy.run_path(sys.argv[1]); t[sys.argv[2]](t['compiled_batch'])"
+    command = [sys.executable, "-c", code, __file__, test_batches_of_any_shape_agree_with_hashlib.__name__]
+    assert (
+        subprocess.call(command, env=os.environ | {"ZLB_SIMD": choose_for_trials(sha256=False)[0].name}) == 0
+    )
+
+
+@BATCHES
+def test_batches_take_slices_and_refuse_unsuitable_arrays(batch):
+    messages, digests = np.arange(40, dtype=np.uint8).reshape(4, 10), np.zeros((4, 32), np.uint8)
+    batch(messages[::-1, 2:7], digests)
+    assert bytes(digests[3]) == hashlib.sha256(bytes(range(2, 7))).digest()
+    with pytest.raises(ValueError, match="shape"):
+        batch(messages, digests[1:])
+    with pytest.raises(ValueError, match="contiguous"):
+        batch(messages[:, ::2], digests)
+    with pytest.raises((TypeError, TypingError), match="two-dimensional uint8"):
+        batch(messages[0], digests)

@@ -22,6 +22,7 @@ import numba
 from numba import njit, types
 from numba.extending import intrinsic, overload
 
+from zlb.kernels.hashes.compile_cache import SOURCE_DIGEST
 from zlb.kernels.interface import KernelError
 
 LOOP = """
@@ -276,7 +277,7 @@ def compile_loop(function: Callable[..., int]) -> Callable[..., tuple[int, int]]
     names = "".join(f"{name}, " for name in list(inspect.signature(function).parameters)[1:])
     text = f"@compile\n{source}\n\nfunction = {function.__name__}\n\n@compile\n{LOOP.format(names=names).strip()}\n"
     is_cached = all(map(_is_constant, outside.values()))
-    path = _write_source(text, repr(sorted(outside.items()))) if is_cached else None
+    path = _write_source(text, repr(sorted(outside.items())) + SOURCE_DIGEST) if is_cached else None
     name = f"zlb_kernel_{hashlib.sha256(text.encode()).hexdigest()[:16]}"
     module = sys.modules[name] = ModuleType(name)  # numba's cached code refers to its module by name
     module.__dict__.update(
@@ -289,9 +290,9 @@ def compile_loop(function: Callable[..., int]) -> Callable[..., tuple[int, int]]
     exec(compile(text, path or f"<kernel {function.__name__}>", "exec"), module.__dict__)
     find: Callable[..., tuple[int, int]] = module.find
 
-    def find_or_explain(*given: Any) -> tuple[int, int]:
+    def find_or_explain(*arguments: Any) -> tuple[int, int]:
         try:
-            return find(*given)
+            return find(*arguments)
         except numba.core.errors.NumbaError as error:
             lines = [line.strip() for line in str(error).splitlines() if line.strip()]
             lines = [line for line in lines if not line.startswith(("Failed in", "File", "During"))] or lines

@@ -20,8 +20,8 @@ VERSION_SHIFT = 13
 """The lowest of the 16 bits of BIP 320."""
 VERSIONS_MAX = 2**16
 SHARED_VERSIONS_MAX = 4
-"""How many versions share a schedule. That saves 12 % of the operations. More would save up to 16 %, but their
-midstates do not fit the registers."""
+"""How many versions share a schedule. This defines what a job's integers mean, so all peers must agree on it. 8 or 16
+are no faster with SHA instructions, and 3 % faster with AVX2."""
 
 NONCE_AT = 76
 NBITS_AT = 72

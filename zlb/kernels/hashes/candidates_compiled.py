@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import reduce
 from operator import and_
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
 from zlb.kernels.hashes import compile_cache, search_loop
-from zlb.kernels.hashes.candidates import Candidates
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
@@ -23,15 +23,31 @@ RECORDS_MAX = 512 + search_loop.BATCH_GROUPS
 """Groups of lanes that one call can report. Each has one candidate or more."""
 
 
+class Candidates(NamedTuple):
+    """The result of `CompiledFinder.find`. All numbers of its rows below `stopped_at` were tested.
+
+    `passed[0]` are the candidates for hits, `passed[i]` the samples of pattern i, ascending. If the layout has P
+    prefixes, number n with prefix p is reported as (n - rows.base) P + p. Mostly P is 1.
+    """
+
+    stopped_at: int
+    passed: list[list[int]]
+
+
 class CompiledFinder:
-    """Finds candidates with the search loop that was compiled for a layout. Implements `Finder`."""
+    """Finds candidates with the search loop that was compiled for a layout."""
 
     def __init__(self, layout: Layout, times: int, variant: CpuVariant) -> None:
         self._layout = layout
         self._times = times
         self._variant = variant
-        if len(layout.tail):
-            layout.prepared_tail  # noqa: B018 - cached before several threads need it
+        self._arguments = {
+            "columns": layout.columns.ctypes.data,
+            "column_words": layout.columns.shape[1],
+            "tail": layout.prepared_tail.ctypes.data,
+            "tail_blocks": len(layout.tail),
+            "more_hashes": max(0, times - 2),
+        }
 
     def find(
         self,
@@ -41,25 +57,19 @@ class CompiledFinder:
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
+        """Test `rows`. Return early if the stop flag is set, after `enough` candidates, or if records run out."""
         layout = self._layout
         spec = self._make_spec(test.word * 32 // layout.function.word_bits)
         loop = compile_cache.load(spec)
         tests = _pack_tests(layout.function, test, patterns)
         records = np.empty((RECORDS_MAX, spec.record_words), layout.function.dtype)
-        tail = layout.prepared_tail
-        frame = compile_cache.make_frame(
-            rows.table,
-            len(rows.table),
-            columns=layout.columns.ctypes.data,
-            column_words=layout.columns.shape[1],
-            tail=tail.ctypes.data,
-            tail_blocks=len(tail),
+        frame = self._make_frame(
+            rows,
             tests=tests.ctypes.data,
             records=records.ctypes.data,
             records_max=RECORDS_MAX,
             enough=enough,
             stop_flag=stop_flag.ctypes.data,
-            more_hashes=max(0, self._times - 2),
         )
         count = loop.call(frame.ctypes.data)
         row, index = (int(frame[search_loop.FRAME.index(name)]) for name in ("stopped_row", "stopped_index"))
@@ -75,6 +85,9 @@ class CompiledFinder:
                 for record, place in map(np.nonzero, _match_words(words, layout.function, test, patterns))
             ],
         )
+
+    def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
+        return compile_cache.make_frame(rows.table, len(rows.table), **self._arguments, **arguments)
 
     def _make_spec(self, word: int) -> search_loop.LoopSpec:
         layout = self._layout

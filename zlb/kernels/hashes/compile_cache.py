@@ -25,7 +25,7 @@ from llvmlite import binding
 from zlb.kernels.hashes import (
     search_loop,
 )
-from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.cpu_variants import CpuVariant, detect_features
 from zlb.kernels.hashes.words import Words
 
 log = logging.getLogger(__name__)
@@ -46,8 +46,8 @@ class Loop:
         self._engine = binding.create_mcjit_compiler(binding.parse_assembly(""), machine_for(variant))
         self._engine.add_object_file(binding.ObjectFileRef.from_data(code))
         self._engine.finalize_object()
-        entry = self._engine.get_function_address("search")
-        self.call: Callable[[int], int] = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p)(entry)
+        self.address: int = self._engine.get_function_address("search")
+        self.call: Callable[[int], int] = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p)(self.address)
         """Call the loop with the address of its arguments (`search_loop.FRAME`). Returns the number of records."""
 
 
@@ -133,7 +133,7 @@ def machine_for(variant: CpuVariant) -> binding.TargetMachine:
 
 def host() -> tuple[str, str]:
     """Return LLVM's name of this machine's CPU, and its features."""
-    return binding.get_host_cpu_name(), binding.get_host_cpu_features().flatten()
+    return binding.get_host_cpu_name(), binding.FeatureMap(detect_features()).flatten()
 
 
 def fingerprint(what: str) -> str:

@@ -7,7 +7,10 @@ CPU supports several variants, `variant_trials` measures which is the fastest. `
 from __future__ import annotations
 
 import os
+import platform
+import sys
 from functools import cache
+from typing import Literal
 
 from msgspec import Struct
 
@@ -32,8 +35,8 @@ class CpuVariant(Struct, frozen=True):
     """LLVM's names of the features by which a CPU is recognised as supporting this variant."""
     ternary: bool = False
     """Whether there is an instruction for any bitwise function of three words, `vpternlogd`."""
-    sha: bool = False
-    """Whether blocks are hashed with the SHA instructions."""
+    sha: Literal["x86", "arm"] | None = None
+    """Whose SHA-256 instructions hash the blocks, if any."""
 
 
 _V3 = ("avx2", "bmi", "bmi2", "fma", "f16c", "lzcnt", "movbe")
@@ -44,17 +47,18 @@ VARIANTS = {
     for variant in (
         CpuVariant("avx512", 16, 2, "x86-64-v4", "", _V4, ternary=True),
         CpuVariant("avx2", 8, 1, "x86-64-v3", "", _V3),
-        CpuVariant("shani", 1, 3, "x86-64-v3", "+sha", ("sha", *_V3), sha=True),
-        CpuVariant("shani_sse", 1, 2, "x86-64-v2", "+sha", ("sha", "sse4.2", "ssse3"), sha=True),
+        CpuVariant("shani", 1, 4, "x86-64-v3", "+sha", ("sha", *_V3), sha="x86"),
+        CpuVariant("shani_sse", 1, 2, "x86-64-v2", "+sha", ("sha", "sse4.2", "ssse3"), sha="x86"),
         CpuVariant("sse2", 4, 1, "x86-64", "", ("sse2",)),
+        CpuVariant("armsha", 1, 4, "generic", "+neon,+sha2", ("sha2",), sha="arm"),
         CpuVariant("generic", 4, 1, "", "", ()),
     )
 }
 """By name, those with the widest vectors first. For `generic`, LLVM uses whatever this CPU has, such as NEON."""
 
 HASHLIB, NUMBA = "hashlib", "numba"
-"""Slow alternatives to compiled search loops. `hashlib` needs no compiler. `numba` is the plain implementation in
-`numba_search`, of SHA-256 only."""
+"""Alternatives to the generated search loop. `hashlib` is slow but needs no compiler. `numba` is the loop in
+`numba_search`, for SHA-256 only."""
 
 
 def read_environment() -> str | None:
@@ -68,16 +72,29 @@ def read_environment() -> str | None:
     if name not in (*VARIANTS, HASHLIB, NUMBA):
         raise KernelError(f"{VARIABLE} is one of {', '.join((*VARIANTS, HASHLIB, NUMBA))}, not {name[:60]!a}")
     if name in VARIANTS and VARIANTS[name] not in list_supported():
-        raise KernelError(f"{VARIABLE}={name}: this CPU cannot")
+        usable = ", ".join(variant.name for variant in list_supported())
+        raise KernelError(f"{VARIABLE}={name} is not supported by this CPU; it supports {usable}")
     return name
+
+
+def detect_features() -> dict[str, bool]:
+    """Return this CPU's features, by LLVM's names."""
+    from llvmlite import binding
+
+    try:
+        features = dict(binding.get_host_cpu_features())
+    except RuntimeError:  # LLVM cannot detect them on every system
+        features = {}
+    # Older LLVM versions call it "crypto" on Linux, and report nothing on Apple silicon, which always has it.
+    if features.get("crypto") or (sys.platform, platform.machine()) == ("darwin", "arm64"):
+        features["sha2"] = True
+    return features
 
 
 @cache
 def list_supported() -> tuple[CpuVariant, ...]:
     """Return the variants that this CPU supports, those with the widest vectors first."""
-    from llvmlite import binding
-
-    features = binding.get_host_cpu_features()
+    features = detect_features()
     return tuple(
         variant for variant in VARIANTS.values() if all(features.get(need) for need in variant.needs)
     )

@@ -9,6 +9,7 @@ from llvmlite import ir
 from msgspec import Struct
 
 I8, I32, I64 = ir.IntType(8), ir.IntType(32), ir.IntType(64)
+QUAD = ir.VectorType(I32, 4)
 WORD_BYTES = 4
 
 
@@ -74,8 +75,9 @@ def resize(b: ir.IRBuilder, integer: ir.Value, kind: ir.IntType) -> ir.Value:
 def table(module: ir.Module, name: str, values: Sequence[int], word: ir.Type = I32) -> ir.GlobalVariable:
     """Add a constant table of words to a module."""
     kind = ir.ArrayType(word, len(values))
-    variable = ir.GlobalVariable(module, kind, name)
+    variable = ir.GlobalVariable(module, kind, module.get_unique_name(name))
     variable.initializer = ir.Constant(kind, values)
     variable.global_constant = True
+    variable.align = 16
     variable.linkage = "internal"
     return variable

@@ -16,17 +16,19 @@ from typing import Any
 
 import numpy as np
 import numpy.typing as npt
-from llvmlite import ir
 from numba import types
-from numba.core import config
-from numba.extending import intrinsic, overload
+from numba.core.errors import TypingError
+from numba.extending import overload, register_jitable
 
-from zlb.kernels.hashes import cpu_variants, fips180, hash_function, sha_ni
-from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction
-from zlb.kernels.hashes.llvm import I32, declare, load, locate_word
-from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes
+from zlb.kernels.hashes import fips180
+from zlb.kernels.hashes.hash_function import HashFunction
+from zlb.kernels.hashes.numba_intrinsics import compress_rows, copy_rows, make_compression
 
-BLOCK_BYTES = 64
+BLOCK_BYTES, DIGEST_BYTES = 64, 32
+CHUNK_ROWS = 64
+"""Messages that are padded and hashed together, within the first-level cache. A multiple of every variant's lanes."""
+INITIAL_STATES = np.tile(np.array(fips180.SHA256_H, ">u4").view(np.uint8), (CHUNK_ROWS, 1))
+_BATCH_TYPES = "sha256_batch needs two-dimensional uint8 arrays"
 Bytes = npt.NDArray[np.uint8]
 
 
@@ -40,9 +42,22 @@ def sha256(message: Bytes) -> Bytes:
     return np.frombuffer(hashlib.sha256(message.tobytes()).digest(), np.uint8)
 
 
+def sha256_batch(messages: Bytes, digests: Bytes) -> None:
+    """Write the SHA-256 of each row of `messages` to the same row of `digests`, whose shape is (len(messages), 32).
+
+    With a few hundred rows or more, this is several times as fast as `sha256`. `sha256_batch(digests, digests)` hashes
+    digests again; otherwise the arrays must not overlap.
+    """
+    if any(array.ndim != 2 or array.dtype != np.uint8 for array in (messages, digests)):
+        raise TypeError(_BATCH_TYPES)
+    _check_batch(messages, digests)
+    for row, message in enumerate(messages):
+        digests[row] = sha256(message)
+
+
 def _make_overload(function: HashFunction) -> Callable[[Any], Any]:
     """Return the implementation that numba compiles in place of one of the functions above, see `overload`."""
-    compress = _make_compression(function)
+    compress = make_compression(function)
     initial = tuple(map(np.uint32, function.initial))
 
     def digest(message: Any) -> Any:
@@ -71,53 +86,41 @@ def _make_overload(function: HashFunction) -> Callable[[Any], Any]:
     return implementation
 
 
-def _make_compression(function: HashFunction) -> Any:
-    """Return an intrinsic `compress(state, message, at)`: the hash values after the block at byte `at` of a message."""
-    state_type = types.UniTuple(types.uint32, len(function.initial))  # type: ignore[no-untyped-call]
-    signature = state_type(state_type, types.Array(types.uint8, 1, "C"), types.int64)
-
-    def emit(context: Any, b: ir.IRBuilder, signature: Any, arguments: Any) -> ir.Value:
-        state, message, at = arguments
-        array = context.make_array(signature.args[1])(context, b, message)
-        return b.call(
-            _emit_compression(b.module, function),
-            [state, b.bitcast(b.gep(array.data, [at]), I32.as_pointer())],
-        )
-
-    return intrinsic(lambda typing, state, message, at: (signature, emit))
+@register_jitable
+def _check_batch(messages: Any, digests: Any) -> None:
+    if digests.shape != (len(messages), DIGEST_BYTES):
+        raise ValueError("sha256_batch needs a digests array of shape (len(messages), 32)")
+    if len(messages) and (digests.strides[1] != 1 or (messages.shape[1] > 1 and messages.strides[1] != 1)):
+        raise ValueError("sha256_batch needs arrays whose rows are contiguous")
 
 
-def _emit_compression(module: ir.Module, function: HashFunction) -> ir.Function:
-    """Return the compression function of a module. It is emitted at the first call."""
-    name = f"zlb.{function.name}"
-    if name in module.globals:
-        return module.globals[name]
-    state_type = ir.ArrayType(I32, len(function.initial))
-    emitted = ir.Function(module, ir.FunctionType(state_type, [state_type, I32.as_pointer()]), name)
-    emitted.linkage = "internal"
-    state, block = emitted.args
-    b = ir.IRBuilder(emitted.append_basic_block())
-    e = Emitter(b, b, lanes=1, streams=1, ternary=False)
-    swap = declare(b, "llvm.bswap.i32", I32, I32)
-    before = [Lanes((b.extract_value(state, at),)) for at in range(len(function.initial))]
-    words = [
-        Lanes((b.call(swap, [load(b, I32, locate_word(b, block, at), 1)]),)) for at in range(BLOCK_WORDS)
-    ]
-    if function is fips180.SHA256 and _has_sha_instructions():
-        after = sha_ni.ShaCompressor(e).compress(before, words)
-    else:
-        after = hash_function.compress(e, function, before, words)
-    result = ir.Constant(state_type, ir.Undefined)
-    for at, word in enumerate(after):
-        result = b.insert_value(result, e.get_vector(word, 0), at)
-    b.ret(result)
-    return emitted
+def _hash_batch(messages: Any, digests: Any) -> Any:
+    _check_batch(messages, digests)
+    size = messages.shape[1]
+    rest = size % BLOCK_BYTES
+    # The last one or two blocks of each message. Their padding is the same for all, and is written once.
+    end = BLOCK_BYTES if rest < BLOCK_BYTES - 8 else 2 * BLOCK_BYTES
+    last = np.zeros((CHUNK_ROWS, end), np.uint8)
+    for row in range(CHUNK_ROWS):
+        last[row, rest] = 0x80
+        for at in range(8):
+            last[row, end - 1 - at] = 8 * size >> 8 * at
+    for first in range(0, len(messages), CHUNK_ROWS):
+        chunk, states = messages[first : first + CHUNK_ROWS], digests[first : first + CHUNK_ROWS]
+        copy_rows(chunk[:, size - rest :], last)
+        for at in range(0, size - rest + end, BLOCK_BYTES):
+            blocks = chunk[:, at:] if at < size - rest else last[:, at - (size - rest) :]
+            compress_rows(states if at else INITIAL_STATES, blocks, states)
 
 
-def _has_sha_instructions() -> bool:
-    """Return whether numba compiles for a CPU that has them: this machine's, unless its settings name another."""
-    is_other = config.CPU_NAME or config.CPU_FEATURES  # type: ignore[attr-defined]
-    return not is_other and any(path.sha for path in cpu_variants.list_supported())
+@overload(sha256_batch)
+def _overload_batch(messages: Any, digests: Any) -> Any:
+    for array in (messages, digests):
+        if not isinstance(array, types.Array) or (array.ndim, array.dtype) != (2, types.uint8):
+            raise TypingError(_BATCH_TYPES)
+    if not digests.mutable:
+        raise TypingError("sha256_batch needs a writable digests array")
+    return _hash_batch
 
 
 overload(sha1)(_make_overload(fips180.SHA1))

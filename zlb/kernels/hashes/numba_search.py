@@ -1,7 +1,7 @@
-"""Searches for SHA-256 digests with simple code that numba compiles. To understand zlb's kernels, start here.
+"""The search loop as a numba function, selected by `ZLB_SIMD=numba`. To understand zlb's kernels, start here.
 
-The whole message of each integer is hashed. Sections and letters are those of FIPS 180-4. `ZLB_SIMD=numba` selects this
-implementation. It shares only constants with the fast one in `search_loop`, so that tests can compare the two.
+`search` does in a few lines of Python what `search_loop` emits as LLVM instructions. The hashing is the intrinsic
+`hash_batch`, which runs vector code from the same generator. This is not the default because numba is slow to import.
 """
 
 from collections.abc import Sequence
@@ -9,94 +9,81 @@ from typing import Any
 
 import numpy as np
 import numpy.typing as npt
-from numba import njit
+from llvmlite import ir
+from msgspec.structs import replace
+from numba import njit, types
+from numba.extending import intrinsic
 
-from zlb.kernels.hashes.candidates import Candidates
-from zlb.kernels.hashes.encoding import Encoding
-from zlb.kernels.hashes.fips180 import SHA256, SHA256_H, SHA256_K
+from zlb.kernels.hashes import compile_cache
+from zlb.kernels.hashes.candidates_compiled import Candidates, CompiledFinder
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Rows
 from zlb.kernels.interface import Pattern
 
-K = np.array(SHA256_K, np.uint32)
+BATCH_BLOCKS = 2048
+"""About so many blocks are hashed in a batch: enough to hide the call, while its words fit the first-level cache."""
+MATCHES_MAX = 1 << 14
+"""`search` returns after the batch that reaches this many matches, which bounds its memory."""
 
 
 @njit(nogil=True, cache=True)
 def search(
-    message: Any, places: Any, digits: Any, start: Any, count: int, times: int, word: int, tests: Any
-) -> Any:
-    """Return for each test which of `count` integers from `start` on have a digest with `digest[word] & mask == value`.
+    code: Any, rows: Any, span: int, batch: int, order: Any, tests: Any, stop_flag: Any, enough: int
+) -> tuple[int, list[tuple[int, int]]]:
+    """Return the first untested number, and (test, message) for each digest word with `word & mask == value`.
 
-    The digits of an integer are written to `places` of the padded message, the least significant one first. Then the
-    message is hashed, and the digest again, `times` times in all.
+    A row stands for up to `span` numbers with the same leading digits. Each number has a message for each version of a
+    block header, otherwise one. Word i of a batch belongs to its message `order[i]`. Test 0 selects possible hits.
     """
-    passed = np.zeros((len(tests), count), np.bool_)
-    base = np.uint64(len(digits))
-    second = np.zeros(64, np.uint8)
-    second[32], second[62] = 0x80, 1  # padding: a one bit, and a length of 256 bits
-    for i in range(count):
-        n = start + np.uint64(i)
-        for place in places:
-            message[place] = digits[n % base]
-            n //= base
-        digest = sha256(message)
-        for _ in range(times - 1):
-            for at in range(32):
-                second[at] = digest[at // 4] >> 24 - 8 * (at % 4)
-            digest = sha256(second)
-        for number, (mask, value) in enumerate(tests):
-            passed[number, i] = digest[word] & mask == value
-    return passed
+    words = np.empty(len(order), np.uint32)
+    versions = len(order) // batch
+    matches = [(0, 0)][:0]  # numba needs the type
+    for row in range(len(rows)):
+        start: Any = np.int64(rows[row, -2])
+        stop = start + rows[row, -1]
+        for first in range(start, stop, batch):
+            number = row * span + first
+            if stop_flag[0] or enough <= 0 or len(matches) >= MATCHES_MAX:
+                return number, matches
+            count = min(batch, stop - first)
+            hashed = words[: hash_batch(code, rows[row], first, count, words)]
+            for test, (mask, value) in enumerate(tests):
+                if any_matches(hashed, mask, value):
+                    for i, word in enumerate(hashed):
+                        if word & mask == value and order[i] < count * versions:
+                            matches.append((test, number * versions + order[i]))
+                            enough -= test == 0
+    return len(rows) * span, matches
 
 
-@njit("uint32(uint32, int64)", cache=True)
-def rotr(x: Any, n: int) -> Any:
-    """Rotate the 32 bits of x to the right by n bits (section 3.2)."""
-    return x >> n | x << 32 - n
+@njit(nogil=True, cache=True)
+def any_matches(words: Any, mask: Any, value: Any) -> bool:
+    """Has no early exit, so that it is vectorised."""
+    found = False
+    for i in range(len(words)):
+        found |= words[i] & mask == value
+    return found
 
 
-@njit(cache=True)
-def sha256(message: Any) -> Any:
-    """Return the digest of a padded message, as eight words of 32 bits (section 6.2)."""
-    digest = np.array(SHA256_H, np.uint32)
-    w = np.empty(64, np.uint32)
-    for block in range(0, len(message), 64):
-        for t in range(16):
-            w[t] = 0
-            for byte in message[block + 4 * t : block + 4 * t + 4]:
-                w[t] = w[t] << 8 | byte
-        for t in range(16, 64):
-            sigma0 = rotr(w[t - 15], 7) ^ rotr(w[t - 15], 18) ^ w[t - 15] >> 3
-            sigma1 = rotr(w[t - 2], 17) ^ rotr(w[t - 2], 19) ^ w[t - 2] >> 10
-            w[t] = w[t - 16] + sigma0 + w[t - 7] + sigma1
-        a, b, c, d, e, f, g, h = [digest[i] for i in range(8)]
-        for t in range(64):
-            sum0 = rotr(a, 2) ^ rotr(a, 13) ^ rotr(a, 22)
-            sum1 = rotr(e, 6) ^ rotr(e, 11) ^ rotr(e, 25)
-            t1 = h + sum1 + (e & f ^ ~e & g) + K[t] + w[t]
-            t2 = sum0 + (a & b ^ a & c ^ b & c)
-            a, b, c, d, e, f, g, h = np.uint32(t1 + t2), a, b, c, np.uint32(d + t1), e, f, g
-        digest += np.array((a, b, c, d, e, f, g, h))
-    return digest
+def _hash_batch(typing: Any, code: Any, row: Any, first: Any, count: Any, words: Any) -> Any:
+    def emit(context: Any, b: ir.IRBuilder, signature: Any, values: Any) -> ir.Value:
+        entry, frame = (b.extract_value(values[0], at) for at in (0, 1))
+        row, words = (context.make_array(signature.args[at])(context, b, values[at]).data for at in (1, 4))
+        arguments = b.inttoptr(frame, frame.type.as_pointer()), row, values[2], values[3], words
+        kind = ir.FunctionType(ir.IntType(64), [argument.type for argument in arguments])
+        return b.call(b.inttoptr(entry, kind.as_pointer()), arguments)
+
+    return types.int64(code, row, types.int64, types.int64, words), emit
 
 
-CALL_BYTES = 1 << 20
-"""Bytes that one call hashes, in a few milliseconds. The stop flag is read between calls."""
+hash_batch: Any = intrinsic(_hash_batch)
+"""Calls generated code, see `LoopSpec.only_hashes`. `code` is its address and that of its frame.
+
+Inlining it would gain nothing at this batch size, and numba would have to compile `search` for every message layout.
+"""
 
 
-class NumbaFinder:
-    """Finds candidates with `search`; implements `candidates.Finder`."""
-
-    def __init__(
-        self, prefixes: Sequence[bytes], encoding: Encoding, digits: int, suffix: bytes, times: int
-    ) -> None:
-        messages = [prefix + bytes(digits) + suffix for prefix in prefixes]
-        self._messages = [message + SHA256.padding(len(message)) for message in messages]
-        places = range(len(prefixes[0]), len(prefixes[0]) + digits)
-        self._places = np.array(places if encoding.little else places[::-1])
-        self._digits = np.frombuffer(encoding.digits, np.uint8)
-        self._times = times
-
+class NumbaFinder(CompiledFinder):
     def find(
         self,
         rows: Rows,
@@ -105,29 +92,23 @@ class NumbaFinder:
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        messages = [np.array(bytearray(message)) for message in self._messages]
+        layout, spec = self._layout, replace(self._make_spec(test.word), only_hashes=True)
+        frame = self._make_frame(rows)
+        code = compile_cache.load(spec).address, frame.ctypes.data
+        groups = max(1, BATCH_BLOCKS // (spec.step * (self._times + len(layout.tail))))
+        # Words come by group, then by version, then by number; messages count by number, then by version.
+        order = (
+            np.arange(groups * spec.step * spec.versions)
+            .reshape(groups, spec.step, -1)
+            .swapaxes(1, 2)
+            .ravel()
+        )
         tests = np.array([test.pattern, *patterns], np.uint32)
         if test.byteorder == "little":
             tests = tests.byteswap()
+        batch = groups * spec.step
+        tested, matches = search(code, rows.table, layout.span, batch, order, tests, stop_flag, enough)
         passed: list[list[int]] = [[] for _ in tests]
-        size = max(1, CALL_BYTES // len(messages[0]))
-        for first in range(rows.start, rows.stop, size):
-            if stop_flag[0] or len(passed[0]) >= enough:
-                return Candidates(first, passed)
-            count = min(size, rows.stop - first)
-            each = [
-                search(
-                    message,
-                    self._places,
-                    self._digits,
-                    np.uint64(first),
-                    count,
-                    self._times,
-                    test.word,
-                    tests,
-                )
-                for message in messages
-            ]
-            for found, match in zip(passed, np.stack(each, axis=-1), strict=True):
-                found += ((first - rows.base) * len(messages) + np.flatnonzero(match)).tolist()
-        return Candidates(rows.stop, passed)
+        for number, message in sorted(matches):
+            passed[number].append(message)
+        return Candidates(min(rows.stop, rows.base + tested), passed)

@@ -11,7 +11,7 @@ import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -19,7 +19,6 @@ from msgspec import Struct, field
 
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.bitcoin import NONCES
-from zlb.kernels.hashes.candidates import Finder
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.hash_function import HashFunction
@@ -27,6 +26,9 @@ from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.interface import Found, Hit, Pattern
 from zlb.kernels.validation import PATTERNS_MAX, check_request
+
+if TYPE_CHECKING:
+    from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 
 CALL_NUMBERS = 1 << 24
 """Integers in one call of compiled code, which reads the stop flag itself. With so many, the call costs nothing."""
@@ -98,7 +100,7 @@ class HashSearch:
         self._few = min(FEW, FEW_BYTES // hashed_bytes) if puzzle.algorithm.is_in_hashlib else 0
         self._hashed: Counter[int] = Counter()
         """Integers that hashlib has tested, by `Segment.key`."""
-        self._finders: dict[int, tuple[Layout, Finder]] = {}
+        self._finders: dict[int, tuple[Layout, CompiledFinder]] = {}
         self._lock = threading.Lock()
 
     def sampled_word(self, digest: bytes) -> int:
@@ -210,7 +212,7 @@ class HashSearch:
             if start < stop:
                 yield Segment(group, first, end, base)
 
-    def _get_finder(self, segment: Segment) -> tuple[Layout, Finder]:
+    def _get_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
         with self._lock:
             known = self._finders.get(segment.key)
             if known is None:
@@ -219,7 +221,7 @@ class HashSearch:
                 known = self._finders[segment.key] = self._make_finder(segment)
             return known
 
-    def _make_finder(self, segment: Segment) -> tuple[Layout, Finder]:
+    def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
         puzzle = self._puzzle
         encoding, prefixes, digits = puzzle.encoding, [puzzle.prefix], segment.key
         if puzzle.versions is not None:
@@ -231,14 +233,14 @@ class HashSearch:
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 
-            return layout, NumbaFinder(prefixes, encoding, digits, puzzle.suffix, times)
+            return layout, NumbaFinder(layout, times, self._variant)
         from zlb.kernels.hashes.candidates_compiled import CompiledFinder  # imports llvmlite
 
         return layout, CompiledFinder(layout, times, self._variant)
 
     @cached_property
     def _variant(self) -> CpuVariant:
-        if self._implementation is not None:
+        if self._implementation in VARIANTS:
             return VARIANTS[self._implementation]
         from zlb.kernels.hashes.variant_trials import find_fastest  # imports llvmlite
 

@@ -17,12 +17,12 @@ from functools import reduce
 from llvmlite import ir
 from msgspec import Struct
 
-from zlb.kernels.hashes import sha_ni
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.hash_function import HashFunction, State
-from zlb.kernels.hashes.llvm import I8, I32, I64, declare, load, locate_word, loop, resize, store
+from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
+from zlb.kernels.hashes.sha_instructions import COMPRESSORS, ShaCompressor
 from zlb.kernels.validation import PATTERNS_MAX
 
 BATCH_GROUPS = 16
@@ -62,7 +62,6 @@ A word has as many bits as those of the hash function. `search` returns the numb
 order of row and index.
 """
 TEST_WORDS = 3 + PATTERNS_MAX
-QUAD = ir.VectorType(I32, 4)
 
 
 class LoopSpec(Struct, frozen=True):
@@ -80,6 +79,9 @@ class LoopSpec(Struct, frozen=True):
     versions: int
     """1, or for block headers 2 or 4: so many versions, each with its own midstate, are hashed with each nonce."""
     variant: CpuVariant
+    only_hashes: bool = False
+    """Whether the caller loops and tests. `search(frame, row, first, count, words)` then hashes `count` > 0 integers
+    of a row, rounded up to whole groups, stores the tested word of each digest, and returns how many it stored."""
 
     @property
     def streams(self) -> int:
@@ -117,11 +119,26 @@ class LoopSpec(Struct, frozen=True):
 def build(spec: LoopSpec) -> ir.Module:
     """Return an LLVM module with the function `search` for `spec`."""
     module = ir.Module("zlb")
-    search = ir.Function(module, ir.FunctionType(I64, [I64.as_pointer()]), "search")
+    words = ir.IntType(spec.function.word_bits).as_pointer()
+    parameters = [I64.as_pointer(), *((words, I64, I64, words) if spec.only_hashes else ())]
+    search = ir.Function(module, ir.FunctionType(I64, parameters), "search")
     # So vectors that are spilled to the stack do not cross cache lines.
     search.attributes.alignstack = 64
-    _LoopEmitter(spec, search).emit()
+    (_HashEmitter if spec.only_hashes else _LoopEmitter)(spec, search).emit()
     return module
+
+
+def make_compressor(
+    e: Emitter, function: HashFunction, variant: CpuVariant
+) -> ShaCompressor | LaneCompressor | UnrolledCompressor:
+    """Call this in the entry block of an LLVM function: compressors reserve stack memory."""
+    if variant.sha:
+        return COMPRESSORS[variant.sha](e)
+    if function.compress_block is not None:
+        return UnrolledCompressor(e, function)
+    if function.schedule is None:
+        return SpongeCompressor(e, function)
+    return LaneCompressor(e, function)
 
 
 Stage = Callable[[State, ir.Value], State]
@@ -141,24 +158,13 @@ class _LoopEmitter:
         variant = spec.variant
         bits = spec.function.word_bits
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
-        self.blocks = self._choose_compressor()
+        self.blocks = make_compressor(self.e, spec.function, variant)
         self.groups = BATCH_GROUPS // spec.sets
         self.digests = b.alloca(self.e.word, self.hashes * spec.streams * spec.lanes * BATCH_GROUPS)
         self.digests.align = spec.lanes * self.e.word_bytes
         self.records = b.alloca(I64)
         b.store(I64(0), self.records)
         b.store(I64(0), self._locate_argument("found"))
-
-    def _choose_compressor(
-        self,
-    ) -> sha_ni.ShaCompressor | SpongeCompressor | LaneCompressor | UnrolledCompressor:
-        if self.spec.variant.sha:
-            return sha_ni.ShaCompressor(self.e)
-        if self.spec.function.compress_block is not None:
-            return UnrolledCompressor(self.e, self.spec.function)
-        if self.spec.function.schedule is None:
-            return SpongeCompressor(self.e, self.spec.function)
-        return LaneCompressor(self.e, self.spec.function)
 
     def emit(self) -> None:
         """Emit the whole function, whose outermost loop goes over the rows."""
@@ -170,6 +176,7 @@ class _LoopEmitter:
             b.branch(early.block)
             words = [early.load(locate_word(early, row, at)) for at in range(row_words)]
             self._read_row(words[:-2])
+            self._load_tests()
             first, count = (resize(early, word, I64) for word in words[-2:])
             self.end = early.add(first, count)
             batches = b.append_basic_block("batches")
@@ -179,7 +186,7 @@ class _LoopEmitter:
         self._emit_return(self.arguments["row_count"], I64(0))
 
     def _read_row(self, words: list[ir.Value]) -> None:
-        """Assign a row's words to the states of each set and to the blocks, and load the tests."""
+        """Assign a row's words to the states of each set and to the blocks."""
         spec, at = self.spec, self.spec.versions * self.hashes
         parts = spec.versions // spec.sets
         self.states = [
@@ -190,6 +197,8 @@ class _LoopEmitter:
             for set_ in range(spec.sets)
         ]
         self.words = [Uniform((word,)) for word in words[at:]]
+
+    def _load_tests(self) -> None:
         tests = self._get_pointer("tests", self.early)
         self.tests = [
             self._broadcast(self.early.load(locate_word(self.early, tests, at))) for at in range(TEST_WORDS)
@@ -204,8 +213,7 @@ class _LoopEmitter:
         b, step = self.b, self.spec.step
         most = step * self.groups
         with loop(b, first, self.end, most) as batch:
-            with b.if_then(self._must_return(), likely=False):
-                self._emit_return(self.row, batch.index)
+            self._emit_early_return(batch.index)
             left = b.sub(self.end, batch.index)
             some = b.select(b.icmp_unsigned("<", left, I64(most)), left, I64(most))
             groups = b.udiv(b.add(some, I64(step - 1)), I64(step))
@@ -215,8 +223,8 @@ class _LoopEmitter:
             else:
                 self._emit_one_pass(batch.index, groups, stages)
 
-    def _must_return(self) -> ir.Value:
-        """Return whether the stop flag is set, enough was found, or the records of one more batch might not fit."""
+    def _emit_early_return(self, index: ir.Value) -> None:
+        """Emit a return for when the stop flag is set, enough was found, or one more batch's records might not fit."""
         b = self.b
         flag = b.load_atomic(b.inttoptr(self.arguments["stop_flag"], I8.as_pointer()), "monotonic", 1)
         found = b.load(self._locate_argument("found"))
@@ -226,7 +234,8 @@ class _LoopEmitter:
             b.icmp_unsigned(">=", found, self.arguments["enough"]),
             b.icmp_unsigned(">", room, self.arguments["records_max"]),
         )
-        return reduce(b.or_, reasons)
+        with b.if_then(reduce(b.or_, reasons), likely=False):
+            self._emit_return(self.row, index)
 
     def _emit_one_pass(self, first: ir.Value, groups: ir.Value, stages: list[Stage]) -> None:
         """Emit one loop over the groups, which hashes each completely and tests it."""
@@ -396,3 +405,29 @@ class _LoopEmitter:
 
     def _get_pointer(self, name: str, builder: ir.IRBuilder | None = None) -> ir.Value:
         return (builder or self.b).inttoptr(self.arguments[name], self.e.word.as_pointer())
+
+
+class _HashEmitter(_LoopEmitter):
+    """Emits `search` for `LoopSpec.only_hashes`. Each stored word counts as a record."""
+
+    def emit(self) -> None:
+        b, early = self.b, self.early
+        _, row, first, count, self.output = b.function.args
+        self.end = b.add(first, count)
+        b.branch(early.block)
+        self._read_row([early.load(locate_word(early, row, at)) for at in range(self.spec.row_words - 2)])
+        batches = b.append_basic_block("batches")
+        b.position_at_end(batches)
+        self._emit_batches(first)
+        early.branch(batches)
+        b.ret(b.load(self.records))
+
+    def _emit_early_return(self, index: ir.Value) -> None:
+        pass
+
+    def _test(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+        b, stored = self.b, self.b.load(self.records)
+        for vector in self.e.flatten([digest[self.spec.word]]):
+            store(b, vector, locate_word(b, self.output, stored), self.e.word_bytes)
+            stored = b.add(stored, I64(self.e.lanes))
+        b.store(stored, self.records)

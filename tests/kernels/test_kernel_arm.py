@@ -1,8 +1,9 @@
-"""Search loops as an ARM CPU runs them: compiled for NEON here, and run by an emulator."""
+"""Search loops as an ARM CPU runs them: cross-compiled for NEON and the SHA-256 instructions, run by qemu."""
 
 import ctypes
 import shutil
 import subprocess
+import sys
 from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path as File
@@ -11,9 +12,9 @@ import numpy as np
 import pytest
 from llvmlite import binding
 
-from zlb.kernels.hashes import compile_cache, search_loop
+from zlb.kernels.hashes import compile_cache, cpu_variants, search_loop
 from zlb.kernels.hashes import search as hash_search
-from zlb.kernels.hashes.cpu_variants import VARIABLE
+from zlb.kernels.hashes.cpu_variants import VARIABLE, VARIANTS
 from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
 from zlb.kernels.hashes.search_loop import FRAME, TEST_WORDS, LoopSpec
 
@@ -80,10 +81,15 @@ class EmulatedLoop:
         binding.initialize_all_asmprinters()
         text = str(search_loop.build(spec)).replace("unknown-unknown-unknown", TRIPLE)
         machine = binding.Target.from_triple(TRIPLE).create_target_machine(
-            features="+neon", opt=3, reloc="static"
+            cpu=spec.variant.cpu, features=spec.variant.features or "+neon", opt=3, reloc="static"
         )
         assembly = START + machine.emit_assembly(binding.parse_assembly(text))
-        subprocess.run([ASSEMBLER, "-o", program.with_suffix(".o")], input=assembly, text=True, check=True)
+        subprocess.run(
+            [ASSEMBLER, "-march=armv8-a+sha2", "-o", program.with_suffix(".o")],
+            input=assembly,
+            text=True,
+            check=True,
+        )
         subprocess.run([LINKER, "-o", program, program.with_suffix(".o")], check=True)
 
     def call(self, address: int) -> int:
@@ -122,24 +128,34 @@ class EmulatedLoop:
         return {name: count * spec.function.word_bytes for name, count in words.items()}
 
 
+HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "difficulty": 8}
+
+
 @pytest.mark.parametrize(
-    ("kernel", "params"),
+    ("variant", "kernel", "params"),
     [
-        (SHA256, {"prefix": b"abc", "difficulty": 8}),
-        (SHA256, {"prefix": bytes(60), "suffix": bytes(130), "difficulty": 8}),
-        (
-            SHA256D,
-            {"prefix": bytes(76), "encoding": "u32le", "match": "bitcoin", "difficulty": 8, "versions": 4},
+        ("generic", SHA256, {"prefix": b"abc", "difficulty": 8}),
+        ("generic", SHA256, {"prefix": bytes(60), "suffix": bytes(130), "difficulty": 8}),
+        ("generic", SHA256D, HEADER | {"versions": 4}),
+        ("generic", MD5, {"difficulty": 8}),
+        ("generic", SHA512, {"difficulty": 8}),
+        ("generic", SHA3_256, {"difficulty": 8}),
+        ("generic", BLAKE2B, {"prefix": bytes(130), "difficulty": 8}),
+        *(
+            ("armsha", SHA256, {"prefix": bytes(range(size)), "difficulty": 4})
+            for size in (0, 13, 23, 39, 50, 61)
         ),
-        (MD5, {"difficulty": 8}),
-        (SHA512, {"difficulty": 8}),
-        (SHA3_256, {"difficulty": 8}),
-        (BLAKE2B, {"prefix": bytes(130), "difficulty": 8}),
+        ("armsha", SHA256, {"suffix": bytes(range(130)), "match": "leading", "difficulty": 4, "times": 4}),
+        *(("armsha", SHA256D, HEADER | {"versions": count}) for count in (1, 2, 4)),
     ],
-    ids=lambda value: value.name if isinstance(value, HashKernel) else "",
+    ids=lambda value: value.name if isinstance(value, HashKernel) else None,
 )
-def test_neon_finds_what_hashlib_finds(
-    kernel: HashKernel, params: dict[str, object], monkeypatch: pytest.MonkeyPatch, tmp_path: File
+def test_arm_finds_what_hashlib_finds(
+    variant: str,
+    kernel: HashKernel,
+    params: dict[str, object],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: File,
 ) -> None:
     called = []
 
@@ -149,9 +165,18 @@ def test_neon_finds_what_hashlib_finds(
 
     monkeypatch.setattr(compile_cache, "load", load)
     monkeypatch.setattr(hash_search, "FEW", 0)
-    monkeypatch.setenv(VARIABLE, "generic")
+    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["armsha"], VARIANTS["generic"]))
+    monkeypatch.setenv(VARIABLE, variant)
     found = kernel.prepare(params).search(20_000, 22_000, np.zeros(1, np.uint8), 2**40)
     check = kernel.checker(params)
     assert [hit.n for hit in found.hits] == [n for n in range(20_000, 22_000) if check(n) is not None]
     assert found.hits
-    assert called
+    assert {spec.variant.name for spec in called} == {variant}
+
+
+@pytest.mark.skipif(not shutil.which("llvm-mca"), reason="llvm-mca is not installed")
+def test_the_model_runs_and_favours_the_sha_instructions(root):
+    table = subprocess.check_output(
+        [sys.executable, root / "bench/arm_model.py", "--core", "cortex-a55"], text=True
+    )
+    assert float(table.split("|")[-2]) > 1
