@@ -5,10 +5,10 @@ import pytest
 from tests.nodes.test_tracker_room import Room, at, led, submit
 from zlb.core.ids import JobId
 from zlb.core.limits import MS, PEERS_PER_ACK_MAX, SECOND
-from zlb.nodes.tracker import ROSTER_NS
 from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker import queries
+from zlb.protocols.tracker.roster import ROSTER_NS
 from zlb.wire.messages import Goodbye, LoadUpdate
 from zlb.wire.tracker_messages import AskKind, Beat, HeartbeatAck, Heartbeats, Roster, RosterJob
 
@@ -293,7 +293,7 @@ def test_a_peer_that_left_does_not_come_back_with_a_heartbeat_that_was_under_way
     room, leader, (follower, _) = led()
     live(room, follower, "p", ns=2 * SECOND)
     room.beat(follower, "p")  # handed over a while later
-    room.nodes[follower]._timers.set("beats", room.now + SECOND)
+    room.nodes[follower].timers.set("beats", room.now + SECOND)
     room.command(leader, c.Leave(("p",)))
     room.hear(follower, "p", Goodbye("stopped"))
     room.run(2 * SECOND)

@@ -21,7 +21,7 @@ from zlb.core.message import Advert
 from zlb.core.replica import Entry, EntryKind
 from zlb.protocols.tracker.leader_duties import LEASE_NS
 from zlb.protocols.tracker.registration import HEARTBEAT_NS
-from zlb.protocols.worker.worker import KEPT_NS
+from zlb.protocols.worker.lease_reports import KEPT_NS
 from zlb.wire import values
 from zlb.wire.balancing_messages import SentTask, TaskResult
 from zlb.wire.codec import KINDS

@@ -66,3 +66,18 @@ class Core:
         """Return the effects since the last call."""
         out, self._out = self._out, []
         return out
+
+
+class Subcore(Core):
+    """A component of `owner` that writes to the owner's effects, so that those of both stay in one order."""
+
+    def __init__(self, owner: Core) -> None:
+        self._owner = owner
+
+    @property
+    def _out(self) -> list[Effect]:
+        return self._owner._out
+
+    @_out.setter
+    def _out(self, effects: list[Effect]) -> None:
+        self._owner._out = effects

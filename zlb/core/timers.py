@@ -22,13 +22,15 @@ class Timers:
 
     def next(self) -> int:
         """Return the earliest deadline, or `NEVER`."""
-        return min(self._at.values(), default=NEVER)
+        return min(self._at.values()) if self._at else NEVER
 
     def __contains__(self, name: str) -> bool:
         return name in self._at
 
     def due(self, now: int) -> list[str]:
         """Remove and return the names whose deadline has passed, earliest first."""
+        if not self._at:
+            return []
         names = sorted((name for name, at in self._at.items() if at <= now), key=self._at.__getitem__)
         for name in names:
             del self._at[name]

@@ -6,7 +6,6 @@ import random
 from collections.abc import Iterable
 
 from zlb.core.config import NeighboursConfig
-from zlb.core.effects import Effect
 from zlb.core.events import Event, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.message import Message
@@ -29,16 +28,7 @@ class Client(LinkedNode):
         endpoints = tuple(endpoints)
         self.neighbours = Links(me, incarnation, "", "", endpoints, NeighboursConfig(), rng)
         self.tracker_client = TrackerClient(len(endpoints))
-
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.neighbours.deadline(), self.tracker_client.deadline())
-
-    def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.tracker_client.on_tick(now))
-        return self.flush()
+        self.parts = (self.tracker_client,)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:

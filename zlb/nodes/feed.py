@@ -12,11 +12,10 @@ from zlb.core.events import Event, FeedMissing, FeedTaken, NeighbourLost, Neighb
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
-from zlb.core.timers import Timers
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.feeds.pull_sink import FeedSink
 from zlb.protocols.feeds.pull_source import FeedSource
-from zlb.protocols.membership.dial_reasons import Reason
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.feed_messages import FeedFind, FeedPoll, FeedReferral, FeedServer, FeedUnchanged, FeedValue
 
@@ -48,13 +47,9 @@ class FeedNode(LinkedNode):
         self.me, self.incarnation, self.listen, self.tree = me, incarnation, listen, tree
         self.peers = tuple(peers)
         self.neighbours = Links(me, incarnation, listen, "", self.peers, FEED_LINKS, rng)
-        self.timers = Timers()
+        self.parts = (tree,)
         self._dialled: tuple[Endpoint, ...] = ()
         self._announced = 0
-
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.timers.next(), self.neighbours.deadline(), self.tree.deadline())
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the peers. Announce the feed, or ask for its source."""
@@ -68,9 +63,7 @@ class FeedNode(LinkedNode):
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.tree.on_tick(now))
+        self._tick_parts(now)
         for name in self.timers.due(now):
             if name == MISSING and not self.tree.is_attached:
                 self._emit(FeedMissing(self.tree.feed, self._explain_missing()))
@@ -84,7 +77,6 @@ class FeedNode(LinkedNode):
         return self.flush()
 
     def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
-        """See `FeedSource.on_publish`."""
         self._absorb(now, self.tree.on_publish(now, value, published_ns, packed))
         return self.flush()
 

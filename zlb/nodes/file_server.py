@@ -53,11 +53,9 @@ class FileServer(Core):
         return NEVER
 
     def on_start(self, now: int) -> list[Effect]:
-        """Do nothing."""
         return []
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do nothing."""
         return []
 
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
 from zlb.core.config import WIDE_LINKS, BalancingConfig
-from zlb.core.effects import Effect, Emit
-from zlb.core.events import DataFetched, FunctionsAnswered, NeighbourLost, NeighbourUp, TaskEnded
+from zlb.core.effects import Effect
+from zlb.core.events import DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import INTEGERS_MAX, MS
 from zlb.core.message import Message
@@ -62,31 +62,15 @@ class FunctionSubmitter(LinkedNode):
         config = BalancingConfig(suspect_ns=NEVER)  # what may have run is only given up with the link
         self.queue = TaskQueue(me, 0, Policy(self._choose), config, iter(()), rng)
         self._ask = FunctionsAsk(key, python)
-        self._ask_at: dict[NodeId, int] = {}
-        """When to ask a peer again that has not answered."""
         self._lost: set[str] = set()
         self._data = TaskData(rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX)
+        self.parts = (self.queue, self._data)
         self._needs: dict[str, tuple[bytes, ...]] = {}
         """Data that a task has come with."""
         self._users: Counter[bytes] = Counter()
         """The number of tasks that need each data."""
         self._incomplete: dict[bytes, list[TaskEnded]] = {}
         """Tasks whose results are on their way, by the hash of these."""
-
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        ask_at = min(self._ask_at.values(), default=NEVER)
-        return min(self.neighbours.deadline(), self.queue.deadline(), self._data.deadline(), ask_at)
-
-    def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        for node, at in list(self._ask_at.items()):
-            if now >= at:
-                self._ask_node(now, node)
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.queue.on_tick(now))
-        self._absorb(now, self._data.on_tick(now))
-        return self.flush()
 
     def submit(self, now: int, task: Task, data: Mapping[bytes, bytes] = NO_DATA) -> list[Effect]:
         """Give a task to the peer with the most free slots. `data`: the manifests of the data that it needs."""
@@ -112,14 +96,18 @@ class FunctionSubmitter(LinkedNode):
             [index for index, name in enumerate(names) if given[name] / self.slots[name] == least]
         )
 
+    def _on_timer(self, now: int, name: str) -> None:
+        """Each timer is named after a peer that has not answered yet."""
+        self._ask_node(now, NodeId(name))
+
     def _ask_node(self, now: int, node: NodeId) -> None:
-        self._ask_at[node] = now + ASK_AGAIN_NS
+        self.timers.set(node, now + ASK_AGAIN_NS)
         self._send(node, self._ask)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
             case FunctionsAnswer(slots, why):
-                self._ask_at.pop(src, None)
+                self.timers.cancel(src)
                 if slots:
                     self.slots[src] = slots
                     self._absorb(now, self.queue.on_load(now, src, 0))
@@ -134,20 +122,19 @@ class FunctionSubmitter(LinkedNode):
                 effects = self.queue.on_message(now, src, message)
                 self._absorb(now, effects or [])
 
-    def _absorb(self, now: int, effects: list[Effect]) -> None:
-        for effect in effects:
-            event = effect.event if isinstance(effect, Emit) else None
-            if isinstance(event, TaskEnded):
-                self._on_ended(now, event)
-                continue
-            self._out.append(effect)
-            match event:
-                case DataFetched(name, is_here, _, _):
-                    self._on_fetched(now, name, is_here)
-                case NeighbourUp(node) if not self.neighbours.cluster_of(node):
-                    self._ask_node(now, node)
-                case NeighbourLost(node):
-                    self._on_lost(now, node)
+    def _intercept(self, now: int, event: Event) -> bool:
+        if isinstance(event, TaskEnded):
+            self._on_ended(now, event)
+        return isinstance(event, TaskEnded)
+
+    def _on_event(self, now: int, event: Event) -> None:
+        match event:
+            case DataFetched(name, is_here, _, _):
+                self._on_fetched(now, name, is_here)
+            case NeighbourUp(node) if not self.neighbours.cluster_of(node):
+                self._ask_node(now, node)
+            case NeighbourLost(node):
+                self._on_lost(now, node)
 
     def _on_ended(self, now: int, event: TaskEnded) -> None:
         """Report the end of a task, once its results are here."""
@@ -178,7 +165,7 @@ class FunctionSubmitter(LinkedNode):
 
     def _on_lost(self, now: int, node: NodeId) -> None:
         """End the tasks that the node had. They may have run, so they are not given to others."""
-        self._ask_at.pop(node, None)
+        self.timers.cancel(node)
         if self.slots.pop(node, 0):
             had = self.queue.list_given(node)
             self._lost.update(had)

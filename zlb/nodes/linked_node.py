@@ -2,29 +2,46 @@
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode
 from zlb.core.events import Event, Stopped
 from zlb.core.ids import Address, Endpoint, NodeId, RunId
 from zlb.core.message import Message
 from zlb.core.node import Core
+from zlb.core.timers import Timers
 from zlb.core.work import Outcome
 from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 
 
+class TimedCore(Protocol):
+    def deadline(self) -> int: ...
+
+    def on_tick(self, now: int) -> list[Effect]: ...
+
+
 class LinkedNode(Core):
     """Passes messages about links to `neighbours`, and other messages of neighbours to `_on_linked`.
 
-    A node with more parts than its links says what they need: `deadline`, `on_tick`, and `on_start` or `on_stop`.
+    A tick handles the `timers` that are due, then `neighbours`, then the other cores in the order of `parts`.
     """
 
     neighbours: Links
+    parts: tuple[TimedCore, ...] = ()
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.timers = Timers()
 
     def deadline(self) -> int:
-        """Return the time in ns at which a link needs attention."""
-        return self.neighbours.deadline()
+        earliest = min(self.neighbours.deadline(), self.timers.next())
+        for part in self.parts:  # no generator: drivers call this after every step
+            if (at := part.deadline()) < earliest:
+                earliest = at
+        return earliest
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the neighbours that a user has named."""
@@ -32,8 +49,10 @@ class LinkedNode(Core):
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        self._absorb(now, self.neighbours.on_tick(now))
+        for name in self.timers.due(now):
+            self._on_timer(now, name)
+        self._tick_parts(now)
+        self._settle(now)
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
@@ -75,6 +94,14 @@ class LinkedNode(Core):
         """Take the outcome of a run. Nodes that run anything override this."""
         raise AssertionError(f"{type(self).__name__} started no run {run_id}")
 
+    def _tick_parts(self, now: int) -> None:
+        self._absorb(now, self.neighbours.on_tick(now))
+        for part in self.parts:
+            self._absorb(now, part.on_tick(now))
+
+    def _on_timer(self, now: int, name: str) -> None:
+        raise NotImplementedError
+
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         """Handle a message of a neighbour that is not about the link."""
         raise NotImplementedError
@@ -94,9 +121,15 @@ class LinkedNode(Core):
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         """Return the effects of a part with the next `flush`, and handle its events."""
         for effect in effects:
-            self._out.append(effect)
-            if type(effect) is Emit:
+            if type(effect) is not Emit:
+                self._out.append(effect)
+            elif not self._intercept(now, effect.event):
+                self._out.append(effect)
                 self._on_event(now, effect.event)
+
+    def _intercept(self, now: int, event: Event) -> bool:
+        """Return True to keep an event of a part from the driver and from `_on_event`."""
+        return False
 
     def _on_event(self, now: int, event: Event) -> None:
         """Handle an event of one part that concerns another part."""

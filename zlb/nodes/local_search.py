@@ -47,7 +47,6 @@ class LocalSearch(Core):
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
         now = self._leave_out_pauses(now)
         if now >= self._cancel_at:
             self._deliver(now, self.coordinator.on_cancel(now, TIMEOUT))

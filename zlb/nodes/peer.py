@@ -43,7 +43,7 @@ from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
-from zlb.protocols.membership.dial_reasons import Reason
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
@@ -72,7 +72,6 @@ from zlb.wire.function_messages import (
     FunctionsAnswer,
     FunctionsAsk,
 )
-from zlb.wire.function_messages import KERNEL as FUNCTION_KERNEL
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
@@ -144,6 +143,14 @@ class Peer(LinkedNode):
         self.coordinators = AssignedJobs(
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
+        self.parts = (
+            self.worker,
+            self.tasks,
+            self.data,
+            self.coordinators,
+            self.registration,
+            self.tracker_client,
+        )
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids
         self._measuring: RunId | None = None
@@ -157,19 +164,7 @@ class Peer(LinkedNode):
         """When there was something to do last, or we started."""
 
     def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(  # each by name: the simulator asks after every step
-            self._stop_at,
-            self.worker.deadline(),
-            self.tasks.deadline(),
-            self.data.deadline(),
-            self.neighbours.deadline(),
-            self.gossip.deadline(),
-            self.view.deadline(),
-            self.registration.deadline(),
-            self.tracker_client.deadline(),
-            self.coordinators.deadline(),
-        )
+        return min(super().deadline(), self._stop_at, self.gossip.deadline(), self.view.deadline())
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the neighbours, and measure our rate."""
@@ -183,16 +178,9 @@ class Peer(LinkedNode):
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        for part in (
-            self.worker,
-            self.tasks,
-            self.data,
-            self.coordinators,
-            self.registration,
-            self.tracker_client,
-            self.neighbours,
-        ):
+        for name in self.timers.due(now):
+            self._on_timer(now, name)
+        for part in (*self.parts, self.neighbours):
             if now >= part.deadline():
                 self._absorb(now, part.on_tick(now))
                 self._deliver_own(now)  # a coordinator that wakes late would think our worker silent
@@ -454,4 +442,4 @@ class Peer(LinkedNode):
 
 
 def _calls_python(kernel: str) -> bool:
-    return kernel == FUNCTION_KERNEL or kernel.startswith(f"{TASK_FAMILY}:")
+    return kernel == KERNEL or kernel.startswith(f"{TASK_FAMILY}:")

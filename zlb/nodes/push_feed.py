@@ -11,12 +11,11 @@ from zlb.core.events import Event, FeedMissing, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
-from zlb.core.timers import NEVER
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.feeds.pull_source import Update
 from zlb.protocols.feeds.push_server import PushServer
 from zlb.protocols.feeds.push_sink import PushSink
-from zlb.protocols.membership.dial_reasons import Reason
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.feed_messages import (
     FeedPush,
@@ -39,26 +38,15 @@ class PushServerNode(LinkedNode):
     ) -> None:
         super().__init__()
         self.server = server
+        self.parts = (server,)
         self.neighbours = Links(
             server.me, incarnation, server.listen, "", peers, QUIET_LINKS, rng, explore=True
         )
 
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.neighbours.deadline(), self.server.deadline())
-
-    def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.server.on_tick(now))
-        return self.flush()
-
     def on_update(self, now: int, update: Update) -> list[Effect]:
-        """See `PushServer.on_update`."""
         return self.server.on_update(now, update)  # pushes concern no other part
 
     def on_log(self, now: int, rows: Sequence[Subscription], is_complete: bool) -> list[Effect]:
-        """See `PushServer.on_log`."""
         self._absorb(now, self.server.on_log(now, rows, is_complete))
         return self.flush()
 
@@ -87,27 +75,18 @@ class PushSinkNode(LinkedNode):
         self.me, self.sink, self.peers = me, sink, tuple(peers)
         self.neighbours = Links(me, incarnation, "", "", self.peers, QUIET_LINKS, rng)
         self._dialled: tuple[Endpoint, ...] = ()
-        self._missing_at = NEVER
-
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.neighbours.deadline(), self.sink.deadline(), self._missing_at)
+        self.parts = (sink,)
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the servers that our user named."""
-        self._missing_at = now + MISSING_NS
-        self._absorb(now, self.neighbours.on_start(now))
-        return self.flush()
+        self.timers.set("missing", now + MISSING_NS)
+        return super().on_start(now)
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.sink.on_tick(now))
-        if now >= self._missing_at:
-            self._missing_at = NEVER
-            if not self.sink.epoch:
-                where = ", ".join(self.peers)
-                self._emit(FeedMissing(self.sink.feed, f"no server pushes {self.sink.feed} at {where}"))
+        self._tick_parts(now)
+        if "missing" in self.timers.due(now) and not self.sink.epoch:
+            where = ", ".join(self.peers)
+            self._emit(FeedMissing(self.sink.feed, f"no server pushes {self.sink.feed} at {where}"))
         return self.flush()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:

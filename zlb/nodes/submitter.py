@@ -6,13 +6,14 @@ import random
 from collections.abc import Iterable, Mapping
 
 from zlb.core.config import SubmitterConfig
-from zlb.core.effects import Effect, Emit
+from zlb.core.effects import Effect
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     INTERRUPTED,
     SILENT,
     TIMEOUT,
     UNREACHABLE,
+    Event,
     JobEnded,
     NeighbourLost,
     NeighbourRefused,
@@ -21,7 +22,6 @@ from zlb.core.events import (
 )
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.message import Message
-from zlb.core.timers import Timers
 from zlb.core.work import Oracle, SearchJob
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
@@ -55,14 +55,10 @@ class Submitter(LinkedNode):
         self.coordinator = Coordinator(
             me, incarnation, job, oracle, config.coordinator, rng, resumed=resumed, trust=trust
         )
-        self.timers = Timers()
+        self.parts = (self.coordinator,)
         self._denied: set[str] = set()
         """Neighbours that take no jobs from this machine."""
         self._stopped = False
-
-    def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.neighbours.deadline(), self.coordinator.deadline(), self.timers.next())
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the peers, and advertise the job."""
@@ -73,20 +69,15 @@ class Submitter(LinkedNode):
         self._absorb(now, self.coordinator.on_start(now))
         return self.flush()
 
-    def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        for name in self.timers.due(now):
-            if name == UNREACHABLE:
-                self._report_trackers()
-            self._absorb(now, self.coordinator.on_cancel(now, name))
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.coordinator.on_tick(now))
-        return self.flush()
-
     def on_stop(self, now: int) -> list[Effect]:
         """Cancel the job if it has not ended, and leave."""
         self._absorb(now, self.coordinator.on_cancel(now, INTERRUPTED))
         return self.flush()
+
+    def _on_timer(self, now: int, name: str) -> None:
+        if name == UNREACHABLE:
+            self._report_trackers()
+        self._absorb(now, self.coordinator.on_cancel(now, name))
 
     def _report_trackers(self) -> None:
         """Explain why no peer was found: every node that answered is a tracker."""
@@ -105,22 +96,20 @@ class Submitter(LinkedNode):
             if self._denied.issuperset(self.neighbours.linked):
                 self._absorb(now, self.coordinator.on_cancel(now, UNREACHABLE))
 
-    def _absorb(self, now: int, effects: list[Effect]) -> None:
-        """Return the effects of a part with the next `flush`, and handle its events."""
-        for effect in effects:
-            event = effect.event if isinstance(effect, Emit) else None
-            if isinstance(event, NeighbourUp) and self.neighbours.cluster_of(event.node):
-                continue  # a tracker does no work
-            self._out.append(effect)
-            match event:
-                case NeighbourUp(node):
-                    self.timers.cancel(UNREACHABLE)
-                    self._absorb(now, self.coordinator.on_neighbour(now, node))
-                case NeighbourLost(node, reason):
-                    self._absorb(now, self.coordinator.on_lost(now, node, reason == SILENT))
-                case JobEnded() if not self._stopped:
-                    self._stopped = True
-                    # the last advert: nothing to lease any more
-                    self._absorb(now, self.coordinator.on_tick(now))
-                    self._absorb(now, self.neighbours.on_stop(now))
-                    self._emit(Stopped())
+    def _intercept(self, now: int, event: Event) -> bool:
+        """Hide trackers, which do no work."""
+        return isinstance(event, NeighbourUp) and bool(self.neighbours.cluster_of(event.node))
+
+    def _on_event(self, now: int, event: Event) -> None:
+        match event:
+            case NeighbourUp(node):
+                self.timers.cancel(UNREACHABLE)
+                self._absorb(now, self.coordinator.on_neighbour(now, node))
+            case NeighbourLost(node, reason):
+                self._absorb(now, self.coordinator.on_lost(now, node, reason == SILENT))
+            case JobEnded() if not self._stopped:
+                self._stopped = True
+                # the last advert: nothing to lease any more
+                self._absorb(now, self.coordinator.on_tick(now))
+                self._absorb(now, self.neighbours.on_stop(now))
+                self._emit(Stopped())

@@ -7,8 +7,8 @@ from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 
 from zlb.core.config import QUIET_LINKS, BalancingConfig
-from zlb.core.effects import Effect, Emit
-from zlb.core.events import LoadHeard, NeighbourLost, Stopped, TaskEnded
+from zlb.core.effects import Effect
+from zlb.core.events import Event, LoadHeard, NeighbourLost, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import TASKS_PER_MESSAGE_MAX, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.message import Message
@@ -46,6 +46,7 @@ class TaskSubmitter(LinkedNode):
         super().__init__()
         self.neighbours = Links(me, incarnation, "", "", endpoints, QUIET_LINKS, rng, explore)
         self.queue = TaskQueue(me, 0, find_policy(POLICY), BalancingConfig(), iter(()), rng)
+        self.parts = (self.queue,)
         self._tasks = {task.id: task for task in tasks}
         """Tasks without a result, including the backlog."""
         self._backlog = deque(self._tasks.values())
@@ -58,8 +59,7 @@ class TaskSubmitter(LinkedNode):
         self._stopped = False
 
     def deadline(self) -> int:
-        """Return the earliest deadline of all parts, in ns."""
-        return min(self.neighbours.deadline(), self.queue.deadline(), self._give_up_at)
+        return min(super().deadline(), self._give_up_at)
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the peers."""
@@ -69,13 +69,7 @@ class TaskSubmitter(LinkedNode):
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
-        if now >= self._give_up_at:
-            return self.on_stop(now)
-        self._absorb(now, self.neighbours.on_tick(now))
-        self._absorb(now, self.queue.on_tick(now))
-        self._settle(now)
-        return self.flush()
+        return self.on_stop(now) if now >= self._give_up_at else super().on_tick(now)
 
     def on_stop(self, now: int) -> list[Effect]:
         """Leave. Peers then drop the tasks."""
@@ -114,16 +108,15 @@ class TaskSubmitter(LinkedNode):
             self._absorb(now, self.neighbours.on_stop(now))
             self._emit(Stopped())
 
-    def _absorb(self, now: int, effects: list[Effect]) -> None:
-        for effect in effects:
-            event = effect.event if isinstance(effect, Emit) else None
-            if isinstance(event, TaskEnded):
-                self._on_ended(now, event)
-                continue
-            self._out.append(effect)
-            if isinstance(event, NeighbourLost):
-                del self._slots[event.node]
-                self._absorb(now, self.queue.on_lost(now, event.node))
+    def _intercept(self, now: int, event: Event) -> bool:
+        if isinstance(event, TaskEnded):
+            self._on_ended(now, event)
+        return isinstance(event, TaskEnded)
+
+    def _on_event(self, now: int, event: Event) -> None:
+        if isinstance(event, NeighbourLost):
+            del self._slots[event.node]
+            self._absorb(now, self.queue.on_lost(now, event.node))
 
     def _on_ended(self, now: int, event: TaskEnded) -> None:
         """Report a result once. Repeat the task if the result is false."""

@@ -16,7 +16,8 @@ from zlb.core.work import Called, Failed, Hit, Searched, SearchRange, Task
 from zlb.protocols.balancing.outbox import RETRY_NS_MAX
 from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.balancing.policy_names import find_policy
-from zlb.protocols.balancing.task_queue import NEAR_NS_MAX, REMINDER_NS, TaskQueue
+from zlb.protocols.balancing.task_queue import NEAR_NS_MAX, TaskQueue
+from zlb.protocols.balancing.task_table import REMINDER_NS
 from zlb.wire.balancing_messages import (
     TaskResult,
     TasksCancel,

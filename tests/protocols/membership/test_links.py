@@ -19,7 +19,7 @@ from zlb.core.limits import (
 )
 from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
-from zlb.protocols.membership.dial_reasons import Reason
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, LoadUpdate, TaskAck, Welcome

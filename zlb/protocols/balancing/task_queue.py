@@ -27,11 +27,11 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Hit, Outcome, SearchRange, Task
-from zlb.protocols.balancing.held_task import HeldTask
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.protocols.balancing.policy import Move, Policy, Position, Queue
 from zlb.protocols.balancing.task_runs import TaskRuns
+from zlb.protocols.balancing.task_table import HeldTask, TaskTable
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.balancing_messages import (
     SentTask,
@@ -45,8 +45,6 @@ from zlb.wire.balancing_messages import (
 )
 from zlb.wire.messages import Hearsay
 
-REMINDER_NS = 5 * SECOND
-"""A task that was given away and has no result is given again after this time, in case it was forgotten."""
 JITTER = 0.1
 """A part of the period, so that neighbours do not look at each other's queues at the same time."""
 CANCELLED = "cancelled"
@@ -73,21 +71,14 @@ class TaskQueue(Core):
     ) -> None:
         super().__init__()
         self.me, self.slots, self.policy, self.config = me, slots, policy, config
-        self.moved = self.finished = self.refused = 0
-        """Tasks given to others, results of our own slots, tasks that others refused."""
+        self.finished = self.refused = 0
+        """Results of our own slots, and tasks that others refused."""
         self._rng = rng
-        self._held: dict[str, HeldTask] = {}
-        self._held_bytes = 0
-        self._waiting: dict[str, HeldTask] = {}
-        """In the order in which they will run."""
-        self._waiting_ns = 0
         self._runs = TaskRuns(me, slots, run_ids)
-        self._given: dict[str, HeldTask] = {}
-        """The one that was given away longest ago comes first."""
-        self._moves: Outbox[SentTask] = Outbox()
         self._results: Outbox[TaskResult] = Outbox()
         self._cancels: Outbox[str] = Outbox()
         self._view = LoadView(me if slots else None, self.estimate_wait_ns)
+        self._tasks = TaskTable(self, self._view, has_slots=slots > 0)
         self._detector: FailureDetector[NodeId] = FailureDetector(config.suspect_ns, limits.PAUSE_NS)
         """Watches candidates. A silent one may only be slow: others get its tasks, and we keep those that it gave to
         us."""
@@ -100,49 +91,50 @@ class TaskQueue(Core):
     @property
     def is_empty(self) -> bool:
         """Whether no task has to be seen to any more."""
-        return not self._held
+        return not self._tasks.held
 
     @property
     def unfinished(self) -> int:
         """How many tasks wait or run here."""
-        return len(self._waiting) + len(self._runs)
+        return len(self._tasks.waiting) + len(self._runs)
+
+    @property
+    def moved(self) -> int:
+        """How many tasks were given to others."""
+        return self._tasks.moved
 
     def count_given(self) -> Counter[NodeId | None]:
         """Return how many tasks each node has from us."""
-        return Counter(held.to for held in self._given.values())
+        return Counter(held.to for held in self._tasks.given.values())
 
     def list_given(self, node: NodeId) -> list[str]:
         """Return the tasks that `node` has from us."""
-        return [task for task, held in self._given.items() if held.to == node]
+        return [task for task, held in self._tasks.given.items() if held.to == node]
 
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
-        left_ns = self._waiting_ns + self._runs.count_left_ns(now)
+        left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)
         return min(int(self._runs.pace * left_ns / max(1, self.slots)), limits.LOAD_NS_MAX)
 
     def deadline(self) -> int:
         """Return the time in ns at which something has to be repeated, or waiting tasks may move."""
-        reminder_at = NEVER
-        for first in self._given.values():
-            reminder_at = first.since + REMINDER_NS
-            break
-        repeat_at = min(self._moves.retry_at, self._results.retry_at, self._cancels.retry_at)
-        return min(self._move_at, self._detector.deadline(), repeat_at, reminder_at)
+        repeat_at = min(self._tasks.deadline(), self._results.retry_at, self._cancels.retry_at)
+        return min(self._move_at, self._detector.deadline(), repeat_at)
 
     # -- events
 
     def submit(self, now: int, tasks: Sequence[Task]) -> list[Effect]:
         """Add new tasks. Each ends with one `TaskEnded`."""
         for task in tasks:
-            if task.id not in self._held:
-                self._route(now, self._hold(task, None, 0))
+            if task.id not in self._tasks.held:
+                self._route(now, self._tasks.hold(task, None, 0))
         return self._end_step(now)
 
     def cancel(self, now: int, tasks: Sequence[str]) -> list[Effect]:
         """End tasks, wherever they are. Each still has its `TaskEnded`, usually with the error `CANCELLED`."""
         for task in tasks:
-            if task in self._held:
-                self._cancel(self._held[task])
+            if task in self._tasks.held:
+                self._cancel(self._tasks.held[task])
         return self._end_step(now)
 
     def on_load(self, now: int, node: NodeId, load_ns: int) -> list[Effect]:
@@ -170,10 +162,10 @@ class TaskQueue(Core):
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Give the tasks of `node`, which is gone, to others, and end those that it had given to us."""
         self._results.forget(node)
-        for held in [held for held in self._held.values() if held.source == node]:
+        for held in [held for held in self._tasks.held.values() if held.source == node]:
             if held.to is not None:
                 self._cancels.put(held.to, held.task.id, held.task.id)
-            self._forget(held)
+            self._tasks.forget(held)
         self._replace(now, node)
         return self._end_step(now)
 
@@ -186,10 +178,10 @@ class TaskQueue(Core):
 
     def _give_back(self, now: int) -> None:
         given_back: dict[NodeId, list[str]] = {}
-        for held in list(self._held.values()):
+        for held in list(self._tasks.held.values()):
             if held.source is not None and held.to is None:
                 given_back.setdefault(held.source, []).append(held.task.id)
-                self._forget(held)
+                self._tasks.forget(held)
         for source, tasks in given_back.items():
             for first in range(0, len(tasks), limits.TASKS_PER_MESSAGE_MAX):
                 refused = tuple(tasks[first : first + limits.TASKS_PER_MESSAGE_MAX])
@@ -206,7 +198,7 @@ class TaskQueue(Core):
             self._give_back(now)
         for node in self._detector.find_silent(now):
             self._replace(now, node)
-        self._repeat_late(now)
+        self._tasks.repeat_late(now)
         if now >= self._move_at:
             self._move_at = NEVER
             if self.slots == 0:
@@ -230,7 +222,7 @@ class TaskQueue(Core):
                 self._send(src, TasksDoneAck(tuple(result.task for result in results)))
                 for result in results:
                     self._cancels.acknowledge(src, result.task)
-                    held = self._held.get(result.task)
+                    held = self._tasks.held.get(result.task)
                     if held is not None:  # the first result counts, also of a task that was taken back
                         self._finish(held, result)
                 self._view.note_load(now, src, load_ns)
@@ -239,7 +231,7 @@ class TaskQueue(Core):
                     self._results.acknowledge(src, task)
             case TasksCancel(tasks):
                 for task in tasks:
-                    held = self._held.get(task)
+                    held = self._tasks.held.get(task)
                     if held is not None and held.source == src:
                         self._cancel(held)
                     elif not self._results.holds(src, task):
@@ -253,10 +245,10 @@ class TaskQueue(Core):
         held = self._runs.end(now, run_id)
         if held is None:
             return None
-        if self._held.get(held.task.id) is held:  # else nobody needs it any more
+        if self._tasks.held.get(held.task.id) is held:  # else nobody needs it any more
             result = self._runs.read_result(now, held, outcome)
             if result is None:
-                self._wait(held)
+                self._tasks.wait(held)
             else:
                 self.finished += 1
                 self._finish(held, result)
@@ -269,11 +261,11 @@ class TaskQueue(Core):
         taken: list[str] = []
         refused: list[str] = []
         for sent in tasks:
-            held = self._held.get(sent.task)
+            held = self._tasks.held.get(sent.task)
             if held is not None and held.to == src:  # it comes back to where it has been before
-                self._moves.acknowledge(src, sent.task)
-                self._take_back(held)
-                self._wait(held)
+                self._tasks.moves.acknowledge(src, sent.task)
+                self._tasks.take_back(held)
+                self._tasks.wait(held)
                 taken.append(sent.task)
             elif held is not None:
                 (taken if held.source == src else refused).append(sent.task)
@@ -284,9 +276,9 @@ class TaskQueue(Core):
                 search = SearchRange(
                     sent.kernel, sent.params, sent.start, sent.start + sent.count, sent.hits_max
                 )
-                held = self._hold(Task(sent.task, search, sent.cost_ns), src, sent.hops)
+                held = self._tasks.hold(Task(sent.task, search, sent.cost_ns), src, sent.hops)
                 if sent.to != self.me and NodeId(sent.to) in self._view and sent.hops < limits.TASK_HOPS_MAX:
-                    self._give(now, held, NodeId(sent.to))
+                    self._tasks.give(now, held, NodeId(sent.to))
                 else:
                     self._route(now, held)
             else:
@@ -295,13 +287,7 @@ class TaskQueue(Core):
 
     def _is_welcome(self, src: NodeId, sent: SentTask) -> bool:
         """Return whether to take a new task: if there is room, and no other answer to the same offer was accepted."""
-        size = self._held_bytes + len(sent.params)
-        if (
-            self._rests
-            or self.slots == 0
-            or len(self._held) >= limits.TASKS_HELD_MAX
-            or size > limits.TASKS_HELD_BYTES_MAX
-        ):
+        if self._rests or self.slots == 0 or not self._tasks.has_room(sent):
             return False
         if sent.offer:
             if sent.offer != self._offer or self._answered_by not in (None, src):
@@ -310,19 +296,13 @@ class TaskQueue(Core):
         return True
 
     def _on_tasks_moved(self, now: int, src: NodeId, message: TasksMoved) -> None:
-        for task in message.taken:
-            held = self._given.get(task)
-            if self._moves.acknowledge(src, task) is None or held is None or held.to != src:
-                continue
-            self._view.count_sent(src, -held.task.cost_ns)
-            if held.source == src:  # it went back to where it came from, and that node answers for it
-                self._forget(held)
+        self._tasks.on_taken(src, message.taken)
         for task in message.refused:
-            held = self._given.get(task)
+            held = self._tasks.given.get(task)
             if held is not None and held.to == src:
                 self.refused += 1
-                self._take_back(held)
-                self._wait(held)
+                self._tasks.take_back(held)
+                self._tasks.wait(held)
         self._view.note_load(now, src, message.load_ns)
 
     # -- where tasks go
@@ -331,7 +311,7 @@ class TaskQueue(Core):
         """Let the policy choose who gets a new task."""
         route, me = self.policy.route, self._view.my_index
         if route is None or held.hops >= limits.TASK_HOPS_MAX or not self._view.names:
-            self._wait(held)
+            self._tasks.wait(held)
             return
         with_distant = held.hops == 0 and self._view.average(self.estimate_wait_ns(now)) > NEAR_NS_MAX
         candidates = self._view.see_all(now, with_distant)
@@ -339,27 +319,27 @@ class TaskQueue(Core):
         index = route(position, held.task.cost_ns, self._rng)
         if index == me:
             self._view.note_choice(index, 0)
-            self._wait(held)
+            self._tasks.wait(held)
         else:
             to, final = self._view.note_choice(index, held.task.cost_ns)
-            self._give(now, held, to, final=final)
+            self._tasks.give(now, held, to, final=final)
 
     def _replace(self, now: int, node: NodeId) -> None:
         """Give the tasks of `node` to others, and choose it no more until it reports its load."""
         self._detector.forget(node)
         self._view.forget(node)
-        for held in [held for held in self._given.values() if held.to == node]:
+        for held in [held for held in self._tasks.given.values() if held.to == node]:
             if self._cancels.holds(node, held.task.id):
                 self._finish(held, TaskResult(held.task.id, (), 0, CANCELLED, self.me))
             else:
-                self._take_back(held)
+                self._tasks.take_back(held)
                 self._route(now, held)
-        self._moves.forget(node)
+        self._tasks.moves.forget(node)
         self._cancels.forget(node)
 
     def _route_waiting(self, now: int) -> None:
-        for held in list(self._waiting.values()):
-            self._stop_waiting(held)
+        for held in list(self._tasks.waiting.values()):
+            self._tasks.stop_waiting(held)
             self._route(now, held)
 
     def _move_waiting(self, now: int, move: Move) -> None:
@@ -380,60 +360,23 @@ class TaskQueue(Core):
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         """Give waiting tasks to `to`, as the policy says. Those that have moved too often stay."""
         theirs_ns = self._view.see(now, to).wait_ns
-        waiting = [held for held in self._waiting.values() if held.hops < limits.TASK_HOPS_MAX]
+        waiting = [held for held in self._tasks.waiting.values() if held.hops < limits.TASK_HOPS_MAX]
         wait_ns, costs = self.estimate_wait_ns(now), [held.task.cost_ns for held in waiting]
         queue = Queue(wait_ns, costs, self._view.bound_average(wait_ns))
         for index in move.gives(queue, theirs_ns):
-            self._stop_waiting(waiting[index])
-            self._give(now, waiting[index], to, offer)
+            self._tasks.stop_waiting(waiting[index])
+            self._tasks.give(now, waiting[index], to, offer)
 
     def _describe(self, now: int) -> Queue:
         wait_ns = self.estimate_wait_ns(now)
-        costs = [held.task.cost_ns for held in self._waiting.values()]
+        costs = [held.task.cost_ns for held in self._tasks.waiting.values()]
         return Queue(wait_ns, costs, self._view.average(wait_ns))
 
-    # -- from one state to another
-
-    def _hold(self, task: Task, source: NodeId | None, hops: int) -> HeldTask:
-        held = self._held[task.id] = HeldTask(task, source, hops)
-        self._held_bytes += len(task.search.params)
-        return held
-
-    def _wait(self, held: HeldTask) -> None:
-        self._waiting[held.task.id] = held
-        self._waiting_ns += held.task.cost_ns
-
-    def _stop_waiting(self, held: HeldTask) -> None:
-        if self._waiting.pop(held.task.id, None) is not None:
-            self._waiting_ns -= held.task.cost_ns
-
-    def _give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
-        held.to, held.since = to, now
-        self._given[held.task.id] = held
-        self._view.count_sent(to, held.task.cost_ns)
-        self._moves.put(to, held.task.id, held.pack(self.slots > 0, offer, final))
-        self.moved += 1
-
-    def _take_back(self, held: HeldTask) -> None:
-        assert held.to is not None
-        if self._moves.acknowledge(held.to, held.task.id) is not None:
-            self._view.count_sent(held.to, -held.task.cost_ns)
-        held.to = None
-        del self._given[held.task.id]
-
-    def _forget(self, held: HeldTask) -> None:
-        """Remove a task that we are no longer responsible for."""
-        del self._held[held.task.id]
-        self._held_bytes -= len(held.task.search.params)
-        self._stop_waiting(held)
-        if held.to is not None:
-            self._take_back(held)
-        if held.run_id is not None:
-            self._stop(held.run_id)
+    # -- results and cancellation
 
     def _finish(self, held: HeldTask, result: TaskResult) -> None:
         """Send the result to the node that the task came from."""
-        self._forget(held)
+        self._tasks.forget(held)
         if held.source is not None:
             self._results.put(held.source, held.task.id, result)
             return
@@ -447,39 +390,20 @@ class TaskQueue(Core):
         else:
             self._cancels.put(held.to, held.task.id, held.task.id)
 
-    def _repeat_late(self, now: int) -> None:
-        """Send tasks again whose results are late, as their node may have forgotten them.
-
-        Those that it has never confirmed stay here: it takes none, or not from us.
-        """
-        while self._given:
-            held = next(iter(self._given.values()))
-            if now < held.since + REMINDER_NS or held.to is None:
-                return
-            if self._moves.holds(held.to, held.task.id):
-                self._take_back(held)
-                self._wait(held)
-                continue
-            del self._given[held.task.id]
-            self._given[held.task.id] = held
-            held.since = now
-            self._view.count_sent(held.to, held.task.cost_ns)
-            self._moves.put(held.to, held.task.id, held.pack(self.slots > 0))
-
     def _end_step(self, now: int) -> list[Effect]:
         """Start tasks on free slots, and send what is due."""
-        while self._waiting and not self._rests:
-            held = next(iter(self._waiting.values()))
-            if not self._runs.has_room(held, len(self._waiting)):
+        while self._tasks.waiting and not self._rests:
+            held = next(iter(self._tasks.waiting.values()))
+            if not self._runs.has_room(held, len(self._tasks.waiting)):
                 break
-            self._stop_waiting(held)
+            self._tasks.stop_waiting(held)
             self._runs.start(now, held)
-            if not self._waiting and self._move_at != NEVER:
+            if not self._tasks.waiting and self._move_at != NEVER:
                 self._move_at = now  # the last one: do not wait until nothing is left
-        if not self._waiting and self.policy.move is not None:
+        if not self._tasks.waiting and self.policy.move is not None:
             self._runs.take_back()
         self._out += self._runs.flush()
-        for to, tasks in self._moves.take_due(now):
+        for to, tasks in self._tasks.moves.take_due(now):
             self._send(to, TasksMove(tuple(tasks)))
         for to, results in self._results.take_due(now):
             self._send(to, TasksDone(tuple(results), self.estimate_wait_ns(now)))
@@ -490,7 +414,7 @@ class TaskQueue(Core):
 
     def _schedule_move(self, now: int) -> None:
         """Schedule the next `_move_waiting` if waiting tasks may have to move."""
-        may_move = self._waiting or (
+        may_move = self._tasks.waiting or (
             self.slots and self.policy.move is not None and self._view.has_busy_others
         )
         if self._move_at == NEVER and may_move:

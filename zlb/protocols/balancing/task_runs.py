@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from zlb.core.ids import NodeId, RunId
 from zlb.core.node import Core
 from zlb.core.work import Called, Failed, Hit, Outcome, Searched
-from zlb.protocols.balancing.held_task import HeldTask
+from zlb.protocols.balancing.task_table import HeldTask
 from zlb.wire.balancing_messages import TaskResult
 
 PACE_GAIN = 0.1

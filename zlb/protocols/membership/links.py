@@ -1,4 +1,4 @@
-"""Keeps links with other nodes: decides whom to dial, which links to keep, and when to end them.
+"""Keeps links with other nodes: the handshake, which links to keep, and when to end them.
 
 ```
  endpoint:   calling ──WELCOME──► linked ──silence, GOODBYE──► calling, or given up      (HELLO backs off, with jitter)
@@ -22,19 +22,17 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     RESTARTED,
     SILENT,
-    EndpointSilent,
     NameTaken,
     NeighbourLost,
-    NeighbourRefused,
     NeighbourUp,
 )
 from zlb.core.ids import Address, Endpoint, NodeId, is_endpoint
-from zlb.core.limits import EXPLORED_MAX, MS, NEIGHBOURS_TOLD_MAX
+from zlb.core.limits import NEIGHBOURS_TOLD_MAX
 from zlb.core.message import Advert, Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentity, explain_conflict
-from zlb.protocols.membership.dial_reasons import BOUNDS, Reason
+from zlb.protocols.membership.dialler import HELLO_NS_MIN, Dialler, DialState, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.capabilities import (
@@ -48,27 +46,10 @@ from zlb.wire.capabilities import (
 )
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 
-HELLO_NS_MIN = 50 * MS
-"""First wait before HELLO is said again; doubles up to `hello_ns_max`. Shorter: faster start, more noise."""
-EXPLORE_TRIES = 8
-"""HELLOs to an endpoint that another node named, before it is given up: about ten seconds."""
 ABOUT_JOBS = (ErrorCode.NOT_YOURS, ErrorCode.NOT_A_COORDINATOR, ErrorCode.STALE_EPOCH)
 KEEP_ALIVES = 3
 """HELLOs to a tracker, and between nodes of a feed, within one silence: neither side may have anything else to say for
 long. Others get one, so that a link that only its dialler still believes in is mended."""
-
-
-class _Dialled(Struct):
-    """An endpoint that we dial, and why. `node` listens there, once it has answered."""
-
-    reasons: set[Reason]
-    hello_at: int
-    wait_ns: int
-    tries: int = 0
-    """HELLOs since anybody answered."""
-    node: NodeId | None = None
-    refusal: str = ""
-    """Why it refused us, as was last reported."""
 
 
 class _Neighbour(Struct):
@@ -110,17 +91,14 @@ class Links(Core):
         self.me, self.incarnation, self.config = me, incarnation, config
         self.listen, self.publish, self.explore, self.cluster = listen, publish, explore, cluster
         self._rng = rng
-        self._calls: dict[Endpoint, _Dialled] = {}
-        self._hints = tuple(hints)
-        for endpoint in endpoints:
-            self._calls[endpoint] = _Dialled({Reason.NAMED}, NEVER, HELLO_NS_MIN)
+        self._dialler = Dialler(
+            self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
+        )
         self._distance_limit = DistanceLimit(me, incarnation, config.rtt_ns_max)
         self._linked: dict[NodeId, _Neighbour] = {}
         self._detector: FailureDetector[NodeId] = FailureDetector(config.silence_ns, config.pause_ns)
         self._dialable: list[str] | None = None
         """Where others can dial our neighbours; None if that has to be computed again."""
-        self._look_at = NEVER
-        """When links that nobody uses are looked for."""
 
     @property
     def linked(self) -> list[NodeId]:
@@ -128,12 +106,11 @@ class Links(Core):
         return list(self._linked)
 
     def is_linked(self, node: NodeId) -> bool:
-        """Return whether `node` is linked."""
         return node in self._linked
 
     def node_at(self, endpoint: Endpoint) -> NodeId | None:
         """Return the node at an endpoint that we dial; None while there is no link."""
-        call = self._calls.get(endpoint)
+        call = self._dialler.calls.get(endpoint)
         return call.node if call is not None else None
 
     def listen_of(self, node: NodeId) -> str:
@@ -171,75 +148,37 @@ class Links(Core):
 
         Links that no reason is left for are closed once nobody uses them.
         """
-        wanted = dict.fromkeys(one for one in endpoints if is_endpoint(one) and one != self.listen)
-        kept = list(wanted)[: BOUNDS[reason]]
-        for endpoint, call in list(self._calls.items()):
-            if reason in call.reasons and endpoint not in kept:
-                call.reasons.discard(reason)
-                if not call.reasons and call.node is None:
-                    self._give_up(endpoint)
-                elif not self._is_needed(call):
-                    self._look_at = min(self._look_at, now + self.config.unused_ns)
-        for endpoint in kept:
-            self._dial(now, endpoint, reason)
+        self._dialler.keep(now, reason, (endpoint for endpoint in endpoints if endpoint != self.listen))
         return self.flush()
 
     def try_dialling(self, now: int, endpoint: Endpoint) -> list[Effect]:
         """Dial an endpoint where a node may listen, and give up if there is no answer."""
-        self._explore(now, endpoint)
+        self._dialler.try_dialling(now, endpoint)
         return self.flush()
-
-    def _explore(self, now: int, endpoint: Endpoint) -> None:
-        explored = sum(Reason.TOLD in call.reasons for call in self._calls.values())
-        if is_endpoint(endpoint) and explored < self.config.explored_max:
-            self._dial(now, endpoint, Reason.TOLD)
-
-    def _dial(self, now: int, endpoint: Endpoint, reason: Reason) -> None:
-        call = self._calls.get(endpoint)
-        if call is None:
-            call = self._calls[endpoint] = _Dialled({reason}, NEVER, HELLO_NS_MIN)
-            call.node = next((node for node, one in self._linked.items() if one.listen == endpoint), None)
-            if call.node is None:  # else it has dialled us, and is dialled once that link is lost
-                self._say_hello(now, endpoint, call)
-        elif reason not in call.reasons:
-            call.reasons.add(reason)
-            if call.node is None:  # there is news of it: do not wait until the next call is due
-                call.wait_ns, call.tries = HELLO_NS_MIN, 0
-                self._say_hello(now, endpoint, call)
 
     # -- events
 
     def deadline(self) -> int:
         """Return the time in ns at which to send the next HELLO, or to notice the next silence."""
-        at = min(self._detector.deadline(), self._look_at)
-        for call in self._calls.values():
-            if call.hello_at < at:
-                at = call.hello_at
-        return at
+        return min(self._detector.deadline(), self._dialler.deadline())
 
     def on_start(self, now: int) -> list[Effect]:
-        """Dial all endpoints."""
-        for endpoint, call in self._calls.items():
-            self._say_hello(now, endpoint, call)
-        for endpoint in self._hints[:EXPLORED_MAX]:
-            self._dial(now, endpoint, Reason.TOLD)
+        self._dialler.start(now)
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
         """Repeat HELLO where it is due. End links with silent neighbours, and connections that nobody needs."""
         for node in self._detector.find_silent(now):
             self._lose(now, node, SILENT)
-        for endpoint, call in list(self._calls.items()):
+        for endpoint, call in list(self._dialler.calls.items()):
             if now < call.hello_at:
                 continue
             if call.node is not None and self._linked[call.node].route != endpoint:
                 call.hello_at = NEVER
                 self._out.append(HangUp(endpoint))
-            elif call.node is None and call.tries >= EXPLORE_TRIES and call.reasons <= {Reason.TOLD}:
-                self._give_up(endpoint)
             else:
-                self._say_hello(now, endpoint, call)
-        if now >= self._look_at:
+                self._dialler.retry(now, endpoint, call)
+        if now >= self._dialler.cleanup_at:
             self._close_unused(now)
         return self.flush()
 
@@ -262,7 +201,7 @@ class Links(Core):
             self._welcome(connection, message, ())
         elif why := explain_incompatibility(self.me, f"the connecting node {node}", message.software):
             self._send(connection, ErrorReply(ErrorCode.VERSION, why))
-            self._report_refusal(node, ErrorCode.VERSION, why)
+            self._dialler.report_refusal(node, ErrorCode.VERSION, why)
         elif why := explain_conflict(self.cluster, theirs):  # before incarnations: it may be a namesake
             self._refuse_cluster(now, node, connection, message.incarnation, why)
         elif node == self.me:
@@ -284,7 +223,7 @@ class Links(Core):
     def on_welcome(self, now: int, message: Welcome) -> list[Effect]:
         """Link with the listener at the endpoint `message.dialled`, which has accepted us."""
         endpoint, node = Endpoint(message.dialled), NodeId(message.node)
-        call, known = self._calls.get(endpoint), self._linked.get(node)
+        call, known = self._dialler.calls.get(endpoint), self._linked.get(node)
         if call is None:  # given up meanwhile
             pass
         elif why := explain_incompatibility("this node", endpoint, message.software):
@@ -293,7 +232,7 @@ class Links(Core):
             self._refuse_cluster(now, node, endpoint, message.incarnation, why)
         elif node == self.me:  # we dialled ourselves, by another name perhaps
             self._resolve_name_conflict(endpoint, message)
-            self._give_up(endpoint)
+            self._dialler.give_up(endpoint)
         elif known is not None and message.incarnation < known.incarnation:
             self._refuse_older_process(now, node, known)
         else:
@@ -302,16 +241,15 @@ class Links(Core):
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
             is_quiet = message.cluster or self.config.is_quiet
             call.hello_at = now + self.config.silence_ns // (KEEP_ALIVES if is_quiet else 1)
-            if not self._is_needed(call):
-                self._look_at = min(self._look_at, now + self.config.unused_ns)
+            self._dialler.schedule_cleanup(now, call)
             route = self._linked[node].route
             if route != endpoint:  # one connection is enough; what is under way over this one still arrives
                 call.hello_at = now + self.config.hello_ns_max
                 if is_endpoint(route):  # the listener answers over the connection that said HELLO last
-                    self._calls[Endpoint(route)].hello_at = now
+                    self._dialler.calls[Endpoint(route)].hello_at = now
             if self.explore:
                 for mentioned in message.neighbours:
-                    self._explore(now, Endpoint(mentioned))
+                    self._dialler.try_dialling(now, Endpoint(mentioned))
         return self.flush()
 
     def on_probed(self, now: int, where: Address, answer: Welcome) -> list[Effect]:
@@ -336,7 +274,7 @@ class Links(Core):
 
     def on_refused(self, now: int, where: Address, message: ErrorReply) -> list[Effect]:
         """Handle a refusal by the listener at the endpoint `where`, or by that node. Go on dialling it slowly."""
-        call = self._calls.get(Endpoint(where))
+        call = self._dialler.calls.get(Endpoint(where))
         if message.detail == FIRST_RELEASE_REFUSAL:
             message = ErrorReply(
                 ErrorCode.VERSION, explain_incompatibility("this node", where, FIRST_RELEASE)
@@ -348,7 +286,7 @@ class Links(Core):
         elif message.code in ABOUT_JOBS:  # they happen when jobs change hands, and mend themselves
             pass
         else:
-            self._report_refusal(where, message.code, message.detail)
+            self._dialler.report_refusal(where, message.code, message.detail)
             if message.code == ErrorCode.WRONG_CLUSTER and where in self._linked:
                 self._lose(now, NodeId(where), message.detail)
             if call is not None:
@@ -361,73 +299,52 @@ class Links(Core):
             self._send(node, Goodbye("stopped"))
             self._detector.forget(node)
         self._linked.clear()
-        self._calls.clear()
-        self._look_at = NEVER
+        self._dialler.calls.clear()
+        self._dialler.cleanup_at = NEVER
         return self.flush()
 
-    # -- calling
+    # -- dialling
 
-    def _say_hello(self, now: int, endpoint: Endpoint, call: _Dialled) -> None:
-        longest_ns = self.config.hello_ns_max
-        if call.node is None and call.tries and call.wait_ns >= longest_ns:
-            self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
+    def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
         hello = Hello(*mine, *self.cluster, CURRENT)
-        if call.node is not None or self._distance_limit.admits(now, endpoint, hello):
+        if is_linked or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
-        call.hello_at = now + call.wait_ns + self._rng.randrange(call.wait_ns)
-        if call.wait_ns < longest_ns <= 2 * call.wait_ns and Reason.NAMED in call.reasons:
-            self._emit(EndpointSilent(endpoint))
-        call.wait_ns = min(2 * call.wait_ns, longest_ns)
-        call.tries += 1
+
+    def _find_listener(self, endpoint: Endpoint) -> NodeId | None:
+        return next((node for node, neighbour in self._linked.items() if neighbour.listen == endpoint), None)
 
     def _call_again(self, now: int, where: Address) -> None:
         """Repeat HELLO soon, as the node has forgotten us or was restarted. If it had dialled us, dial it now."""
         soon = now + HELLO_NS_MIN
         neighbour = self._linked.get(NodeId(where))
-        call = self._calls.get(Endpoint(where if neighbour is None else neighbour.route))
+        call = self._dialler.calls.get(Endpoint(where if neighbour is None else neighbour.route))
         if call is None and neighbour is not None and is_endpoint(neighbour.listen):
-            new = _Dialled({Reason.TOLD}, soon, HELLO_NS_MIN)
-            call = self._calls.setdefault(Endpoint(neighbour.listen), new)
+            new = DialState({Reason.TOLD}, soon, HELLO_NS_MIN)
+            call = self._dialler.calls.setdefault(Endpoint(neighbour.listen), new)
             call.node = None  # else the next call would only close our second connection with it
         if call is not None:
             call.hello_at = min(call.hello_at, soon)
 
-    def _give_up(self, endpoint: Endpoint) -> None:
-        del self._calls[endpoint]
-        self._out.append(HangUp(endpoint))
-
-    def _report_refusal(self, where: Address, code: int, why: str) -> None:
-        """Emit an event; the same one about an endpoint only once."""
-        call = self._calls.get(Endpoint(where))
-        if call is None or why != call.refusal:
-            self._emit(NeighbourRefused(where, code, why))
-        if call is not None:
-            call.refusal = why
-
     def _close_unused(self, now: int) -> None:
         """End links with nodes that we had a reason to dial and have no longer, unless they still use the link."""
-        self._look_at = NEVER
-        for endpoint, call in list(self._calls.items()):
-            if call.node is None or self._is_needed(call):
+        self._dialler.cleanup_at = NEVER
+        for endpoint, call in list(self._dialler.calls.items()):
+            if call.node is None or self._dialler.is_needed(call):
                 continue
             unused_at = self._linked[call.node].used_at + self.config.unused_ns
             if now < unused_at:
-                self._look_at = min(self._look_at, unused_at)
+                self._dialler.cleanup_at = min(self._dialler.cleanup_at, unused_at)
             elif self._linked[call.node].route == endpoint:
                 self._send(call.node, Goodbye("not needed any more"))
                 self._lose(now, call.node, "not needed any more")
 
-    def _is_needed(self, call: _Dialled) -> bool:
-        """Return whether to keep a link that nobody uses."""
-        return bool(call.reasons if self.explore else call.reasons - {Reason.TOLD})
-
     # -- links
 
-    def _welcome(self, connection: Address, hello: Hello, told: tuple[str, ...]) -> None:
+    def _welcome(self, connection: Address, hello: Hello, mentions: tuple[str, ...]) -> None:
         mine = self.me, self.incarnation, hello.dialled, self.listen, self.publish
-        self._send(connection, Welcome(*mine, told, *self.cluster, CURRENT))
+        self._send(connection, Welcome(*mine, mentions, *self.cluster, CURRENT))
 
     def _attach(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
         """Have the driver send to `node` over `connection`, unless the present one is to stay."""
@@ -475,11 +392,7 @@ class Links(Core):
         if reason != RESTARTED:  # else its new process is linked already
             self._out.append(HangUp(node))
         self._emit(NeighbourLost(node, reason))
-        for endpoint, call in [pair for pair in self._calls.items() if pair[1].node == node]:
-            call.node, call.tries, call.wait_ns = None, 0, HELLO_NS_MIN
-            call.hello_at = now + call.wait_ns
-            if not call.reasons and reason != RESTARTED:
-                self._give_up(endpoint)
+        self._dialler.on_lost(now, node, reason)
 
     def _choose_mentions(self, asker: str) -> tuple[str, ...]:
         """Return some neighbours that others can dial, without the one that asks; different ones each time."""
@@ -495,7 +408,7 @@ class Links(Core):
     ) -> None:
         """End the link with a tracker of another cluster, now that both clusters are known."""
         self._send(connection, ErrorReply(ErrorCode.WRONG_CLUSTER, why))
-        self._report_refusal(connection, ErrorCode.WRONG_CLUSTER, why)
+        self._dialler.report_refusal(connection, ErrorCode.WRONG_CLUSTER, why)
         if node in self._linked and self._linked[node].incarnation == incarnation:  # else it is a namesake
             self._lose(now, node, why)
 

@@ -6,13 +6,14 @@ import random
 
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect
-from zlb.core.events import CommandApplied, ReadConfirmed, RoleChanged
+from zlb.core.events import RoleChanged
 from zlb.core.ids import NodeId
 from zlb.core.limits import ENTRY_BYTES_MAX, REPLICAS_MAX, TERMS_AHEAD_MAX
 from zlb.core.message import Message
 from zlb.core.node import Core
-from zlb.core.replica import Append, Configuration, EntryKind, Index, Saved, Snapshot, Term, Vote
+from zlb.core.replica import Append, Configuration, Index, Saved, Term, Vote
 from zlb.core.timers import Timers
+from zlb.protocols.raft.applier import COMMAND, LogApplier
 from zlb.protocols.raft.follower import SnapshotReceiver, accept, well_formed
 from zlb.protocols.raft.leader import Leader, PendingRead
 from zlb.protocols.raft.log import Log, pack_configuration
@@ -29,8 +30,6 @@ from zlb.wire.raft_messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-
-COMMAND = EntryKind.COMMAND  # a member of an `IntEnum` is slow to look up
 
 
 class Replica(Core):
@@ -57,20 +56,12 @@ class Replica(Core):
         self.known_leader: NodeId | None = None
         self.leader: Leader | None = None
         """Only while we lead."""
-        self.committed: Index = 0
-        if saved.snapshot is not None:
-            machine.restore(saved.snapshot.data)
-            self.committed = saved.snapshot.last_index
+        self._applier = LogApplier(self, self.log, machine, config)
         self._rng = rng
         self._timers = Timers()
         self._votes: set[NodeId] = set()
         self._heard_at: int | None = None
         self._receiver = SnapshotReceiver()
-        self._applied_bytes = 0
-        self._applied_at = 0 if saved.snapshot is None else saved.snapshot.last_time_ns
-        """Log time of the last entry applied."""
-        self._tokens: list[tuple[Index, int]] = []
-        """Reads of ours whose index is known but not applied yet."""
 
     # -- the outside
 
@@ -131,8 +122,7 @@ class Replica(Core):
             case ReadIndex(token):
                 self._read(now, src, token)
             case ReadIndexReply(token, index):
-                self._tokens.append((index, token))
-                self._answer_reads()
+                self._applier.await_index(index, token)
         return self.flush()
 
     def propose(self, now: int, command: bytes) -> tuple[Index, Term] | Refusal:
@@ -191,8 +181,12 @@ class Replica(Core):
 
     def cut(self, trim_to: Index = 0) -> list[Effect]:
         """Replace all applied entries, at least one, by a snapshot. None up to `trim_to` is kept for slow followers."""
-        self._cut(trim_to)
+        self._applier.cut(trim_to)
         return self.flush()
+
+    @property
+    def committed(self) -> Index:
+        return self._applier.committed
 
     @property
     def configuration(self) -> Configuration:
@@ -332,27 +326,8 @@ class Replica(Core):
         if install.last_index > self.committed:
             received, data = self._receiver.add(install)
             if data is not None:
-                self._install(install, data)
+                self._applier.install(install, data)
         self._send(src, InstallSnapshotReply(self.term, install.last_index, received, install.round))
-
-    def _install(self, install: InstallSnapshot, data: bytes) -> None:
-        """Install a leader's snapshot. The log after it stays if it continues it (§5.3)."""
-        replaces_log = self.log.term_at(install.last_index) != install.last_term
-        snapshot = Snapshot(
-            install.last_index,
-            install.last_term,
-            install.last_time_ns,
-            Configuration(tuple(map(NodeId, install.voters)), tuple(map(NodeId, install.learners))),
-            data,
-            install.last_index,
-            replaces_log,
-        )
-        self.log.take(snapshot)
-        self._persist(snapshot)
-        self.machine.restore(data)
-        self.committed = install.last_index
-        self._applied_bytes, self._applied_at = 0, install.last_time_ns
-        self._answer_reads()
 
     def _hear(self, now: int, leader: NodeId, term: Term) -> None:
         """Note that the leader of `term`, which is not below ours, is alive."""
@@ -433,19 +408,9 @@ class Replica(Core):
 
     def _confirm(self, asker: NodeId, token: int, index: Index) -> None:
         if asker == self.me:
-            self._tokens.append((index, token))
-            self._answer_reads()
+            self._applier.await_index(index, token)
         else:
             self._send(asker, ReadIndexReply(token, index))
-
-    def _answer_reads(self) -> None:
-        waiting = []
-        for index, token in self._tokens:
-            if index <= self.committed:
-                self._emit(ReadConfirmed(token))
-            else:
-                waiting.append((index, token))
-        self._tokens = waiting
 
     # -- applying (§3.5, §5)
 
@@ -453,17 +418,9 @@ class Replica(Core):
         """Apply committed entries up to `index`."""
         if index <= self.committed:
             return
-        for at, entry in enumerate(self.log.entries(self.committed + 1, index), self.committed + 1):
-            self.committed = at
-            self._applied_bytes += len(entry.data)
-            self._applied_at = entry.time_ns
-            if entry.kind is COMMAND:
-                result = self.machine.apply(entry.time_ns, entry.data)
-                self._emit(CommandApplied(at, entry.term, result))
+        self._applier.apply(index)
         if self.leader is not None:
             self.leader.committed = self.committed
-        self._answer_reads()
-        self._compact_if_long()
         self._leave_if_removed(now)
 
     def _leave_if_removed(self, now: int) -> None:
@@ -472,28 +429,3 @@ class Replica(Core):
         if self.leader is not None and at <= self.committed and self.me not in configuration.voters:
             self.leader.broadcast()  # so that the others learn of the commit
             self._become_follower(now, self.term, None)
-
-    def _compact_if_long(self) -> None:
-        """Replace applied entries by a snapshot if they have grown larger than the last snapshot (§5.1)."""
-        last = self.log.snapshot
-        at, size = (0, 0) if last is None else (last.last_index, len(last.data))
-        grown = self.committed - at >= self.config.snapshot_entries
-        if (grown or self._applied_bytes >= self.config.snapshot_bytes) and self._applied_bytes >= size:
-            self._cut()
-
-    def _cut(self, trim_to: Index = 0) -> None:
-        term = self.log.term_at(self.committed)
-        assert term is not None
-        trimmed = max(trim_to, self.log.first - 1, self.committed - self.config.trailing_entries)
-        snapshot = Snapshot(
-            self.committed,
-            term,
-            self._applied_at,
-            self.log.configuration_at(self.committed),
-            self.machine.snapshot(),
-            trimmed,
-            False,
-        )
-        self.log.take(snapshot)
-        self._persist(snapshot)
-        self._applied_bytes = 0

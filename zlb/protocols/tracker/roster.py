@@ -1,14 +1,34 @@
-"""Selects what a tracker tells peers: the roster of trackers and jobs, and where some other peers listen."""
+"""A tracker's service to peers: it takes their heartbeats, and sends them the roster of trackers and jobs."""
 
 from __future__ import annotations
 
 import random
 
+from zlb.core.endpoints import is_wildcard
 from zlb.core.ids import NodeId
 from zlb.core.limits import PEERS_PER_ACK_MAX, SECOND
+from zlb.core.node import Core, Subcore
+from zlb.core.timers import Timers
+from zlb.protocols.membership.links import Links
+from zlb.protocols.raft.replica import Replica
+from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
-from zlb.wire.tracker_messages import Roster, RosterJob
+from zlb.wire.tracker_messages import (
+    Beat,
+    Heartbeat,
+    HeartbeatAck,
+    Heartbeats,
+    Roster,
+    RosterJob,
+)
 
+BEATS_NS = SECOND // 5
+"""The time between two bundles of heartbeats for the leader. Longer: fewer messages, later news."""
+ROSTER_NS = SECOND // 20
+"""Changes within this time share a roster."""
+ROSTERS_PER_PERIOD = 64
+"""Rosters that a tracker sends on average in `ROSTER_NS`, if changes go on: 1,280 a second. In a larger grid more
+changes share a roster, but the first one after a pause is told as soon as in a small one."""
 REFRESH_NS = SECOND
 """The time between two passes over all peers: ten thousand take a millisecond."""
 
@@ -42,3 +62,53 @@ class EndpointSampler:
         start = int(count * self._rng.random())  # a sample would double the time that a heartbeat takes
         some = self._endpoints[start : start + PEERS_PER_ACK_MAX]
         return (*some, *self._endpoints[: PEERS_PER_ACK_MAX - len(some)])
+
+
+class RosterService(Subcore):
+    """Sets the `timers` "beats" and "roster", at which the owner calls `forward_heartbeats` and `broadcast`."""
+
+    def __init__(
+        self, owner: Core, neighbours: Links, replica: Replica, registry: Registry, timers: Timers
+    ) -> None:
+        super().__init__(owner)
+        self.neighbours, self.replica, self.registry, self.timers = neighbours, replica, registry, timers
+        self._sampler = EndpointSampler(registry, random.Random(replica.me))
+        self._beats: dict[NodeId, Beat] = {}
+        """Heartbeats for the leader."""
+        self._peers: dict[NodeId, None] = {}
+        """Peers that send their heartbeats here."""
+        self._roster_from = 0
+        """Before that no roster is sent to all."""
+
+    def on_heartbeat(self, now: int, src: NodeId, heartbeat: Heartbeat, duties: LeaderDuties | None) -> None:
+        # A peer that listens on all addresses has named a dialable one in its HELLO.
+        listen = self.neighbours.listen_of(src) if is_wildcard(heartbeat.listen) else heartbeat.listen
+        beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots)
+        self._peers[src] = None
+        if duties is not None:
+            duties.on_beat(now, beat)
+        else:
+            if not self._beats:
+                self.timers.set("beats", now + BEATS_NS)
+            self._beats[src] = beat
+        if heartbeat.version != self.registry.version:
+            self._send(src, make_roster(self.registry))
+        if self.replica.known_leader is not None:  # else nobody hears of it, and it had better go elsewhere
+            self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
+
+    def forward_heartbeats(self) -> None:
+        beats, self._beats = tuple(self._beats.values()), {}
+        if self.replica.known_leader not in (None, self.replica.me):
+            self._send(NodeId(str(self.replica.known_leader)), Heartbeats(beats))
+
+    def broadcast(self, now: int) -> None:
+        self._roster_from = now + ROSTER_NS * len(self._peers) // ROSTERS_PER_PERIOD
+        self._multicast(tuple(self._peers), make_roster(self.registry))
+
+    def schedule_broadcast(self, now: int) -> None:
+        if "roster" not in self.timers:
+            self.timers.set("roster", max(now + ROSTER_NS, self._roster_from))
+
+    def on_lost(self, node: NodeId) -> None:
+        self._peers.pop(node, None)
+        self._beats.pop(node, None)

@@ -27,6 +27,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Outcome, cannot_check
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease
+from zlb.protocols.worker.lease_reports import LeaseReporter
 from zlb.protocols.worker.lease_requests import RETRY_NS_MIN, LeaseRequester
 from zlb.protocols.worker.run_queue import RunQueue
 from zlb.protocols.worker.subleasing import Subleasing
@@ -43,10 +44,6 @@ from zlb.wire.messages import (
 
 BATCH_NS = 20 * MS
 """How long a finished lease without hits waits for others to share its report, while there is more to hash."""
-RETRY_NS_MAX = 2 * SECOND
-"""Longest wait for an answer to a request or report before it is sent again."""
-KEPT_NS = 10 * SECOND
-"""A report that has arrived and is not said to be kept is repeated after this time: the word may have been lost."""
 ORPHAN_NS = 10 * SECOND
 """How long a job is kept whose parent in the tree is gone, until somebody else passes it on."""
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
@@ -84,6 +81,7 @@ class Worker(Core):
         self._requester = LeaseRequester(
             incarnation, config, self.rates, self._sequence, self.subleasing.count_slots
         )
+        self._reporter = LeaseReporter(self, self._sequence, self._requester, self.subleasing)
         self._ask_at = NEVER
         self._patience_ns = config.silence_ns + ORPHAN_NS
         """How long to wait for another parent after the last advert of a silent one."""
@@ -155,13 +153,8 @@ class Worker(Core):
                 continue
             if now >= job.report_at:
                 self._report(now, job)
-            for again in (job.request, *job.reports.values()):
-                if again is not None and now >= again.resend_at:
-                    longest = KEPT_NS if again.arrived else RETRY_NS_MAX
-                    again.wait_ns = min(2 * again.wait_ns, longest)
-                    again.resend_at = now + again.wait_ns
-                    self._send(job.coordinator, again.message)
-                    self._ask_at = now
+            if self._reporter.resend_due(now, job):
+                self._ask_at = now
         self.subleasing.on_tick(now)
         self._collect_effects()
         if now >= self._ask_at:
@@ -225,9 +218,8 @@ class Worker(Core):
         job = self._find_job(now, src, message.job)
         if job is None or job.request is None or job.request.message.sequence != message.sequence:
             return self.flush()
-        if message.spec is not None and self.knows_kernel(
-            message.spec.kernel
-        ):  # it may differ from the advert
+        # The kernel may differ from the advertised one.
+        if message.spec is not None and self.knows_kernel(message.spec.kernel):
             job.spec = message.spec
         if job.spec is None:  # a faulty coordinator: ask once more
             return self.flush()
@@ -239,7 +231,7 @@ class Worker(Core):
             if lease.samples_expected > SAMPLES_MAX:
                 lease.todo.clear()
                 lease.error = "more samples are asked for than a report holds"
-                self._schedule_report(now, job)
+                self._reporter.schedule(now, job)
             else:
                 self._queue.queue.append((job, lease))
         if message.leases:
@@ -266,7 +258,7 @@ class Worker(Core):
         if job is None:
             return None
         if isinstance(message, TaskReport):
-            self._schedule_report(now + BATCH_NS, job)
+            self._reporter.schedule(now + BATCH_NS, job)
             self._start_runs()
         elif job.unleased:
             self._ask_at = now
@@ -292,7 +284,7 @@ class Worker(Core):
         """Stop repeating a report that has arrived, and forget it once it is kept."""
         job = self._find_job(now, src, message.job)
         if job is not None:
-            self._handle_ack(now, job, message.sequence, message.kept)
+            self._reporter.on_ack(now, job, message.sequence, message.kept)
             self._start_runs()
             self._collect_effects()
         return self.flush()
@@ -306,7 +298,7 @@ class Worker(Core):
             if not lease.todo:
                 self._queue.remove(lease)
             job.beat_at = now  # an answer is due, even if nothing is given back
-            self._schedule_report(now, job)
+            self._reporter.schedule(now, job)
         return self.flush()
 
     def on_task_cancel(self, now: int, src: NodeId, message: TaskCancel) -> list[Effect]:
@@ -361,11 +353,11 @@ class Worker(Core):
         self._start_runs()
         leases = [part.lease for part in run.parts if job.leases.get(part.lease.id) is part.lease]
         if any(part.lease.orphaned for part in run.parts) and job.orphans:
-            self._schedule_report(now, job)
+            self._reporter.schedule(now, job)
         hit = any(lease.pieces and lease.pieces[-1].hits for lease in leases)
         if hit or any(lease.finished for lease in leases):
             urgent = hit or not self._queue.queue or any(lease.error for lease in leases)
-            self._schedule_report(now if urgent else now + BATCH_NS, job)
+            self._reporter.schedule(now if urgent else now + BATCH_NS, job)
             if self._requester.is_worth_asking(self._queue.unfinished):
                 self._ask_at = now
         return self.flush()
@@ -400,28 +392,6 @@ class Worker(Core):
             job.heard_at = now
         return job
 
-    def _handle_ack(self, now: int, job: HeldJob, sequence: int, kept: bool) -> None:
-        was_full = job.unacknowledged >= limits.REPORTS_UNACKED_MAX
-        report = job.reports.get(sequence)
-        if report is None:
-            return
-        known, report.arrived = report.arrived, True
-        if kept:
-            del job.reports[sequence]
-            self.subleasing.on_kept(job, report.receipts)
-        else:
-            report.resend_at = now + KEPT_NS
-            report.wait_ns = KEPT_NS // 2  # doubled when it is sent again
-        if known:
-            return
-        for later, waiting in job.reports.items():
-            if later > sequence and not waiting.arrived:  # under way: links are in order
-                waiting.resend_at = max(waiting.resend_at, now + waiting.wait_ns)
-        if job.acknowledge(report.message) or (was_full and (job.unreported or job.orphans)):
-            self._schedule_report(now, job)
-        elif job.report_at == NEVER and job.leases:
-            job.report_at = job.beat_at
-
     def _request_leases(self, now: int) -> None:
         """Ask for leases. First report those that have ended, since the coordinator counts what we hold."""
         for job, want in self._requester.choose_jobs(self._jobs.values()):
@@ -430,32 +400,12 @@ class Worker(Core):
             self._requester.ask(now, job, want)
         self._collect_effects()
 
-    def _schedule_report(self, at: int, job: HeldJob) -> None:
-        if job.unacknowledged < limits.REPORTS_UNACKED_MAX:
-            job.report_at = min(job.report_at, at)
-
     def _report(self, now: int, job: HeldJob) -> None:
-        """Report what is new, and that we are alive, unless too many reports are unacknowledged."""
-        job.report_at = NEVER
-        if not (job.leases or job.orphans) or job.unacknowledged >= limits.REPORTS_UNACKED_MAX:
-            return
-        everything = now >= job.beat_at
-        if everything:
-            job.beat_at = now + self.config.report_ns
-        if job.orphans:
+        if job.orphans and job.unacknowledged < limits.REPORTS_UNACKED_MAX:
             self._ask_at = now  # once they are reported
-        parts, receipts = job.take_parts(everything)
-        if not parts:
-            job.report_at = job.beat_at
-            return
-        number = next(self._sequence)
-        report = TaskReport(job.id, self.incarnation, number, parts, job.epoch)
-        job.reports[number] = waiting = self._requester.send_until_answered(now, job, report)
-        waiting.receipts = receipts
-        self._collect_effects()
-        if job.leases or job.orphans:
-            job.report_at = now if job.unreported or job.orphans else job.beat_at
-        self._start_runs()
+        if self._reporter.send(now, job):
+            self._collect_effects()
+            self._start_runs()
 
     def _start_runs(self) -> None:
         self._queue.start()
@@ -467,7 +417,7 @@ class Worker(Core):
             for lease in job.leases.values():
                 lease.todo.clear()
                 self._queue.remove(lease)
-            self._schedule_report(now, job)
+            self._reporter.schedule(now, job)
 
     def _handle_silence(self, job: HeldJob, why: str) -> None:
         """Drop a job whose coordinator is gone, unless a tracker or another peer can name a new one."""

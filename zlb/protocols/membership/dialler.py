@@ -1,0 +1,183 @@
+"""The endpoints that a node dials: why, how many for each reason, and with what backoff."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from zlb.core import limits
+from zlb.core.config import NeighboursConfig
+from zlb.core.effects import HangUp
+from zlb.core.events import (
+    RESTARTED,
+    EndpointSilent,
+    NeighbourRefused,
+)
+from zlb.core.ids import Address, Endpoint, NodeId, is_endpoint
+from zlb.core.limits import EXPLORED_MAX, MS
+from zlb.core.node import Core, Subcore
+from zlb.core.timers import NEVER
+
+HELLO_NS_MIN = 50 * MS
+"""First wait before HELLO is said again; doubles up to `hello_ns_max`. Shorter: faster start, more noise."""
+EXPLORE_TRIES = 8
+"""HELLOs to an endpoint that another node named, before it is given up: about ten seconds."""
+
+
+class Reason(Enum):
+    """Why an endpoint is dialled. Each reason has a bound of its own, so that none can starve another."""
+
+    NAMED = auto()
+    """Our user named it: it is called for ever."""
+    TRACKER = auto()
+    """A member of the tracker listens there, as the roster says."""
+    COORDINATOR = auto()
+    """Somebody coordinates a job there that we may work for."""
+    FEED = auto()
+    """It serves a feed that we follow, or may have a place for us in the feed's tree."""
+    VIEW = auto()
+    """A peer listens there that belongs to our partial view of the grid."""
+    TOLD = auto()
+    """A neighbour mentioned it: it is given up if nobody answers."""
+
+
+BOUNDS = {
+    Reason.TRACKER: limits.REPLICAS_MAX,
+    Reason.COORDINATOR: limits.COORDINATORS_DIALLED_MAX,
+    Reason.FEED: limits.FEED_LINKS_MAX,
+    Reason.VIEW: limits.PEERS_DIALLED_MAX,
+    Reason.TOLD: limits.EXPLORED_MAX,
+}
+
+
+class DialState(Struct):
+    """An endpoint that we dial, and why. `node` listens there, once it has answered."""
+
+    reasons: set[Reason]
+    hello_at: int
+    wait_ns: int
+    tries: int = 0
+    """HELLOs since anybody answered."""
+    node: NodeId | None = None
+    refusal: str = ""
+    """Why it refused us, as was last reported."""
+
+
+class Dialler(Subcore):
+    """Decides when `Links` sends HELLO to an endpoint, and when the endpoint is given up.
+
+    `send_hello` gets the time, the endpoint and whether it is linked already. `find_listener` returns the neighbour
+    that listens at an endpoint.
+    """
+
+    def __init__(
+        self,
+        owner: Core,
+        endpoints: Iterable[Endpoint],
+        hints: Iterable[Endpoint],
+        explore: bool,
+        config: NeighboursConfig,
+        rng: random.Random,
+        send_hello: Callable[[int, Endpoint, bool], None],
+        find_listener: Callable[[Endpoint], NodeId | None],
+    ) -> None:
+        super().__init__(owner)
+        self.explore, self.config, self._rng = explore, config, rng
+        self._send_hello, self._find_listener = send_hello, find_listener
+        self.calls: dict[Endpoint, DialState] = {}
+        self._hints = tuple(hints)
+        for endpoint in endpoints:
+            self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
+        self.cleanup_at = NEVER
+        """When links that nobody uses are looked for."""
+
+    def deadline(self) -> int:
+        at = self.cleanup_at
+        for call in self.calls.values():
+            if call.hello_at < at:
+                at = call.hello_at
+        return at
+
+    def start(self, now: int) -> None:
+        for endpoint, call in self.calls.items():
+            self._say_hello(now, endpoint, call)
+        for endpoint in self._hints[:EXPLORED_MAX]:
+            self._dial(now, endpoint, Reason.TOLD)
+
+    def keep(self, now: int, reason: Reason, endpoints: Iterable[Endpoint]) -> None:
+        wanted = dict.fromkeys(filter(is_endpoint, endpoints))
+        kept = list(wanted)[: BOUNDS[reason]]
+        for endpoint, call in list(self.calls.items()):
+            if reason in call.reasons and endpoint not in kept:
+                call.reasons.discard(reason)
+                if not call.reasons and call.node is None:
+                    self.give_up(endpoint)
+                else:
+                    self.schedule_cleanup(now, call)
+        for endpoint in kept:
+            self._dial(now, endpoint, reason)
+
+    def schedule_cleanup(self, now: int, call: DialState) -> None:
+        if not self.is_needed(call):
+            self.cleanup_at = min(self.cleanup_at, now + self.config.unused_ns)
+
+    def retry(self, now: int, endpoint: Endpoint, call: DialState) -> None:
+        if call.node is None and call.tries >= EXPLORE_TRIES and call.reasons <= {Reason.TOLD}:
+            self.give_up(endpoint)
+        else:
+            self._say_hello(now, endpoint, call)
+
+    def on_lost(self, now: int, node: NodeId, reason: str) -> None:
+        for endpoint, call in [pair for pair in self.calls.items() if pair[1].node == node]:
+            call.node, call.tries, call.wait_ns = None, 0, HELLO_NS_MIN
+            call.hello_at = now + call.wait_ns
+            if not call.reasons and reason != RESTARTED:
+                self.give_up(endpoint)
+
+    def try_dialling(self, now: int, endpoint: Endpoint) -> None:
+        explored = sum(Reason.TOLD in call.reasons for call in self.calls.values())
+        if is_endpoint(endpoint) and explored < self.config.explored_max:
+            self._dial(now, endpoint, Reason.TOLD)
+
+    def _dial(self, now: int, endpoint: Endpoint, reason: Reason) -> None:
+        call = self.calls.get(endpoint)
+        if call is None:
+            call = self.calls[endpoint] = DialState({reason}, NEVER, HELLO_NS_MIN)
+            call.node = self._find_listener(endpoint)
+            if call.node is None:  # else it has dialled us, and is dialled once that link is lost
+                self._say_hello(now, endpoint, call)
+        elif reason not in call.reasons:
+            call.reasons.add(reason)
+            if call.node is None:  # there is news of it: do not wait until the next call is due
+                call.wait_ns, call.tries = HELLO_NS_MIN, 0
+                self._say_hello(now, endpoint, call)
+
+    def _say_hello(self, now: int, endpoint: Endpoint, call: DialState) -> None:
+        longest_ns = self.config.hello_ns_max
+        if call.node is None and call.tries and call.wait_ns >= longest_ns:
+            self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
+        self._send_hello(now, endpoint, call.node is not None)
+        call.hello_at = now + call.wait_ns + self._rng.randrange(call.wait_ns)
+        if call.wait_ns < longest_ns <= 2 * call.wait_ns and Reason.NAMED in call.reasons:
+            self._emit(EndpointSilent(endpoint))
+        call.wait_ns = min(2 * call.wait_ns, longest_ns)
+        call.tries += 1
+
+    def give_up(self, endpoint: Endpoint) -> None:
+        del self.calls[endpoint]
+        self._out.append(HangUp(endpoint))
+
+    def report_refusal(self, where: Address, code: int, why: str) -> None:
+        """Emit an event; the same one about an endpoint only once."""
+        call = self.calls.get(Endpoint(where))
+        if call is None or why != call.refusal:
+            self._emit(NeighbourRefused(where, code, why))
+        if call is not None:
+            call.refusal = why
+
+    def is_needed(self, call: DialState) -> bool:
+        """Return whether to keep a link that nobody uses."""
+        return bool(call.reasons if self.explore else call.reasons - {Reason.TOLD})

@@ -1,0 +1,144 @@
+"""Serves the requests of `admin`: reports the state of a cluster, and changes its members and its leader."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import SECOND
+from zlb.core.node import Core
+from zlb.protocols.membership.links import Links
+from zlb.protocols.raft.majority import members
+from zlb.protocols.raft.replica import Replica
+from zlb.protocols.raft.state_machine import Refusal
+from zlb.protocols.tracker import admin
+from zlb.protocols.tracker.founding import Founding
+from zlb.protocols.tracker.leader_duties import LeaderDuties
+from zlb.protocols.tracker.registry import Registry
+from zlb.wire.tracker_messages import (
+    Ask,
+    AskOutcome,
+)
+
+
+class JoiningTracker(NamedTuple):
+    """A tracker that is to be added and does not answer yet. The client repeats its request until `until`."""
+
+    node: str
+    endpoint: str
+    until: int
+    why: str = ""
+    """Why it can have no link with us."""
+
+
+class ClusterAdmin(Core):
+    def __init__(self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding) -> None:
+        super().__init__()
+        self.me, self.listen = neighbours.me, neighbours.listen
+        self.neighbours, self.replica, self.registry = neighbours, replica, registry
+        self._founding = founding
+        self._candidate: JoiningTracker | None = None
+
+    def on_request(
+        self, now: int, ask: Ask, duties: LeaderDuties | None, waiting: int
+    ) -> tuple[AskOutcome, bytes] | Refusal:
+        """Return the reply. `waiting` counts unanswered requests. Effects are left for `flush`."""
+        try:
+            request = admin.unpack(ask.payload)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return AskOutcome.MALFORMED, b""
+        refusal: object = None
+        payload = b""
+        match request:
+            case admin.Tell():
+                payload = msgspec.msgpack.encode(self._state(waiting))
+            case admin.Cut() if self.replica.leader is None:
+                refusal = Refusal.NOT_LEADER
+            case admin.Cut():
+                self._out += self.replica.cut()
+            case admin.Add(node, endpoint) if why := self._why_not_added(now, node, endpoint):
+                return AskOutcome.IMPOSSIBLE, why.encode()
+            case admin.Add(node, endpoint):
+                refusal = self.replica.add(now, NodeId(node))
+                if not isinstance(refusal, Refusal) and duties is not None:
+                    duties.announce(NodeId(node), endpoint)
+                    self._out += self.neighbours.try_dialling(now, Endpoint(endpoint))
+            case admin.Remove(node):
+                refusal = self.replica.remove(now, NodeId(node))
+            case admin.Transfer(node):
+                refusal = self.replica.transfer(now, NodeId(node))
+        return refusal if isinstance(refusal, Refusal) else (AskOutcome.DONE, payload)
+
+    def on_wrong_cluster(self, where: str, why: str) -> None:
+        if self._candidate is not None and where in self._candidate[:2]:
+            self._candidate = self._candidate._replace(why=why)
+
+    def _why_not_added(self, now: int, node: str, endpoint: str) -> str:
+        """Return why a tracker cannot become a member now: it does not answer, or has the log of another cluster."""
+        if self.replica.leader is None or node in members(self.replica.configuration):
+            return ""  # the replica has an answer
+        if not self.registry.history:
+            return Refusal.CHANGE_PENDING
+        if self.neighbours.cluster_of(NodeId(node)):
+            return ""
+        known, self._candidate = self._candidate, None
+        if known is None or known[:2] != (node, endpoint) or now >= known.until:
+            known = JoiningTracker(node, endpoint, 0)
+        if known.why:
+            return (
+                f"{known.why}; to change over, {node} has to start with a new --data directory and --cluster"
+            )
+        self._candidate = known._replace(until=now + SECOND)
+        self._out += self.neighbours.try_dialling(now, Endpoint(endpoint))
+        return admin.NOT_REACHED
+
+    def why_no_leader(self) -> str:
+        """Return a line that announced which members are missing."""
+        if obstacle := self._founding.obstacle:
+            return obstacle
+        voters = self.replica.configuration.voters
+        if not voters:
+            return f"{self.me} is not a member of the cluster yet"
+        reachable = [voter for voter in voters if voter == self.me or self.neighbours.is_linked(voter)]
+        missing = [voter for voter in voters if voter not in reachable]
+        reach = f"{self.me} reaches {len(reachable)} of {len(voters)} trackers"
+        if 2 * len(reachable) > len(voters):
+            return f"no leader yet: {reach}"
+        return f"no majority: {reach}, {', '.join(missing)} missing"
+
+    def _state(self, waiting: int) -> admin.TrackerState:
+        replica, log = self.replica, self.replica.log
+        configuration = replica.configuration
+        progress = {} if replica.leader is None else replica.leader.progress
+        return admin.TrackerState(
+            node=self.me,
+            cluster=self.neighbours.cluster.name,
+            role=replica.role.value,
+            term=replica.term,
+            leader=replica.known_leader or "",
+            members=tuple(
+                admin.TrackerMember(
+                    node=node,
+                    endpoint=self.endpoint_of(node),
+                    votes=node in configuration.voters,
+                    linked=node == self.me or self.neighbours.is_linked(node),
+                    match=log.last if node == self.me else progress[node].match if node in progress else 0,
+                )
+                for node in members(configuration)
+            ),
+            first=log.first,
+            last=log.last,
+            committed=replica.committed,
+            snapshot=0 if log.snapshot is None else log.snapshot.last_index,
+            peers=len(self.registry.peers),
+            open_jobs=len(self.registry.open_jobs),
+            jobs=len(self.registry.jobs),
+            waiting=waiting,
+            cluster_id=self.neighbours.cluster.id,
+        )
+
+    def endpoint_of(self, node: NodeId) -> str:
+        announced = self.neighbours.listen_of(node) if self.neighbours.is_linked(node) else ""
+        return self.listen if node == self.me else announced or self.registry.trackers.get(node, "")
