@@ -23,6 +23,7 @@ os.environ["PYTHONPATH"] = os.pathsep.join(
     (sys.path[0], f"{sys.path[0]}/bench", os.environ.get("PYTHONPATH", ""))
 )
 
+from zlb.drivers.extras import install_command
 from zlb.drivers.runtime import count_cores
 
 HERE = Path(__file__).resolve().parent
@@ -107,7 +108,7 @@ def draw(name: str, save: bool, fill: Callable[[Any], Any]) -> None:
         import matplotlib as mpl
         import matplotlib.pyplot as plt
     except ImportError:
-        print("no figure: matplotlib is missing (pip install 'zlb[bench]')")
+        print(f"no figure: matplotlib is missing; run: {install_command('matplotlib')}")
         return
     mpl.use("Agg")
     folder = RESULTS if save else Path(tempfile.gettempdir())
