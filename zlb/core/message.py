@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core.limits import LOAD_NS_MAX, NODE_ID_BYTES_MAX
+from zlb.core.limits import ENDPOINT_BYTES_MAX, LOAD_NS_MAX, NODE_ID_BYTES_MAX, TEXT_BYTES_MAX
 
 Count = Annotated[int, Meta(ge=0)]
 """0 .. 2**64 - 1: MessagePack holds no larger integer."""
@@ -19,6 +19,11 @@ Name = Annotated[str, Meta(min_length=1, max_length=NODE_ID_BYTES_MAX, pattern=r
 
 Key = Annotated[str, Meta(min_length=1, max_length=NODE_ID_BYTES_MAX)]
 """A name that only matches if it was taken in as a `Name` before; a pattern costs a microsecond a message."""
+
+Text = Annotated[str, Meta(max_length=TEXT_BYTES_MAX)]
+Where = Annotated[str, Meta(max_length=ENDPOINT_BYTES_MAX)]
+NodeOrNone = Annotated[str, Meta(max_length=NODE_ID_BYTES_MAX)]
+Word = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
 
 class Message(Struct, array_like=True, frozen=True, gc=False):

@@ -1,1 +1,6 @@
-"""Pure cores, one protocol a module: they get events and return effects, and know neither clock nor socket."""
+"""The logic of each capability, as state machines without I/O.
+
+A core receives the time and an event, and returns effects. It has no clock, socket or thread, so the simulator can
+replay any failure from a seed. `zlb.nodes` composes cores into process roles. Read `scheduling.ledger` first for
+searches, or `membership.links` for the network.
+"""

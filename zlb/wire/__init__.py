@@ -1,1 +1,6 @@
-"""Messages, how they are encoded, and the values that users put into them."""
+"""The messages that nodes exchange, and their encoding.
+
+A message is a frozen msgspec struct whose field types carry their bounds, so decoding is also validation. Fields
+are encoded by position and only ever appended, which lets releases interoperate. Read `codec` first, then
+`messages`; docs/protocol.md is the specification.
+"""

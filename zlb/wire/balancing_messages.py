@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Key, LoadNs, Message, Name
+from zlb.core.message import Count, Key, LoadNs, Message, Name, NodeOrNone, Text
 
 Keys = Annotated[tuple[Key, ...], Meta(max_length=limits.TASKS_PER_MESSAGE_MAX)]
 Digest = Annotated[bytes, Meta(max_length=64)]
@@ -26,7 +26,7 @@ class SentTask(Struct, array_like=True, frozen=True, gc=False):
     hits_max: Annotated[int, Meta(ge=1, le=limits.HITS_PER_REPORT_MAX)]
     offer: Count = 0
     """The offer of the receiver that it answers; 0: none."""
-    to: Annotated[str, Meta(max_length=limits.NODE_ID_BYTES_MAX)] = ""
+    to: NodeOrNone = ""
     """The neighbour of the receiver that it is for; empty: the receiver decides."""
 
     def __post_init__(self) -> None:
@@ -64,7 +64,7 @@ class TaskResult(Struct, array_like=True, frozen=True, gc=False):
     task: Key
     hits: Annotated[tuple[tuple[Count, Digest], ...], Meta(max_length=limits.HITS_PER_REPORT_MAX)]
     busy_ns: Count
-    error: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
+    error: Text
     worker: Name
     value: Annotated[bytes, Meta(max_length=limits.TASK_VALUE_BYTES_MAX)] = b""
 

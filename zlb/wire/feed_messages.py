@@ -7,9 +7,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Key, Message, Name
+from zlb.core.message import Count, Key, Message, Name, Where
 
-Endpoint = Annotated[str, Meta(max_length=limits.ENDPOINT_BYTES_MAX)]
 Level = Annotated[int, Meta(ge=0, le=limits.FEED_DEPTH_MAX)]
 
 
@@ -26,7 +25,7 @@ class FeedServer(Message, frozen=True):
     node: Name
     incarnation: Count
     sequence: Count
-    listen: Endpoint
+    listen: Where
 
 
 class FeedPoll(Message, frozen=True):
@@ -54,7 +53,7 @@ class Hop(Struct, array_like=True, frozen=True, gc=False):
     """A node on the path from the source, and where its children can dial it."""
 
     node: Name
-    listen: Endpoint
+    listen: Where
 
 
 class TreePlace(Struct, array_like=True, frozen=True, gc=False):
@@ -97,7 +96,7 @@ class FeedReferral(Message, frozen=True):
     """Names nodes to ask instead, the best first. None: the sender is not connected with the source itself."""
 
     feed: Key
-    children: Annotated[tuple[Endpoint, ...], Meta(max_length=limits.FEED_CHILDREN_MAX)]
+    children: Annotated[tuple[Where, ...], Meta(max_length=limits.FEED_CHILDREN_MAX)]
 
 
 ServerName = Annotated[str, Meta(max_length=limits.NODE_ID_BYTES_MAX)]
@@ -134,7 +133,7 @@ class FeedSubscribed(Message, frozen=True):
 
     feed: Key
     epoch: Count
-    servers: Annotated[tuple[Endpoint, ...], Meta(max_length=limits.FEED_SERVERS_MAX)]
+    servers: Annotated[tuple[Where, ...], Meta(max_length=limits.FEED_SERVERS_MAX)]
 
 
 class FeedPush(Message, frozen=True):

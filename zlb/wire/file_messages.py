@@ -7,8 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from zlb.core.files import FileResult, Operation
-from zlb.core.limits import ENDPOINT_BYTES_MAX
-from zlb.core.message import Count, Key, Message
+from zlb.core.message import Count, Key, Message, Where
 
 RESTARTED = "RESTARTED"
 """No errno: the mutation was meant for an earlier start of the server, and was not done by this one."""
@@ -33,4 +32,4 @@ class FileReply(Message, frozen=True):
     boot: Count
     error: Annotated[str, Meta(max_length=32)]
     result: FileResult | None
-    files: Annotated[str, Meta(max_length=ENDPOINT_BYTES_MAX)] = ""
+    files: Where = ""

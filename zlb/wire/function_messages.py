@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Message, Name
+from zlb.core.message import Count, Message, Name, Text
 
 KERNEL = "python"
 """The kernel of tasks that call functions."""
@@ -34,7 +34,7 @@ class FunctionsAnswer(Message, frozen=True):
     """Says how many functions the sender runs at once; if 0, why."""
 
     slots: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)]
-    why: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
+    why: Text
 
 
 class DataRequest(Message, frozen=True):

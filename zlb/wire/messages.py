@@ -11,14 +11,11 @@ from msgspec import Meta, Struct
 from zlb.core import limits
 from zlb.core.ids import Span
 from zlb.core.load import Load
-from zlb.core.message import Advert, Count, Key, LoadNs, Message, Name
-from zlb.core.work import Pattern
+from zlb.core.message import Advert, Count, Key, LoadNs, Message, Name, NodeOrNone, Text, Where, Word
+from zlb.core.work import Hit, Pattern
 from zlb.wire.capabilities import UNANNOUNCED, Software
-from zlb.wire.tracker_messages import NodeOrNone, Where
 
-Text = Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
 FounderList = Annotated[tuple[tuple[Name, Where], ...], Meta(max_length=limits.REPLICAS_MAX)]
-Word = Annotated[int, Meta(ge=0, lt=1 << 32)]
 Samples = Annotated[tuple[Count, ...], Meta(max_length=limits.SAMPLES_PER_PART_MAX)]
 PerSecond = Annotated[float, Meta(ge=0, le=limits.RATE_MAX)]
 
@@ -202,6 +199,9 @@ class LeaseReport(Struct, array_like=True, frozen=True, gc=False):
     error: Text
     samples: Annotated[tuple[Samples, ...], Meta(max_length=limits.PATTERNS_MAX)] = ()
     returned: Annotated[tuple[WireInterval, ...], Meta(max_length=limits.SPANS_PER_PART_MAX)] = ()
+
+    def list_hits(self) -> list[Hit]:
+        return [Hit(hit.n, hit.digest) for hit in self.hits]
 
 
 class TaskReport(Message, frozen=True):

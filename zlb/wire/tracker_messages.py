@@ -8,10 +8,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Key, Message, Name
+from zlb.core.message import Count, Key, Message, Name, NodeOrNone, Where
 
-Where = Annotated[str, Meta(max_length=limits.ENDPOINT_BYTES_MAX)]
-NodeOrNone = Annotated[str, Meta(max_length=limits.NODE_ID_BYTES_MAX)]
 Payload = Annotated[bytes, Meta(max_length=limits.MESSAGE_BYTES_MAX)]
 Slots = Annotated[int, Meta(ge=0, le=1 << 16)]
 

@@ -1,1 +1,6 @@
-"""Choosing who gets a task, a request or a subscriber: one small pure function for each policy."""
+"""Load balancing of single tasks among peers.
+
+Policies are small pure functions, kept apart from the queue that delivers tasks and results, so a new policy cannot
+lose a task. Read `task_queue` first; `policy_names` lists the policies. HTTP gateways have their own, in
+`zlb.protocols.gateway`.
+"""

@@ -30,8 +30,7 @@ from zlb.core.work import Hit, Outcome, SearchRange, Task
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.protocols.balancing.policy import Move, Policy, Position, Queue
-from zlb.protocols.balancing.task_runs import TaskRuns
-from zlb.protocols.balancing.task_table import HeldTask, TaskTable
+from zlb.protocols.balancing.task_table import HeldTask, TaskRuns, TaskTable
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.balancing_messages import (
     SentTask,

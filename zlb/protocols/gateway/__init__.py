@@ -1,1 +1,5 @@
-"""How gateways, which are HTTP load balancers, choose servers and exchange their loads. Pure: no sockets, no clock."""
+"""The routing decisions of the HTTP load balancer.
+
+Backend selection is separate from the proxy in `zlb.gateway`, so that policies can be compared in the simulator.
+Read `router` first. A new policy is one function and one line in `policies`.
+"""

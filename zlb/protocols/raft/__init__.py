@@ -1,4 +1,6 @@
-"""A replicated log: Raft as in D. Ongaro, "Consensus: Bridging Theory and Practice" (2014), whose § numbers these are.
+"""A replicated log, which keeps trackers available while a majority of them runs.
 
-`log` holds entries, `quorum` counts who has them, `leader` replicates, `replica` is the core that has the roles.
+This is Raft as in D. Ongaro, "Consensus: Bridging Theory and Practice" (2014); § numbers refer to that thesis. Disk
+writes are effects like messages, so the simulator can crash a replica between any two. Read `replica` first: it has
+the roles, while `leader` replicates and `applier` feeds the state machine.
 """

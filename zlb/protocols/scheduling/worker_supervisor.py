@@ -300,7 +300,7 @@ class WorkerSupervisor(LeaseServer):
 
     def _verify_hits(self, record: WorkerRecord, part: LeaseReport, done: IntervalSet) -> list[Hit] | None:
         """Return the hits of a part, lowest first; None if one is false or lies outside of what is `done`."""
-        found = verify_hits(self._oracle, done, (Hit(hit.n, hit.digest) for hit in part.hits))
+        found = verify_hits(self._oracle, done, part.list_hits())
         if found is None:
             self._accuse(record, f"reported {'too few results' if self._oracle.by_vote else 'a false hit'}")
         return found

@@ -5,8 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec import Struct
 
-from zlb.core.message import Name
-from zlb.protocols.tracker.commands import Where
+from zlb.core.message import Name, Where
 
 NOT_REACHED = "the tracker that is to be added does not answer there"
 """Why `Add` had no effect yet; the leader goes on calling it for a while."""

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 from zlb.core import limits
 from zlb.core.config import SearchOptions
 from zlb.core.ids import NodeId, Span
-from zlb.core.message import Count, Name
+from zlb.core.message import Count, Name, Text, Where, Word
 from zlb.core.work import Pattern, Row, StopRule
 from zlb.protocols.verification.credit import CHANGE_MAX
 from zlb.wire.feed_messages import Subscription
@@ -20,9 +20,6 @@ from zlb.wire.feed_messages import Subscription
 WireSpan = tuple[Count, Annotated[int, Meta(ge=1)]]
 """Start and count: an end of 2^64 would not fit."""
 HitPair = tuple[Count, bytes]
-Word = Annotated[int, Meta(ge=0, lt=1 << 32)]
-Text = Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)]
-Where = Annotated[str, Meta(max_length=limits.ENDPOINT_BYTES_MAX)]
 Change = Annotated[int, Meta(ge=-CHANGE_MAX, le=CHANGE_MAX)]
 Priority = Annotated[int, Meta(ge=0, le=limits.PRIORITY_MAX)]
 

@@ -130,29 +130,39 @@ class Registry:
         """The server of each sink, by feed and sink; the latest change last."""
         self.open_jobs: dict[JobId, JobEntry] = {}
         """The jobs that have not ended."""
+        self._handlers: dict[type, Callable[[Any], object]] = {
+            Establish: self._on_establish,
+            Tick: self._on_tick,
+            Listen: self._on_listen,
+            Join: self._on_join,
+            Leave: self._on_leave,
+            Submit: self._on_submit,
+            Steer: self._on_steer,
+            Prioritise: self._on_prioritise,
+            Assign: self._on_assign,
+            Checkpoint: self._on_checkpoint,
+            Finish: self._on_finish,
+            ShareFeed: self._on_share_feed,
+        }
 
     # -- StateMachine
 
     def apply(self, time_ns: int, command: bytes) -> bytes:
-        """See `StateMachine.apply`."""
         try:
             known = _decode(command)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return pack_result(Denied.MALFORMED)
         self.time_ns = time_ns
         self._expire()
-        handler: Callable[[Any], object] = getattr(self, f"_on_{type(known).__name__.lower()}")
-        return pack_result(handler(known))
+        return pack_result(self._handlers[type(known)](known))
 
     def snapshot(self) -> bytes:
-        """See `StateMachine.snapshot`."""
         rest: list[Any] = [dict(self.trackers), dict(self.peers), dict(self.jobs), dict(self.keys)]
         rest += [{job: list(map(wire_row, kept.rows())) for job, kept in self.evidence.items()}, self.history]
         rest += [dict(self.credit), self.feeds]
         return msgspec.msgpack.encode(_RegistryState(self.version, self.time_ns, *rest))
 
     def restore(self, data: bytes) -> None:
-        """See `StateMachine.restore`."""
         state = msgspec.msgpack.decode(data, type=_RegistryState | Versioned)
         if isinstance(state, Versioned):
             SNAPSHOT_FORMAT.check(state.format, "the cluster's snapshot")
@@ -343,7 +353,7 @@ class Registry:
 
     # -- feeds
 
-    def _on_sharefeed(self, shared: ShareFeed) -> object:
+    def _on_share_feed(self, shared: ShareFeed) -> object:
         table = self.feeds[shared.feed] = self.feeds.pop(shared.feed, {})
         _merge_rows(table, shared.rows)
         while len(self.feeds) > limits.FEEDS_LOGGED_MAX:

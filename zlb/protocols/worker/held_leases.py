@@ -221,9 +221,7 @@ class HeldJob(Struct):
         """Work for another coordinator. Leases end; what is finished and not kept becomes orphaned results."""
         for report in self.reports.values():
             for part in report.message.parts:
-                self.add_orphans(
-                    [done.span for done in part.done], [Hit(hit.n, hit.digest) for hit in part.hits]
-                )
+                self.add_orphans([done.span for done in part.done], part.list_hits())
         for lease in self.leases.values():
             for piece in lease.pieces:
                 self.add_orphans([piece.span], piece.hits)

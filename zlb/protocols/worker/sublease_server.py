@@ -310,7 +310,7 @@ class SubleaseServer(LeaseServer):
 
     def _verify_hits(self, done: IntervalSet, part: LeaseReport) -> list[Hit] | None:
         """Return the hits of a part; None if one is false or lies outside of what is `done`."""
-        hits, oracle = [Hit(hit.n, hit.digest) for hit in part.hits], self._find_oracle()
+        hits, oracle = part.list_hits(), self._find_oracle()
         if oracle is None:  # the kernel is not installed here
             return hits if all(hit.n in done for hit in hits) else None
         return verify_hits(oracle, done, hits)
