@@ -5,9 +5,12 @@ from functools import partial
 
 import pytest
 
+from tests.simulated.fault_mixes import (
+    FAULT_MIX,
+)
 from zlb.core.limits import SECOND, TASK_HOPS_MAX
 from zlb.protocols.balancing.policy_names import POLICIES, find_policy
-from zlb.sim.engine.faults import FAULT_MIX, stream
+from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.balancing import (
     BalancingPeer,
     BalancingResult,

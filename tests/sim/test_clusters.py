@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.simulated import two_clusters
+from tests.simulated.scenario import ScenarioFailure
 from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.replica import Configuration, Snapshot
@@ -22,7 +23,7 @@ SEEDS_TO_FIND_A_BUG = 200
 
 
 def test_seeds_pass_though_everything_befalls_them() -> None:
-    counts = sum((two_clusters.run(seed).faults for seed in range(SEEDS)), Counter[str]())
+    counts = sum((two_clusters.run(seed).fault_counts for seed in range(SEEDS)), Counter[str]())
     assert (
         min(counts[fault] for fault in ("crashes", "pauses", "Add", "Remove", "started afresh", "lies")) > 0
     ), counts
@@ -99,6 +100,6 @@ def test_planted_bugs_are_found(
     for seed in range(SEEDS_TO_FIND_A_BUG):
         try:
             two_clusters.run(seed)
-        except two_clusters.ClustersFailure:
+        except ScenarioFailure:
             return
     pytest.fail(f"{SEEDS_TO_FIND_A_BUG} seeds did not notice: {plant.__doc__}")

@@ -10,6 +10,11 @@ from zlb.sim.scenarios.feeds import SOURCE, FeedTree, least_depth
 from zlb.sim.studies import tree as tree_study
 
 
+def most_children(tree: FeedTree) -> int:
+    """Return the greatest number of children of any node."""
+    return max(len(tree.node(node).tree.children.by_node) for node in (SOURCE, *tree.sinks))
+
+
 def test_the_least_depth() -> None:
     assert [least_depth(n, 3) for n in (0, 1, 3, 4, 12, 13, 1000, 10_000)] == [0, 1, 1, 2, 2, 3, 6, 9]
 
@@ -20,7 +25,7 @@ def test_joins_in_parallel_never_overfill_a_node() -> None:
         tree.join()
     for _ in range(100):
         tree.run(MS // 10)
-        assert tree.most_children() <= 3
+        assert most_children(tree) <= 3
     assert tree.is_minimal()
 
 
@@ -35,10 +40,10 @@ def test_after_a_thousand_joins_and_leaves_the_tree_is_minimal() -> None:
         else:
             tree.leave(rng.choice([*tree.sinks]))
         tree.run(rng.randrange(10 * MS))
-        assert tree.most_children() <= 3
+        assert most_children(tree) <= 3
     assert len(tree.sinks) > 50
     assert tree.settle() <= 30 * SECOND
-    assert tree.most_children() <= 3
+    assert most_children(tree) <= 3
 
 
 @pytest.mark.parametrize("polling", Polling)

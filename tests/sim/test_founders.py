@@ -5,13 +5,13 @@ from collections import Counter
 import pytest
 
 from tests.simulated import founders
-from tests.simulated.two_clusters import ClustersFailure
+from tests.simulated.scenario import ScenarioFailure
 from zlb.protocols.tracker.founding import Founding
 
 
 @pytest.mark.slow
 def test_a_wrong_list_is_reported_and_can_be_corrected() -> None:
-    counts = sum((founders.run(seed).faults for seed in range(40)), Counter[str]())
+    counts = sum((founders.run(seed).fault_counts for seed in range(40)), Counter[str]())
     assert all(counts[kind] for kind in (*founders.MISTAKES, "formed first", "corrected first", "crashes")), (
         counts
     )
@@ -19,5 +19,5 @@ def test_a_wrong_list_is_reported_and_can_be_corrected() -> None:
 
 def test_founders_that_ignore_the_difference_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Founding, "excludes", lambda self, node: False)
-    with pytest.raises(ClustersFailure, match=r"counts a majority|wrong list"):
+    with pytest.raises(ScenarioFailure, match=r"counts a majority|wrong list"):
         list(map(founders.run, range(40)))

@@ -3,9 +3,11 @@
 import pytest
 
 from tests.simulated import grid
+from tests.simulated.fault_mixes import (
+    FAULT_MIX,
+)
 from tests.simulated.grid import Topology
 from zlb.core.config import Method
-from zlb.sim.engine.faults import FAULT_MIX
 
 SEEDS = 50
 MIXED = 12

@@ -7,6 +7,9 @@ from collections import Counter
 from dataclasses import replace
 from statistics import median
 
+from tests.simulated.fault_mixes import (
+    FAULT_MIX,
+)
 from zlb.core.config import PeerConfig, RaftConfig
 from zlb.core.effects import Effect
 from zlb.core.ids import Endpoint, NodeId
@@ -21,7 +24,7 @@ from zlb.nodes.tracker import ROSTER_NS, ROSTERS_PER_PERIOD, Tracker
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.sim.engine.cpu import Cpu
-from zlb.sim.engine.faults import FAULT_MIX, Faults
+from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
 from zlb.wire.messages import TaskTransfer

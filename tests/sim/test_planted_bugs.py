@@ -12,7 +12,11 @@ from msgspec import structs
 from msgspec.structs import replace
 
 from tests.simulated import grid
-from tests.simulated.grid import GridFailure, Tamper
+from tests.simulated.fault_mixes import (
+    LEASE_FAULTS,
+)
+from tests.simulated.grid import Tamper
+from tests.simulated.scenario import ScenarioFailure
 from zlb.core.effects import Effect, Send
 from zlb.core.ids import JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
@@ -23,7 +27,6 @@ from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.protocols.scheduling.ledger import Lease, LedgerUpdate, UnverifiedWork
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, StartedRun
-from zlb.sim.engine.faults import LEASE_FAULTS
 from zlb.wire.messages import ErrorReply, LeaseReport, TaskAck, TaskReport, TaskRequest, TaskShrink, to_wire
 
 SEEDS = 300
@@ -389,7 +392,7 @@ def first_found(tamper: Tamper, seeds: Iterable[int], **options: Any) -> tuple[i
     for seed in seeds:
         try:
             grid.run(seed, tamper, **options)
-        except GridFailure as failure:
+        except ScenarioFailure as failure:
             return seed, str(failure)
     return None
 

@@ -29,6 +29,12 @@ STORM = Faults(
 VICTIM = NodeId("r2")
 
 
+def is_fair(feed: PushedFeed) -> bool:
+    """Return whether no sink has two servers, and servers have the same number of sinks, or one more."""
+    counts = feed.count_sinks()
+    return set(feed.count_servers().values()) <= {1} and max(counts) - min(counts) <= 1
+
+
 def start(sinks: int, config: PushConfig | None = None, seed: int = 1) -> PushedFeed:
     feed = PushedFeed(seed, 5, config or PushConfig())
     feed.run(SECOND)
@@ -60,12 +66,12 @@ def test_sinks_of_a_server_that_dies_are_shared_at_once_and_given_back(table: Ta
     feed.kill(VICTIM)
     feed.run(4 * SECOND, SECOND)
     assert feed.count_sinks() == [10] * 4
-    assert feed.is_fair()
+    assert is_fair(feed)
     before = {sink: feed.world.machines[sink].node.sink.server for sink in feed.sinks}  # type: ignore[union-attr]
     returned_at = feed.world.now
     feed.start_server(VICTIM)
     feed.run(6 * SECOND, SECOND)
-    assert feed.is_fair()
+    assert is_fair(feed)
     moved = [sink for sink in feed.sinks if feed.world.machines[sink].node.sink.server != before[sink]]  # type: ignore[union-attr]
     assert len(moved) == 8
     assert longest_gap_ns(feed, returned_at) <= 2 * feed.every_ns
@@ -87,7 +93,7 @@ def test_sinks_that_come_at_once_are_spread_evenly() -> None:
     for _ in range(100):
         feed.join()
     feed.run(10 * SECOND)
-    assert feed.is_fair()
+    assert is_fair(feed)
 
 
 def test_sinks_with_different_periods_are_shared_by_pushes_not_by_number() -> None:
@@ -110,7 +116,7 @@ def test_a_server_wrongly_taken_for_dead_serves_nobody_twice() -> None:
     feed.run(3 * SECOND, SECOND)
     feed.world.network.is_cut = lambda _src, _to: False
     feed.run(6 * SECOND, SECOND)
-    assert feed.is_fair()
+    assert is_fair(feed)
     assert not find_lost(feed)
 
 
@@ -121,7 +127,7 @@ def test_a_sink_that_slept_has_a_server_again() -> None:
     feed.run(20 * SECOND, SECOND)
     assert feed.count_servers()[sleeper] == 0
     feed.run(12 * SECOND, SECOND)
-    assert feed.is_fair()
+    assert is_fair(feed)
     assert not find_lost(feed)
 
 
@@ -138,7 +144,7 @@ def test_after_a_storm_each_sink_has_one_server_and_all_updates(seed: int, table
         feed.run(2 * SECOND, SECOND)
     feed.world.faults = feed.world.network.faults = None
     feed.run(15 * SECOND, SECOND)
-    assert feed.is_fair()
+    assert is_fair(feed)
     assert not find_lost(feed)
 
 

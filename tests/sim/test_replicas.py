@@ -29,7 +29,7 @@ SEEDS_TO_FIND_A_BUG = 50
 
 
 def test_seeds_pass_though_everything_befalls_them() -> None:
-    counts = sum((raft.run(seed).faults for seed in SEEDS), Counter[str]())
+    counts = sum((raft.run(seed).fault_counts for seed in SEEDS), Counter[str]())
     for fault in (
         "crashes",
         "pauses",

@@ -2,8 +2,11 @@
 is how it sees broken promises that recovery would mend.
 """
 
-from zlb.sim.engine.faults import draw_faults
+from tests.simulated.fault_mixes import (
+    draw_faults,
+    need_no_recovery,
+)
 
 
 def test_seeds_that_need_no_recovery_are_not_rare() -> None:
-    assert sum(draw_faults(seed).need_no_recovery for seed in range(300)) > 40
+    assert sum(need_no_recovery(draw_faults(seed)) for seed in range(300)) > 40

@@ -2,6 +2,8 @@
 
 import csv
 import io
+from collections.abc import Sequence
+from math import erf, exp, pi, sqrt
 from statistics import fmean
 
 import numpy as np
@@ -30,6 +32,32 @@ from zlb.sim.studies import (
 from zlb.sim.studies.rows import as_csv
 
 TOLD: list[str] = []
+
+
+def calculate_dropped(popularity: Sequence[float], factor: float, tokens: int = experts.TOKENS) -> float:
+    """Return the share of tokens that are dropped if each goes to its first choice.
+
+    Tokens of an expert are binomial. This uses the normal approximation, whose error is below 0.2 % here.
+    """
+    room, excess = factor * tokens / len(popularity), 0.0
+    for share in popularity:
+        mean, deviation = tokens * share, sqrt(tokens * share * (1 - share))
+        over = (mean - room) / deviation
+        excess += (mean - room) * (1 + erf(over / sqrt(2))) / 2 + deviation * exp(-(over**2) / 2) / sqrt(
+            2 * pi
+        )
+    return excess / tokens
+
+
+def missing_deviation(row: cheats.CheatRow) -> float:
+    """Return the standard deviation of `missing`, which is binomial if the formula is right."""
+    chance = row.formula or 0.0
+    return sqrt(chance * (1 - chance) / max(row.due, 1))
+
+
+def leases_deviation(row: cheats.CheatRow, expected: float) -> float:
+    """Return the standard deviation of the mean number of leases, which is geometric."""
+    return sqrt(expected * (expected - 1) / max(row.accused, 1))
 
 
 def test_the_tree_loses_what_the_formula_says() -> None:
@@ -117,11 +145,11 @@ def test_who_skips_is_found_out_as_soon_as_the_formula_says(lie: str, method: Me
     assert (row.cheats, row.honest_accused, row.missed, row.escaped) == (10, 0, 0, 0)
     assert row.accused == row.cheats
     assert row.formula == cheats.LIES[lie].skips
-    assert row.missing == pytest.approx(row.formula, abs=3 * row.deviation)
+    assert row.missing == pytest.approx(row.formula, abs=3 * missing_deviation(row))
     assert row.soonest is not None
     assert row.longest is not None
-    assert row.leases >= row.soonest - 3 * row.deviation_of(row.soonest)
-    assert row.leases <= row.longest + 3 * row.deviation_of(row.longest)
+    assert row.leases >= row.soonest - 3 * leases_deviation(row, row.soonest)
+    assert row.leases <= row.longest + 3 * leases_deviation(row, row.longest)
 
 
 def test_the_formula_of_cheats() -> None:
@@ -130,8 +158,8 @@ def test_the_formula_of_cheats() -> None:
     assert cheats.leases(cheats.LIES["boasts"], 3) is None
     assert [cheats.count_planted(method) for method in (Method.SHARES, Method.SPOT)] == [3, 2]
     row = cheats.CheatRow("", "", 9, 9, 4.0, 1.0, 4.0, 100, 0.1, 0.1, 0.0, 0, 0)
-    assert row.deviation == pytest.approx(0.03)
-    assert row.deviation_of(4.0) == pytest.approx(12**0.5 / 3)
+    assert missing_deviation(row) == pytest.approx(0.03)
+    assert leases_deviation(row, 4.0) == pytest.approx(12**0.5 / 3)
 
 
 def test_what_checks_cannot_see_is_not_hidden() -> None:
@@ -275,7 +303,7 @@ def test_tokens_are_dropped_as_the_study_says() -> None:
     }
     drawn = [experts.draw_batch(stream(number, "experts"))[1] for number in range(5)]
     for factor in experts.FACTORS:  # binomial numbers over the room: a formula
-        expected = fmean(experts.calculate_dropped(popularity, factor) for popularity in drawn)
+        expected = fmean(calculate_dropped(popularity, factor) for popularity in drawn)
         assert rows["first choice", 0, factor].dropped == pytest.approx(expected, abs=0.005)
     assert rows["two-choices", 15, 1.25].dropped == pytest.approx(0.09, abs=0.02)
     least = [rows["least-loaded", reports, 1.25].dropped for reports in (0, 3, 15)]

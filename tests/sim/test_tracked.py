@@ -10,6 +10,7 @@ import pytest
 from msgspec import structs
 
 from tests.simulated import tracker
+from tests.simulated.scenario import ScenarioFailure
 from zlb.core import ids
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
@@ -155,6 +156,6 @@ def test_planted_bugs_are_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -
     for seed in range(BUGS[plant], BUGS[plant] + SEEDS_TO_FIND_A_BUG):
         try:
             tracker.run(seed)
-        except tracker.TrackedFailure:
+        except ScenarioFailure:
             return
     pytest.fail(f"{SEEDS_TO_FIND_A_BUG} seeds did not notice: {plant.__doc__}")

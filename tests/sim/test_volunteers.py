@@ -112,7 +112,8 @@ def test_a_cheat_that_is_told_apart_comes_back_under_a_new_name() -> None:
     room = Volunteers(fleet, fleet.estimate_tests(0.5 / 60), cheats={4: lazy})
     room.world.run(10 * SECOND)
     assert room.accused == [NodeId("p4")]
-    room.whitewash(NodeId("p4"), NodeId("p4a"), lazy)
+    room.kill(room.world.now, NodeId("p4"))
+    room.add(NodeId("p4a"), lazy)
     assert room.run(MINUTE * 3).status == "complete"
     assert room.accused == [NodeId("p4"), NodeId("p4a")]
 

@@ -10,7 +10,10 @@ import random
 from dataclasses import replace
 from functools import partial
 
-from tests.simulated.two_clusters import ClustersFailure, ClustersOutcome
+from tests.simulated.fault_mixes import (
+    draw_replica_faults,
+)
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Event, Notice, Stopped
@@ -23,7 +26,7 @@ from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.cluster_start import correct_founders, list_founders, make_first_snapshot
 from zlb.sim.engine.cpu import Cpu
-from zlb.sim.engine.faults import draw_replica_faults, stream
+from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
 
 MISTAKES = "shorter", "longer", "wrong name", "wrong port"
@@ -32,16 +35,12 @@ RECOVERY_NS = 20 * SECOND
 STEP_NS = 250 * MS
 
 
-def run(seed: int) -> ClustersOutcome:
-    """Simulate the founders of `seed`. Raises `ClustersFailure` if a check fails."""
+def run(seed: int) -> ScenarioOutcome:
+    """Simulate the founders of `seed`. Raises `ScenarioFailure` if a check fails."""
     scenario = _FoundersScenario(seed)
-    world = scenario.world
-    try:
+    with report_failure(scenario.world):
         scenario.run()
-    except AssertionError as error:
-        last = "\n".join(line[:400] for line in world.transcript.lines[-40:])
-        raise ClustersFailure(f"seed {seed}: {error}\nfaults: {scenario.faults}\n{last}") from error
-    return ClustersOutcome(seed, world.transcript.digest, world.transcript.count, world.now, world.counts)
+    return ScenarioOutcome.from_world(scenario.world)
 
 
 class _FoundersScenario(WorldObserver):

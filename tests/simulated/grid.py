@@ -11,8 +11,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from tests.simulated.fault_mixes import (
+    FAULT_MIX,
+    draw_faults,
+    need_no_recovery,
+)
 from tests.simulated.grid_checks import GridChecks, JobChecker, RecoveryChecks
 from tests.simulated.lease_faults import LeaseFaults
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig, WorkerConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Event
@@ -25,7 +31,7 @@ from zlb.core.work import Rate, Record, SearchJob, StopRule
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.sim.engine.cpu import Cpu
-from zlb.sim.engine.faults import FAULT_MIX, Faults, draw_faults, stream
+from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.network import SimulatedConnection
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
@@ -129,16 +135,10 @@ class ReorderingWorld(World):
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
-    """The results of a run."""
-
-    seed: int
+class Outcome(ScenarioOutcome):
     faults: Faults
-    digest: str
-    effects: int
     ended: dict[JobId, str]
     recomputed: int
-    virtual_ns: int
     topology: Topology
     tested: dict[NodeId, int] = field(default_factory=dict)
     """The number of integers that each peer has searched since its last start. Those that are down are missing."""
@@ -151,9 +151,10 @@ class Outcome:
     subjobs: int = 0
     checking: Checking = Checking()
 
-
-class GridFailure(AssertionError):
-    """Raised if a check fails. The text has the seed, the faults and the last effects."""
+    def details(self) -> list[str]:
+        ended = [f"{job}={status}" for job, status in self.ended.items()]
+        messages = f"{self.topology} {self.sent} sent {self.lost} lost {self.late} late"
+        return [*ended, messages, f"{self.recomputed} again, {self.subjobs} subjobs"]
 
 
 def run(
@@ -164,19 +165,14 @@ def run(
     honest: bool = True,
     checked: bool = False,
 ) -> Outcome:
-    """Simulate the grid of `seed` until all jobs have ended. Raises `GridFailure` if a check fails.
+    """Simulate the grid of `seed` until all jobs have ended. Raises `ScenarioFailure` if a check fails.
 
     The seed decides about `faults` and `topology` if they are not given. Without `honest`, `tamper` makes some peers
     cheat. If `checked`, some of the work is searched again, see `draw_checking`.
     """
     grid = _Grid(seed, tamper, faults or draw_faults(seed), topology, honest, checked)
-    try:
+    with report_failure(grid.world, grid.known_nodes, grid.checking):
         return grid.run()
-    except AssertionError as error:
-        last = "\n".join(grid.world.transcript.lines[-30:])
-        raise GridFailure(
-            f"seed {seed}: {error}\n{grid.known_nodes}\n{grid.checking}\nfaults: {grid.faults}\n{last}"
-        ) from error
 
 
 class _Observers(WorldObserver):
@@ -238,17 +234,14 @@ class _Grid:
             if world.faults is not None and (done or world.now >= faults_end_ns):
                 world.end_faults()
         self._check_progress()
-        if self.faults.need_no_recovery:
+        if need_no_recovery(self.faults):
             self._check_efficiency()
         ended = {job: checker.ended for job, checker in self.checks.jobs.items()}
-        return Outcome(
-            seed=self.seed,
+        return Outcome.from_world(
+            world,
             faults=self.faults,
-            digest=world.transcript.digest,
-            effects=world.transcript.count,
             ended={job: end.status if end else "orphaned" for job, end in ended.items()},
             recomputed=sum(end.recomputed for end in ended.values() if end),
-            virtual_ns=world.now,
             topology=self.known_nodes.topology,
             tested={peer.me: peer.worker.tested for peer in self._peers()},
             sent=world.network.sent,

@@ -7,15 +7,18 @@ and every client must get its answer. The clients' operations must be linearizab
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 import msgspec
 
+from tests.simulated.fault_mixes import (
+    draw_replica_faults,
+)
 from tests.simulated.partitions import Partitions
 from tests.simulated.raft_invariants import Invariants
 from tests.simulated.raft_member import Clock, ListStore, RaftMember, endpoint_of
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect
 from zlb.core.events import CommandApplied, Event, ReadConfirmed, RoleChanged
@@ -27,7 +30,7 @@ from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.sessions import Sessions, command, open_session, read_session_number
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.sim.engine.cpu import Cpu
-from zlb.sim.engine.faults import Faults, draw_replica_faults, stream
+from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
 from zlb.sim.history.linearizability import AppendLog, check
 from zlb.sim.history.operations import Operation
@@ -77,34 +80,22 @@ class LogClient:
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicasOutcome:
-    """The results of a run."""
-
-    seed: int
-    digest: str
-    effects: int
+class ReplicasOutcome(ScenarioOutcome):
     operations: int
     terms: int
-    virtual_ns: int
-    faults: Counter[str]
-    """How often each kind of fault occurred."""
 
-
-class ReplicasFailure(AssertionError):
-    """Raised if a check fails. The text has the seed, the faults and the last effects."""
+    def details(self) -> list[str]:
+        return [f"{self.operations} operations, {self.terms} terms"]
 
 
 def run(seed: int, tamper: Tamper | None = None, liar: bool = False) -> ReplicasOutcome:
-    """Simulate the replicas of `seed`. Raises `ReplicasFailure` if a check fails.
+    """Simulate the replicas of `seed`. Raises `ScenarioFailure` if a check fails.
 
     With `liar`, a stranger sends them messages with terms in which there was no election.
     """
     cluster = Cluster(seed, tamper, liar)
-    try:
+    with report_failure(cluster.world):
         return cluster.run()
-    except AssertionError as error:
-        last = "\n".join(cluster.world.transcript.lines[-40:])
-        raise ReplicasFailure(f"seed {seed}: {error}\nfaults: {cluster.faults}\n{last}") from error
 
 
 @dataclass(slots=True)
@@ -229,15 +220,8 @@ class Cluster:
         assert not any(client.operation for client in self.clients), "clients got no answer after the faults"
         verdict = check(self.history, AppendLog())
         assert verdict.ok, str(verdict)
-        transcript = world.transcript
-        return ReplicasOutcome(
-            self.seed,
-            transcript.digest,
-            transcript.count,
-            len(self.history),
-            self.invariants.highest_term,
-            world.now,
-            sum((machine.disk.counts for machine in world.machines.values()), world.counts),
+        return ReplicasOutcome.from_world(
+            world, operations=len(self.history), terms=self.invariants.highest_term
         )
 
     def _at_rest(self) -> bool:

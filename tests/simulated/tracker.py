@@ -6,12 +6,16 @@ While there are faults, every step is checked for safety. Then, without faults, 
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from tests.simulated.fault_mixes import (
+    draw_faults,
+    need_no_recovery,
+)
 from tests.simulated.partitions import Partitions
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from tests.simulated.tracker_checks import ObservedPeer, TrackerChecks
 from tests.simulated.tracker_clients import TrackerUser, WatchedJob
 from tests.simulated.tracker_jobs import draw_job
@@ -30,7 +34,7 @@ from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.registry import Registry
 from zlb.sim.engine.cpu import Cpu
-from zlb.sim.engine.faults import Faults, draw_faults, stream
+from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
 
 RECOVERY_NS = 120 * SECOND
@@ -52,37 +56,27 @@ MILD = 0.3
 
 
 @dataclass(frozen=True, slots=True)
-class TrackedOutcome:
-    """The results of a run."""
-
-    seed: int
-    digest: str
-    effects: int
+class TrackedOutcome(ScenarioOutcome):
     ended: dict[JobId, str]
     epochs: int
     """The highest epoch of any job."""
     tested: int
     again: int
     """How many more integers were searched than the finished jobs have."""
-    virtual_ns: int
-    faults: Counter[str]
+
+    def details(self) -> list[str]:
+        ended = [f"{job}={status}" for job, status in self.ended.items()]
+        return [*ended, f"{self.epochs} epochs, {self.again} again"]
 
 
 NodeT = TypeVar("NodeT")
 
 
-class TrackedFailure(AssertionError):
-    """Raised if a check fails. The text has the seed, the faults and the last effects."""
-
-
 def run(seed: int) -> TrackedOutcome:
-    """Simulate the trackers of `seed` until all jobs have ended. Raises `TrackedFailure` if a check fails."""
+    """Simulate the trackers of `seed` until all jobs have ended. Raises `ScenarioFailure` if a check fails."""
     scenario = _TrackerScenario(seed)
-    try:
+    with report_failure(scenario.world):
         return scenario.run()
-    except AssertionError as error:
-        last = "\n".join(line[:400] for line in scenario.world.transcript.lines[-40:])
-        raise TrackedFailure(f"seed {seed}: {error}\nfaults: {scenario.faults}\n{last}") from error
 
 
 def draw_tracker_faults(seed: int) -> Faults:
@@ -97,7 +91,7 @@ def draw_tracker_faults(seed: int) -> Faults:
         sync_fails=rng.choice([0.0, 0.0, 0.01]),
         sync_blocks=rng.random() < 0.5,
     )
-    if rng.random() < MILD or faults.need_no_recovery:
+    if rng.random() < MILD or need_no_recovery(faults):
         faults = replace(
             faults, crash=0, pause=0, submitter_dies=0, loss=0, delay_ns_max=20 * MS, sync_ns_max=0
         )
@@ -312,16 +306,12 @@ class _TrackerScenario:
         whole = [
             job for job, entry in registry.jobs.items() if entry.status in (Status.COMPLETE, Status.EXHAUSTED)
         ]
-        return TrackedOutcome(
-            self.seed,
-            world.transcript.digest,
-            world.transcript.count,
-            {job: str(entry.status) for job, entry in registry.jobs.items()},
-            max(checks.epochs.values(), default=0),
-            sum(checks.searched.values()),
-            sum(checks.searched[job] - self.jobs[job].size for job in whole),
-            world.now,
-            sum((machine.disk.counts for machine in world.machines.values()), world.counts),
+        return TrackedOutcome.from_world(
+            self.world,
+            ended={job: str(entry.status) for job, entry in registry.jobs.items()},
+            epochs=max(checks.epochs.values(), default=0),
+            tested=sum(checks.searched.values()),
+            again=sum(checks.searched[job] - self.jobs[job].size for job in whole),
         )
 
     # -- machines

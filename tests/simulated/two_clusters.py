@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import random
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from tests.simulated.fault_mixes import (
+    draw_replica_faults,
+)
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Answered, Event, Stopped
@@ -30,7 +33,7 @@ from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.disk import Disk
-from zlb.sim.engine.faults import Faults, draw_replica_faults, stream
+from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
 from zlb.wire.messages import Hello
 from zlb.wire.raft_messages import AppendEntries, RequestVote
@@ -46,29 +49,11 @@ LIES = 0.1
 """Probability of a stranger's lie at each step, for half of all seeds."""
 
 
-@dataclass(frozen=True, slots=True)
-class ClustersOutcome:
-    """The results of a run."""
-
-    seed: int
-    digest: str
-    effects: int
-    virtual_ns: int
-    faults: Counter[str]
-
-
-class ClustersFailure(AssertionError):
-    """Raised if a check fails. The text has the seed, the faults and the last effects."""
-
-
-def run(seed: int) -> ClustersOutcome:
-    """Simulate the two clusters of `seed`. Raises `ClustersFailure` if a check fails."""
+def run(seed: int) -> ScenarioOutcome:
+    """Simulate the two clusters of `seed`. Raises `ScenarioFailure` if a check fails."""
     scenario = _ClustersScenario(seed)
-    try:
+    with report_failure(scenario.world):
         return scenario.run()
-    except AssertionError as error:
-        last = "\n".join(line[:400] for line in scenario.world.transcript.lines[-40:])
-        raise ClustersFailure(f"seed {seed}: {error}\nfaults: {scenario.faults}\n{last}") from error
 
 
 class _OneLogEach(WorldObserver):
@@ -165,7 +150,7 @@ class _ClustersScenario:
 
     # -- running
 
-    def run(self) -> ClustersOutcome:
+    def run(self) -> ScenarioOutcome:
         """Simulate with faults, then without, until every user has submitted more jobs."""
         world = self.world
         while world.now < FAULTS_END_NS:
@@ -182,10 +167,7 @@ class _ClustersScenario:
                 before = {user.name: len(user.known) for user in self.users.values()}
             if before and all(len(user.known) > before[user.name] + 1 for user in self.users.values()):
                 self._check_members()
-                transcript = world.transcript
-                return ClustersOutcome(
-                    self.seed, transcript.digest, transcript.count, world.now, world.counts
-                )
+                return ScenarioOutcome.from_world(world)
         waiting = {user.name: len(user.known) for user in self.users.values()}
         raise AssertionError(
             f"no progress in {RECOVERY_NS // SECOND} s without faults: {waiting}, {self._describe_roles()}"

@@ -142,10 +142,6 @@ class FeedTree:
         del found[SOURCE]
         return found
 
-    def most_children(self) -> int:
-        """Return the greatest number of children of any node."""
-        return max(len(self.node(node).tree.children.by_node) for node in (SOURCE, *self.sinks))
-
     def is_minimal(self) -> bool:
         """Return whether all sinks are in the tree, and it has the smallest possible depth."""
         depths = self.depths()

@@ -121,11 +121,6 @@ class PushedFeed:
         """Return how many sinks each running server has."""
         return [len(self.server(name).clients) for name in self.alive]
 
-    def is_fair(self) -> bool:
-        """Return whether no sink has two servers, and servers have the same number of sinks, or one more."""
-        counts = self.count_sinks()
-        return set(self.count_servers().values()) <= {1} and max(counts) - min(counts) <= 1
-
     def _watch(self, node: NodeId, event: Event) -> None:
         match event:
             case FeedUpdated(version=version):

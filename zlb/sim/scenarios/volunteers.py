@@ -240,11 +240,6 @@ class Volunteers:
             stays = ((now + since, now + to) for since, to in drawn)
         self._plan_stay(one, stays)
 
-    def whitewash(self, old: NodeId, new: NodeId, cheat: SimulatedCheat | None) -> None:
-        """Let a machine leave, and return under a new name, which has no bad reputation."""
-        self.kill(self.world.now, old)
-        self.add(new, cheat)
-
     def kill(self, at: int, name: NodeId) -> None:
         """Switch a machine off at `at`. It does not return."""
         one = self.volunteers[name]

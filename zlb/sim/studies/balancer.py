@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.limits import SECOND
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.sim.scenarios.balancing import BalancingSettings, BalancingSimulation
-from zlb.sim.studies.rows import Say, Shown, Study, plot_lines
+from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 GRIDS = ((5, "complete", 60), (100, "regular", 10))
 """The number of peers, the topology, and the simulated time in seconds."""
@@ -27,15 +27,15 @@ BURST = 20
 class BalancerRow:
     """`load` is None if all tasks came to one peer. Times are in s, and `messages` a second and peer."""
 
-    peers: int
-    load: float | None
-    policy: str
-    response: float
-    ideal: float
-    variance: float
-    messages: float | None
-    moves: float | None
-    balanced: float | None
+    peers: Annotated[int, Column("peers")]
+    load: Annotated[float | None, Column("load")]
+    policy: Annotated[str, Column("policy")]
+    response: Annotated[float, Column("response", "{:.3f} s")]
+    ideal: Annotated[float, Column("ideal", "{:.3f} s")]
+    variance: Annotated[float, Column("variance", "{:.4f} s²")]
+    messages: Annotated[float | None, Column("messages", "{:.0f}/s")]
+    moves: Annotated[float | None, Column("moves", "{:.2f}")]
+    balanced: Annotated[float | None, Column("balanced", "{:.2f} s")]
 
 
 def measure(peers: int, topology: str, seconds: float, load: float | None, policy: str) -> BalancerRow:
@@ -82,20 +82,4 @@ def draw(rows: Sequence[BalancerRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "balancer",
-    "How well do peers without a centre share their tasks?",
-    {
-        "peers": Shown("peers"),
-        "load": Shown("load"),
-        "policy": Shown("policy"),
-        "response": Shown("response", "{:.3f} s"),
-        "ideal": Shown("ideal", "{:.3f} s"),
-        "variance": Shown("variance", "{:.4f} s²"),
-        "messages": Shown("messages", "{:.0f}/s"),
-        "moves": Shown("moves", "{:.2f}"),
-        "balanced": Shown("balanced", "{:.2f} s"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("balancer", "How well do peers without a centre share their tasks?", BalancerRow, run, draw)

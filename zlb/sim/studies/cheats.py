@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from math import sqrt
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.config import Method
 from zlb.core.events import Event, HitFound, WorkerAccused
@@ -23,7 +23,7 @@ from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, WorldObserver
 from zlb.sim.scenarios.cheaters import SimulatedCheat
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
 from zlb.wire.messages import LeaseReport, TaskReport
 
 PEERS = 40
@@ -59,37 +59,27 @@ BLOCK_SAMPLES = 16 * sqrt(2)
 class CheatRow:
     """The results for one way to cheat, and one method of verification."""
 
-    lie: str
-    method: str
-    cheats: int
-    accused: int
-    leases: float
+    lie: Annotated[str, Column("who")]
+    method: Annotated[str, Column("by")]
+    cheats: Annotated[int, Column("of", after="accused")]
+    accused: Annotated[int, Column("accused")]
+    leases: Annotated[float, Column("leases", "{:.2f}")]
     """The mean number of leases that a cheat has reported about by its accusation, or by the end."""
     soonest: float | None
-    longest: float | None
+    longest: Annotated[float | None, Column("formula", "{:.2f}")]
     """The calculated number of leases: if a block of each lease were searched again at once, and by planted samples
     alone. None if planted samples do not reveal this way to cheat."""
     due: int
     """The number of planted samples in the work that cheats have reported."""
-    missing: float
+    missing: Annotated[float, Column("missing", "{:.3f}")]
     """The share of these samples that was missing, which led to accusations."""
-    formula: float | None
+    formula: Annotated[float | None, Column("f s", "{:.2f}")]
     """The calculated value of `missing`: f s."""
-    escaped: float
+    escaped: Annotated[float, Column("escaped", "{:.2f} %")]
     """The part of the job that was skipped without being detected, in %."""
-    honest_accused: int
-    missed: int
+    honest_accused: Annotated[int, Column("honest")]
+    missed: Annotated[int, Column("hits lost")]
     """The number of hits that were not reported."""
-
-    @property
-    def deviation(self) -> float:
-        """The standard deviation of `missing` if the formula is right: that of a binomial distribution."""
-        chance = self.formula or 0.0
-        return sqrt(chance * (1 - chance) / max(self.due, 1))
-
-    def deviation_of(self, leases: float) -> float:
-        """Return the standard deviation of the mean number of leases, which is geometric, if `leases` are expected."""
-        return sqrt(leases * (leases - 1) / max(self.accused, 1))
 
 
 @dataclass(slots=True)
@@ -131,14 +121,14 @@ class _Counter(WorldObserver):
         """See `WorldObserver`."""
         if not isinstance(message, TaskReport) or src in self._scenario.accused:
             return
-        mine, ledger = self.of.setdefault(src, _PeerRecord()), self._scenario.submitter.coordinator.ledger
+        record, ledger = self.of.setdefault(src, _PeerRecord()), self._scenario.submitter.coordinator.ledger
         for part in message.parts:
             lease = ledger.find(LeaseId(part.lease))
             if part.done and lease is not None and not lease.recheck:
-                mine.leases.add(lease.sample_request.planted or lease.id)
-                due, mine.missing = _count_due(lease, part)
-                mine.due += due
-                if mine.missing:  # it is accused now, and the rest is ignored
+                record.leases.add(lease.sample_request.planted or lease.id)
+                due, record.missing = _count_due(lease, part)
+                record.due += due
+                if record.missing:  # it is accused now, and the rest is ignored
                     return
 
 
@@ -182,12 +172,12 @@ def _run_job(tally: _Tally, cheat: SimulatedCheat, fleet: Fleet, minutes: float)
     scenario.watch = watch
     scenario.run(int(20 * minutes * 60 * SECOND))
     liars = fleet.names[1::2]
-    told = [counter.of.get(name, _PeerRecord()) for name in liars]
+    records = [counter.of.get(name, _PeerRecord()) for name in liars]
     caught = sum(name in by_sample for name in liars)
     tally.cheats += len(liars)
     tally.accused += caught
-    tally.leases += sum(max(1, len(one.leases)) for one in told)
-    tally.due += sum(one.due for one in told)
+    tally.leases += sum(max(1, len(record.leases)) for record in records)
+    tally.due += sum(record.due for record in records)
     tally.missing += sum(by_sample.get(name, False) for name in liars)
     tally.skipped += max(
         0,
@@ -250,34 +240,11 @@ def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     names = [f"{row.lie}, {row.method}: {row.accused} of {row.cheats}" for row in rows]
     colors = ["C0" if row.accused == row.cheats else "lightgrey" for row in rows]
     axes.barh(names, [row.leases for row in rows], color=colors)
-    known = [(row.longest, name) for row, name in zip(rows, names, strict=True) if row.longest is not None]
-    axes.plot(
-        [x for x, _ in known], [name for _, name in known], "k|", ms=12, label="by planted samples alone"
+    mark_bars(axes, names, [row.longest for row in rows], "k|", ms=12, label="by planted samples alone")
+    label_log_bars(
+        axes, 0.5, "leases of a cheat until it is accused, or the job ends (grey: not all were accused)"
     )
-    axes.invert_yaxis()
-    axes.set_xscale("log")
-    axes.set_xlim(left=0.5)
-    axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel("leases of a cheat until it is accused, or the job ends (grey: not all were accused)")
     axes.legend(loc="upper right")
 
 
-STUDY = Study(
-    "cheats",
-    "Who cheats, and how soon is it found out?",
-    {
-        "lie": Shown("who"),
-        "method": Shown("by"),
-        "accused": Shown("accused"),
-        "cheats": Shown("of"),
-        "leases": Shown("leases", "{:.2f}"),
-        "longest": Shown("formula", "{:.2f}"),
-        "missing": Shown("missing", "{:.3f}"),
-        "formula": Shown("f s", "{:.2f}"),
-        "escaped": Shown("escaped", "{:.2f} %"),
-        "honest_accused": Shown("honest"),
-        "missed": Shown("hits lost"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("cheats", "Who cheats, and how soon is it found out?", CheatRow, run, draw)

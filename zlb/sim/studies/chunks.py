@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import product
 from math import exp, sqrt
 from statistics import mean
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.limits import MS, SECOND
@@ -23,7 +23,7 @@ from zlb.protocols.scheduling.chunk_size import SMOOTHING, ChunkSizer
 from zlb.protocols.scheduling.lease_scheduler import SPLIT_RTTS
 from zlb.sim.engine.cpu_speed import SIGMA, CpuSpeed, DisturbedSpeed, SteadySpeed, draw_lognormal
 from zlb.sim.engine.faults import stream
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
 
 WORKERS = 100
 RATE = 1e6
@@ -165,12 +165,12 @@ REFERENCE: dict[str, tuple[float | None, ...]] = {
 class ChunkRow:
     """The results of a rule. Overheads are in % of `ideal_s`."""
 
-    rule: str
-    ideal_s: float
-    volatile: bool
-    overhead: float
-    reference: float | None
-    chunks: float
+    rule: Annotated[str, Column("rule")]
+    ideal_s: Annotated[float, Column("T0", "{:g} s")]
+    volatile: Annotated[bool, Column("volatile")]
+    overhead: Annotated[float, Column("overhead", "{:.2f} %")]
+    reference: Annotated[float | None, Column("reference", "{:g} %")]
+    chunks: Annotated[float, Column("subjobs a worker", "{:.0f}")]
     """The mean number of subjobs of a worker."""
     seeds: int
 
@@ -329,28 +329,10 @@ def draw(rows: Sequence[ChunkRow], axes: Any) -> None:
         at = [rules.index(row.rule) + i * height for row in mine]
         label = f"{ideal:g} s{', volatile' * volatile}"
         axes.barh(at, [max(row.overhead, 0.01) for row in mine], height, label=label)
-        known = [(row.reference, y) for row, y in zip(mine, at, strict=True) if row.reference is not None]
-        axes.plot([x for x, _ in known], [y for _, y in known], "k|", label=None if i else "reference")
+        mark_bars(axes, at, [row.reference for row in mine], "k|", label=None if i else "reference")
     axes.set_yticks([n + 0.4 - height / 2 for n in range(len(rules))], rules)
-    axes.invert_yaxis()
-    axes.set_xscale("log")
-    axes.set_xlim(left=0.05)
-    axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel("longer than work / rate, %")
+    label_log_bars(axes, 0.05, "longer than work / rate, %")
     axes.legend()
 
 
-STUDY = Study(
-    "chunks",
-    "What does a rule for the size of subjobs cost?",
-    {
-        "rule": Shown("rule"),
-        "ideal_s": Shown("T0", "{:g} s"),
-        "volatile": Shown("volatile"),
-        "overhead": Shown("overhead", "{:.2f} %"),
-        "reference": Shown("reference", "{:g} %"),
-        "chunks": Shown("subjobs a worker", "{:.0f}"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("chunks", "What does a rule for the size of subjobs cost?", ChunkRow, run, draw)

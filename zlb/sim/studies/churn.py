@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.events import Event, HitFound
 from zlb.core.ids import NodeId
@@ -17,7 +17,7 @@ from zlb.core.limits import SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.churn import IN_MINUTES, SETI, Churn
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 1_000
 HOURS = 0.5
@@ -33,16 +33,16 @@ PATIENCE = 3
 class ChurnRow:
     """The results of a job. `efficiency` is in % of the available capacity, `recomputed` in % of the job."""
 
-    fleet: str
-    peers: int
-    hours: float
-    departures: int
-    status: str
-    covered: bool
+    fleet: Annotated[str, Column("volunteers")]
+    peers: Annotated[int, Column("peers")]
+    hours: Annotated[float, Column("took", "{:.2f} h")]
+    departures: Annotated[int, Column("departures")]
+    status: Annotated[str, Column("end")]
+    covered: Annotated[bool, Column("exact")]
     """Whether every integer was searched, and every hit was reported once."""
-    efficiency: float
-    reference: float
-    recomputed: float
+    efficiency: Annotated[float, Column("used", "{:.2f} %")]
+    reference: Annotated[float, Column("at least", "{:g} %")]
+    recomputed: Annotated[float, Column("recomputed", "{:.2f} %")]
     digest: str
 
 
@@ -103,20 +103,4 @@ def draw(rows: Sequence[ChurnRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "churn",
-    "How much of what volunteers offer is used?",
-    {
-        "fleet": Shown("volunteers"),
-        "peers": Shown("peers"),
-        "hours": Shown("took", "{:.2f} h"),
-        "departures": Shown("departures"),
-        "status": Shown("end"),
-        "covered": Shown("exact"),
-        "efficiency": Shown("used", "{:.2f} %"),
-        "reference": Shown("at least", "{:g} %"),
-        "recomputed": Shown("recomputed", "{:.2f} %"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("churn", "How much of what volunteers offer is used?", ChurnRow, run, draw)

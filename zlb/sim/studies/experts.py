@@ -12,15 +12,15 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from math import erf, exp, pi, sqrt
+from math import exp
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.protocols.balancing.policy import Candidate, Position
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.routing_policies import THRESHOLD
 from zlb.sim.engine.faults import stream
-from zlb.sim.studies.rows import Say, Shown, Study, plot_lines
+from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 EXPERTS, ROUTERS, TOKENS = 64, 8, 4_096
 """`TOKENS` is the size of a batch: 64 for each expert on average."""
@@ -46,12 +46,12 @@ class ExpertRow:
     `fullest` is the number of tokens for the fullest expert, over the average.
     """
 
-    policy: str
-    reports: int
-    factor: float
-    dropped: float
-    fullest: float
-    first: float
+    policy: Annotated[str, Column("policy")]
+    reports: Annotated[int, Column("reports a batch")]
+    factor: Annotated[float, Column("room")]
+    dropped: Annotated[float, Column("dropped", "{:.2%}")]
+    fullest: Annotated[float, Column("fullest expert", "{:.2f}")]
+    first: Annotated[float, Column("get their first choice", "{:.0%}")]
 
 
 Token = tuple[int, ...]
@@ -99,21 +99,6 @@ def route_batch(
     return [before + sum(new) for before, new in zip(told, zip(*sent, strict=True), strict=True)], first
 
 
-def calculate_dropped(popularity: Sequence[float], factor: float, tokens: int = TOKENS) -> float:
-    """Return the share of tokens that are dropped if each goes to its first choice.
-
-    Tokens of an expert are binomial. This uses the normal approximation, whose error is below 0.2 % here.
-    """
-    room, excess = factor * tokens / len(popularity), 0.0
-    for share in popularity:
-        mean, deviation = tokens * share, sqrt(tokens * share * (1 - share))
-        over = (mean - room) / deviation
-        excess += (mean - room) * (1 + erf(over / sqrt(2))) / 2 + deviation * exp(-(over**2) / 2) / sqrt(
-            2 * pi
-        )
-    return excess / tokens
-
-
 def run(
     say: Say,
     policies: Sequence[str] = POLICIES,
@@ -145,16 +130,5 @@ def draw(rows: Sequence[ExpertRow], axes: Any) -> None:
 
 
 STUDY = Study(
-    "experts",
-    "Tokens are routed to experts with limited room: how many are dropped?",
-    {
-        "policy": Shown("policy"),
-        "reports": Shown("reports a batch"),
-        "factor": Shown("room"),
-        "dropped": Shown("dropped", "{:.2%}"),
-        "fullest": Shown("fullest expert", "{:.2f}"),
-        "first": Shown("get their first choice", "{:.0%}"),
-    },
-    run,
-    draw,
+    "experts", "Tokens are routed to experts with limited room: how many are dropped?", ExpertRow, run, draw
 )

@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import exp
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.config import NeighboursConfig
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.membership import PERIOD_NS, MembershipSimulation
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 20
 STOPPED = 1
@@ -38,10 +38,10 @@ class FailureRow:
     `accused` is the number of living neighbours that a peer takes for dead each time it was suspended.
     """
 
-    detector: str
-    noticed: float
-    reference: float
-    accused: float | None
+    detector: Annotated[str, Column("detector")]
+    noticed: Annotated[float, Column("noticed after", "{:.2f} s")]
+    reference: Annotated[float, Column("calculated", "{:.2f} s")]
+    accused: Annotated[float | None, Column("living ones accused", "{:.2f}")]
 
 
 def count_accusations(pause_ns: int, peers: int = PEERS, stops: int = STOPS, seed: int = 1) -> float:
@@ -118,12 +118,7 @@ def draw(rows: Sequence[FailureRow], axes: Any) -> None:
 STUDY = Study(
     "failures",
     "How soon is a dead peer noticed, and how often is a living one taken for dead?",
-    {
-        "detector": Shown("detector"),
-        "noticed": Shown("noticed after", "{:.2f} s"),
-        "reference": Shown("calculated", "{:.2f} s"),
-        "accused": Shown("living ones accused", "{:.2f}"),
-    },
+    FailureRow,
     run,
     draw,
 )

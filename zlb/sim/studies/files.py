@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import product
 from statistics import mean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.file_disk import Writes
 from zlb.sim.scenarios.file_caches import Caching, FileCaches
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 DURATION_S = 300
 
@@ -25,18 +25,18 @@ DURATION_S = 300
 class FileCacheRow:
     """Shares are in % of all reads. A read is `stale` if a newer write was acknowledged before it began."""
 
-    client: str
-    server: str
-    writes: str
-    hits: float
-    read_ms: float
-    write_ms: float
+    client: Annotated[str, Column("client")]
+    server: Annotated[str, Column("server")]
+    writes: Annotated[str, Column("writes")]
+    hits: Annotated[float, Column("hits", "{:.0f} %")]
+    read_ms: Annotated[float, Column("read", "{:.2f} ms")]
+    write_ms: Annotated[float, Column("write", "{:.0f} ms")]
     """The time for ten writes of a file and closing it."""
-    stale: float
-    oldest_s: float
-    stale_at_open: float
+    stale: Annotated[float, Column("stale", "{:.2f} %")]
+    oldest_s: Annotated[float, Column("oldest", "{:.1f} s")]
+    stale_at_open: Annotated[float, Column("at open", "{:.2f} %")]
     """The share of reads whose content was already stale when the file was opened: 0 with close-to-open consistency."""
-    lost: int
+    lost: Annotated[int, Column("lost")]
     """The number of acknowledged writes that were lost when the power failed."""
 
 
@@ -86,18 +86,7 @@ def draw(rows: Sequence[FileCacheRow], axes: Any) -> None:
 STUDY = Study(
     "files",
     "What do caches of clients and of a file server gain, and what do users notice?",
-    {
-        "client": Shown("client"),
-        "server": Shown("server"),
-        "writes": Shown("writes"),
-        "hits": Shown("hits", "{:.0f} %"),
-        "read_ms": Shown("read", "{:.2f} ms"),
-        "write_ms": Shown("write", "{:.0f} ms"),
-        "stale": Shown("stale", "{:.2f} %"),
-        "oldest_s": Shown("oldest", "{:.1f} s"),
-        "stale_at_open": Shown("at open", "{:.2f} %"),
-        "lost": Shown("lost"),
-    },
+    FileCacheRow,
     run,
     draw,
 )

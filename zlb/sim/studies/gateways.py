@@ -6,12 +6,12 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import mean, quantiles
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.gateway.policies import COOPERATIVE, POLICIES, GatewayPolicy, choose_least_loaded
 from zlb.sim.scenarios.gateways import GatewayModel
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 EXCHANGE, SLOW, MIXED = "equal servers", "a slow server", "heavy requests"
 
@@ -61,16 +61,16 @@ BY_NUMBER = GatewayPolicy(2, choose_least_loaded)
 class GatewayRow:
     """The results for `gateways` gateways. `mean` and `p99` are in units of the mean time that a request needs."""
 
-    case: str
-    policy: str
-    gateways: int
-    period: float | None
+    case: Annotated[str, Column("case")]
+    policy: Annotated[str, Column("policy")]
+    gateways: Annotated[int, Column("gateways")]
+    period: Annotated[float | None, Column("message every", "{:.3g}")]
     """The time between two reports to the others; None if there are none."""
-    mean: float
-    p99: float
-    within: float | None
+    mean: Annotated[float, Column("mean", "{:.2f}")]
+    p99: Annotated[float, Column("99 %", "{:.1f}")]
+    within: Annotated[float | None, Column("within 1 s", "{:.2f} %")]
     """The share of answers within a second, in %."""
-    reference: float | None
+    reference: Annotated[float | None, Column("reference", "{:g}")]
     """The reference for `within` if it is not None, else for `mean`."""
 
 
@@ -177,19 +177,4 @@ def _name(row: GatewayRow) -> str:
     return f"{row.gateways}, {'silent' if row.period is None else f'{row.period:g}'}"
 
 
-STUDY = Study(
-    "gateways",
-    "How well do gateways share requests?",
-    {
-        "case": Shown("case"),
-        "policy": Shown("policy"),
-        "gateways": Shown("gateways"),
-        "period": Shown("message every", "{:.3g}"),
-        "mean": Shown("mean", "{:.2f}"),
-        "p99": Shown("99 %", "{:.1f}"),
-        "within": Shown("within 1 s", "{:.2f} %"),
-        "reference": Shown("reference", "{:g}"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("gateways", "How well do gateways share requests?", GatewayRow, run, draw)

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log
-from typing import Any
+from typing import Annotated, Any
 
 import numpy as np
 import numpy.typing as npt
 
 from zlb.core.config import PeerConfig
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 30, 100, 1_000, 10_000
 LOSSES = 0.0, 0.25
@@ -35,12 +35,12 @@ Numbers = npt.NDArray[np.int64]
 class GossipRow:
     """The `seconds` until 99.99 % of the peers know, and the same by Serf's formula. `messages` are per peer."""
 
-    how: str
-    peers: int
-    loss: float
-    seconds: float
-    serf: float
-    messages: float
+    how: Annotated[str, Column("told")]
+    peers: Annotated[int, Column("peers")]
+    loss: Annotated[float, Column("lost", "{:.0%}")]
+    seconds: Annotated[float, Column("all know after", "{:.2f} s")]
+    serf: Annotated[float, Column("Serf's formula", "{:.2f} s")]
+    messages: Annotated[float, Column("messages per peer", "{:.1f}")]
 
 
 def calculate_serf(peers: int, loss: float) -> float:
@@ -129,17 +129,4 @@ def draw(rows: Sequence[GossipRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "gossip",
-    "How soon does news reach every peer?",
-    {
-        "how": Shown("told"),
-        "peers": Shown("peers"),
-        "loss": Shown("lost", "{:.0%}"),
-        "seconds": Shown("all know after", "{:.2f} s"),
-        "serf": Shown("Serf's formula", "{:.2f} s"),
-        "messages": Shown("messages per peer", "{:.1f}"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("gossip", "How soon does news reach every peer?", GossipRow, run, draw)

@@ -11,14 +11,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import mean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.config import WorkerConfig
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers, scale_configuration
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
 
 TREES = ((5, 6), (5, 7), (100, 2), (100, 3), (100, 6), (1000, 1))
 """The number of devices k and of levels h: log_k of 34,360 subjobs, rounded down or up, and 6."""
@@ -36,13 +36,13 @@ DEATHS = 20
 class LossRow:
     """The mean and the worst loss in % of all work. `reference` is calculated: a tree's mean, or zlb's maximum."""
 
-    scheme: str
-    devices: int
-    levels: int | None
-    loss: float
-    worst: float | None
-    reference: float
-    samples: int
+    scheme: Annotated[str, Column("scheme")]
+    devices: Annotated[int, Column("devices")]
+    levels: Annotated[int | None, Column("levels")]
+    loss: Annotated[float, Column("lost", "{:.3f} %")]
+    worst: Annotated[float | None, Column("at worst", "{:.3f} %")]
+    reference: Annotated[float, Column("reference", "{:.3f} %")]
+    samples: Annotated[int, Column("samples")]
 
 
 def calculate_tree(devices: int, levels: int) -> float:
@@ -104,28 +104,9 @@ def draw(rows: Sequence[LossRow], axes: Any) -> None:
     bars = axes.barh(names, [row.loss for row in rows])
     axes.bar_label(bars, [f"{row.loss:.3g} %" for row in rows], label_type="center", color="w")
     axes.plot([row.reference for row in rows], names, "k|", ms=24, mew=2, label="formula; zlb: at most")
-    worst = [(row.worst, name) for row, name in zip(rows, names, strict=True) if row.worst is not None]
-    axes.plot([x for x, _ in worst], [name for _, name in worst], "kx", label="worst death")
-    axes.invert_yaxis()
-    axes.set_xscale("log")
-    axes.set_xlim(left=0.005)
-    axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel("lost with one device, % of all work")
+    mark_bars(axes, names, [row.worst for row in rows], "kx", label="worst death")
+    label_log_bars(axes, 0.005, "lost with one device, % of all work")
     axes.legend()
 
 
-STUDY = Study(
-    "loss",
-    "What does the death of one device cost?",
-    {
-        "scheme": Shown("scheme"),
-        "devices": Shown("devices"),
-        "levels": Shown("levels"),
-        "loss": Shown("lost", "{:.3f} %"),
-        "worst": Shown("at worst", "{:.3f} %"),
-        "reference": Shown("reference", "{:.3f} %"),
-        "samples": Shown("samples"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("loss", "What does the death of one device cost?", LossRow, run, draw)

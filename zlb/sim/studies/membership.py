@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.limits import SECOND
 from zlb.sim.scenarios.membership import MembershipSimulation
-from zlb.sim.studies.rows import Say, Shown, Study, plot_lines
+from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 PEERS = 16, 30, 100
 STEP_S = 0.1
@@ -25,12 +25,12 @@ SETTLED_S = 5
 class MembershipRow:
     """`after` is the time until all running peers form one grid, in s. `links` is then the mean number per peer."""
 
-    event: str
-    peers: int
-    after: float
-    links: float
-    most: int
-    messages: float
+    event: Annotated[str, Column("event")]
+    peers: Annotated[int, Column("peers")]
+    after: Annotated[float, Column("one grid after", "{:.1f} s")]
+    links: Annotated[float, Column("links", "{:.1f}")]
+    most: Annotated[int, Column("most links", "{}")]
+    messages: Annotated[float, Column("messages", "{:.0f}/s")]
     """The number of messages a second and peer, until then."""
 
 
@@ -101,14 +101,7 @@ def draw(rows: Sequence[MembershipRow], axes: Any) -> None:
 STUDY = Study(
     "membership",
     "How soon are peers one grid, and how soon again after a disaster?",
-    {
-        "event": Shown("event"),
-        "peers": Shown("peers"),
-        "after": Shown("one grid after", "{:.1f} s"),
-        "links": Shown("links", "{:.1f}"),
-        "most": Shown("most links", "{}"),
-        "messages": Shown("messages", "{:.0f}/s"),
-    },
+    MembershipRow,
     run,
     draw,
 )

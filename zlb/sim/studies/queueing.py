@@ -16,11 +16,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from math import log, sqrt
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.protocols.balancing.routing_policies import fill_to_one_level
 from zlb.sim.engine.faults import stream
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 300
 TIME = 1_000
@@ -53,11 +53,11 @@ loaded" was simulated with 100 peers."""
 class QueueRow:
     """The mean time from submission to result, in mean tasks. `age` is the time between two reports of all loads."""
 
-    policy: str
-    load: float
-    age: float
-    response: float
-    reference: float
+    policy: Annotated[str, Column("policy")]
+    load: Annotated[float, Column("load")]
+    age: Annotated[float, Column("reports every")]
+    response: Annotated[float, Column("response", "{:.2f}")]
+    reference: Annotated[float, Column("reference", "{:.2f}")]
 
 
 def calculate(policy: str, load: float) -> float:
@@ -197,15 +197,5 @@ def draw(rows: Sequence[QueueRow], axes: Any) -> None:
 
 
 STUDY = Study(
-    "queueing",
-    "What is it worth to know the loads of others, and what if they are old?",
-    {
-        "policy": Shown("policy"),
-        "load": Shown("load"),
-        "age": Shown("reports every"),
-        "response": Shown("response", "{:.2f}"),
-        "reference": Shown("reference", "{:.2f}"),
-    },
-    run,
-    draw,
+    "queueing", "What is it worth to know the loads of others, and what if they are old?", QueueRow, run, draw
 )

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import mean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.config import PushConfig
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.push_feeds import PushedFeed
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 HEARTBEATS_NS = (50 * MS, 100 * MS, 250 * MS, 500 * MS, SECOND)
 SERVERS, SINKS = 4, 40
@@ -29,19 +29,19 @@ STALL_NS = SECOND
 class ReplicaRow:
     """The results for one heartbeat period. Times are means in seconds."""
 
-    heartbeat_s: float
-    kills: int
-    noticed_s: float
-    reference_s: float
+    heartbeat_s: Annotated[float, Column("heartbeat", "{:g} s")]
+    kills: Annotated[int, Column("kills")]
+    noticed_s: Annotated[float, Column("noticed", "{:.3f} s")]
+    reference_s: Annotated[float, Column("calculated", "{:.3f} s")]
     """(m - 1/2) H for m heartbeats that may be missed."""
-    served_s: float
+    served_s: Annotated[float, Column("served", "{:.3f} s")]
     """The time until a sink has another server."""
-    late: float
+    late: Annotated[float, Column("late", "{:.2f}")]
     """The number of late updates for each sink."""
-    lost: int
-    twice: int
+    lost: Annotated[int, Column("lost")]
+    twice: Annotated[int, Column("twice")]
     """The number of sinks with two servers in the end."""
-    false_alarms: float
+    false_alarms: Annotated[float, Column("false alarms", "{:.0f} %")]
     """The share of stalls after which a server was taken for dead, in %."""
 
 
@@ -137,20 +137,4 @@ def draw(rows: Sequence[ReplicaRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "replicas",
-    "How soon are sinks served again when their server dies?",
-    {
-        "heartbeat_s": Shown("heartbeat", "{:g} s"),
-        "kills": Shown("kills"),
-        "noticed_s": Shown("noticed", "{:.3f} s"),
-        "reference_s": Shown("calculated", "{:.3f} s"),
-        "served_s": Shown("served", "{:.3f} s"),
-        "late": Shown("late", "{:.2f}"),
-        "lost": Shown("lost"),
-        "twice": Shown("twice"),
-        "false_alarms": Shown("false alarms", "{:.0f} %"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("replicas", "How soon are sinks served again when their server dies?", ReplicaRow, run, draw)

@@ -6,7 +6,7 @@ import csv
 import io
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_type_hints
 
 Row = Any
 """A frozen dataclass, the same for all rows of a study."""
@@ -15,11 +15,13 @@ Say = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
-    """A column of a table: its heading, and the format of its values, such as `{:.2f}`."""
+class Column:
+    """Annotates a row field that the table shows. `form` formats its values, as in `{:.2f}`."""
 
     heading: str
     form: str = "{}"
+    after: str = ""
+    """The field whose column this one follows, if not in the order of the CSV."""
 
     def text(self, value: object) -> str:
         """Format a value; return an empty text for None."""
@@ -27,20 +29,32 @@ class Shown:
 
 
 class Study(NamedTuple):
-    """A study of `zlb sim study`: its question, the columns of its table by field, and its functions.
+    """A study of `zlb sim study`: its question, the dataclass of its rows, and its functions.
 
     `run` returns the rows, and `draw` plots them on matplotlib's axes.
     """
 
     name: str
     question: str
-    columns: dict[str, Shown]
+    row_type: type
     run: Callable[[Say], Sequence[Row]]
     draw: Callable[[Sequence[Row], Any], None]
 
+    @property
+    def columns(self) -> dict[str, Column]:
+        """The table's columns in order, by field name."""
+        hints = get_type_hints(self.row_type, include_extras=True)
+        columns = {name: column for name in hints for column in getattr(hints[name], "__metadata__", ())}
+
+        def position(name: str) -> tuple[int, bool]:
+            after = columns[name].after
+            return list(columns).index(after or name), bool(after)
+
+        return {name: columns[name] for name in sorted(columns, key=position)}
+
     def cells(self, row: Row) -> list[str]:
         """Return the cells of a table's row."""
-        return [shown.text(getattr(row, name)) for name, shown in self.columns.items()]
+        return [column.text(getattr(row, name)) for name, column in self.columns.items()]
 
 
 def plot_lines(rows: Sequence[Row], axes: Any, by: str, x: str, y: str) -> None:
@@ -48,6 +62,23 @@ def plot_lines(rows: Sequence[Row], axes: Any, by: str, x: str, y: str) -> None:
     for name in dict.fromkeys(getattr(row, by) for row in rows):
         points = [row for row in rows if getattr(row, by) == name]
         axes.plot([getattr(row, x) for row in points], [getattr(row, y) for row in points], "o-", label=name)
+
+
+def mark_bars(
+    axes: Any, bars: Sequence[object], values: Sequence[float | None], marker: str, **style: object
+) -> None:
+    """Mark a value on each horizontal bar that has one."""
+    points = [(value, bar) for value, bar in zip(values, bars, strict=True) if value is not None]
+    axes.plot([value for value, _ in points], [bar for _, bar in points], marker, **style)
+
+
+def label_log_bars(axes: Any, minimum: float, label: str) -> None:
+    """Order horizontal bars from the top, on a logarithmic axis that starts at `minimum`."""
+    axes.invert_yaxis()
+    axes.set_xscale("log")
+    axes.set_xlim(left=minimum)
+    axes.xaxis.set_major_formatter("{x:g}")
+    axes.set_xlabel(label)
 
 
 def as_csv(rows: Sequence[Row]) -> str:

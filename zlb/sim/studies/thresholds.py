@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.protocols.balancing.moving_policies import use_thresholds
 from zlb.protocols.balancing.policy import Queue
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.topologies import Graph, build_graph
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 ALONE = "one exchange", "two machines"
 """The names of rows about two machines that get the same load."""
@@ -70,13 +70,13 @@ class ThresholdRow:
     `saturated` is the part of the time for which a machine is saturated. `moves` are per process.
     """
 
-    network: str
-    diameter: int
-    gap: float
-    left: float
-    reference: float | None
-    moves: float | None
-    saturated: float | None
+    network: Annotated[str, Column("network")]
+    diameter: Annotated[int, Column("diameter")]
+    gap: Annotated[float, Column("gap", "{:g}")]
+    left: Annotated[float, Column("left", "{:.3f}")]
+    reference: Annotated[float | None, Column("reference", "{:.3f}")]
+    moves: Annotated[float | None, Column("moves", "{:.3f}")]
+    saturated: Annotated[float | None, Column("saturated", "{:.1%}")]
 
 
 class Machines:
@@ -236,15 +236,7 @@ def draw(rows: Sequence[ThresholdRow], axes: Any) -> None:
 STUDY = Study(
     "thresholds",
     "How well do neighbours balance their loads by a rule with two thresholds?",
-    {
-        "network": Shown("network"),
-        "diameter": Shown("diameter"),
-        "gap": Shown("gap", "{:g}"),
-        "left": Shown("left", "{:.3f}"),
-        "reference": Shown("reference", "{:.3f}"),
-        "moves": Shown("moves", "{:.3f}"),
-        "saturated": Shown("saturated", "{:.1%}"),
-    },
+    ThresholdRow,
     run,
     draw,
 )

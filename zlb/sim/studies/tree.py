@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import mean, quantiles
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.config import FeedConfig, Polling
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.feeds import FeedTree
-from zlb.sim.studies.rows import Say, Shown, Study
+from zlb.sim.studies.rows import Column, Say, Study
 
 DEPTH = 6
 TREES = 500
@@ -29,12 +29,12 @@ LOCK_NS = 5 * MS
 class TreeRow:
     """The times from the source to sinks of one depth, in seconds."""
 
-    polling: str
-    depth: int
-    updates: int
-    mean_s: float
-    p99_s: float
-    reference_s: float
+    polling: Annotated[str, Column("polls")]
+    depth: Annotated[int, Column("depth")]
+    updates: Annotated[int, Column("updates")]
+    mean_s: Annotated[float, Column("mean", "{:.3f} s")]
+    p99_s: Annotated[float, Column("99 %", "{:.3f} s")]
+    reference_s: Annotated[float, Column("calculated", "{:.3f} s")]
     """The calculated mean for `random`, and the calculated maximum for the others."""
 
 
@@ -93,17 +93,4 @@ def draw(rows: Sequence[TreeRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "tree",
-    "How long does an update take to a leaf?",
-    {
-        "polling": Shown("polls"),
-        "depth": Shown("depth"),
-        "updates": Shown("updates"),
-        "mean_s": Shown("mean", "{:.3f} s"),
-        "p99_s": Shown("99 %", "{:.3f} s"),
-        "reference_s": Shown("calculated", "{:.3f} s"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("tree", "How long does an update take to a leaf?", TreeRow, run, draw)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
 from zlb.core.events import Event, TaskEnded
 from zlb.core.ids import NodeId
@@ -21,7 +21,7 @@ from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.verification.trust import STRANGER, Trust
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.scenarios.balancing import BalancingPeer, BalancingSettings, BalancingSimulation
-from zlb.sim.studies.rows import Say, Shown, Study, plot_lines
+from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 PEERS = 20
 BAD = 0.2
@@ -38,11 +38,11 @@ SECONDS = 30.0
 class TrustRow:
     """`wrong` results per task, mean `response` until the right one in s, and the share of tasks that are `done`."""
 
-    policy: str
-    load: float
-    wrong: float
-    response: float
-    done: float
+    policy: Annotated[str, Column("policy")]
+    load: Annotated[float, Column("load")]
+    wrong: Annotated[float, Column("wrong results per task", "{:.3f}")]
+    response: Annotated[float, Column("good result after", "{:.3f} s")]
+    done: Annotated[float, Column("done", "{:.1%}")]
 
 
 class CheckedSimulation(BalancingSimulation):
@@ -119,16 +119,4 @@ def draw(rows: Sequence[TrustRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "trust",
-    "What is it worth to avoid peers whose results are wrong?",
-    {
-        "policy": Shown("policy"),
-        "load": Shown("load"),
-        "wrong": Shown("wrong results per task", "{:.3f}"),
-        "response": Shown("good result after", "{:.3f} s"),
-        "done": Shown("done", "{:.1%}"),
-    },
-    run,
-    draw,
-)
+STUDY = Study("trust", "What is it worth to avoid peers whose results are wrong?", TrustRow, run, draw)
