@@ -14,12 +14,7 @@ import sys
 import time
 from collections import Counter
 
-from zlb.core.events import Event, TaskEnded
-from zlb.core.ids import Endpoint
-from zlb.core.limits import SECOND
-from zlb.core.work import SearchRange, Task
-from zlb.tasks.submit import run_tasks
-from zlb.wire import values
+from zlb.tasks import TaskEnded, make_task, run_tasks
 
 TASK_S = 0.02
 STOPPED_S = 5
@@ -29,15 +24,7 @@ class Peer:
     """A `zlb-peer` of one slot, which dials the peer at `known`."""
 
     def __init__(self, known: str = "") -> None:
-        command = [
-            sys.executable,
-            "-m",
-            "zlb.cli.commands.peer",
-            "--listen",
-            "tcp://127.0.0.1:*",
-            "--slots=1",
-            "--json",
-        ]
+        command = [sys.executable, "-m", "zlb", "peer", "--listen=tcp://127.0.0.1:*", "--slots=1", "--json"]
         command += ["--peer", known] * bool(known)
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
@@ -57,7 +44,7 @@ class Story:
         self.began = self.said_at = time.monotonic()
         self.stopped_at = 0.0
 
-    def on_event(self, event: Event) -> None:
+    def on_event(self, event: object) -> None:
         """Count a result. After a fifth of all kill a peer and stop another, which goes on five seconds later."""
         if not isinstance(event, TaskEnded):
             return
@@ -89,17 +76,19 @@ def main() -> None:
     )
     parser.add_argument("--peers", type=int, default=8, choices=range(3, 33), metavar="N")
     parser.add_argument("--tasks", type=int, default=2_000, metavar="N")
-    given = parser.parse_args()
-    search = SearchRange("sleep", values.pack({"seconds": TASK_S}), 0, 1, 1)
-    tasks = [Task(f"t{number}", search, int(TASK_S * SECOND)) for number in range(given.tasks)]
+    options = parser.parse_args()
+    tasks = [
+        make_task(f"t{number}", "sleep", {"seconds": TASK_S}, cost_ns=int(TASK_S * 1e9))
+        for number in range(options.tasks)
+    ]
     peers = [Peer()]
     try:
         peers[0].read_start()
-        peers += [Peer(peers[0].endpoint) for _ in range(1, given.peers)]
+        peers += [Peer(peers[0].endpoint) for _ in range(1, options.peers)]
         for peer in peers[1:]:
             peer.read_start()
         story = Story(peers, len(tasks))
-        left = run_tasks(tasks, (Endpoint(peers[0].endpoint),), story.on_event, explore=False)
+        left = run_tasks(tasks, (peers[0].endpoint,), story.on_event, explore=False)
         print(f"{story.done.total()} tasks done by {len(story.done)} peers, {left} lost")
     finally:
         for peer in peers:

@@ -16,7 +16,7 @@ import pytest
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, Listing
 from zlb.core.limits import FILE_PIECE_BYTES
-from zlb.files.open_files import OpenFiles
+from zlb.files.file_contents import OpenFiles
 from zlb.files.shared_directory import SharedDirectory
 
 

@@ -8,8 +8,7 @@ from zlb.core.endpoints import with_key
 from zlb.core.ids import Endpoint, NodeId
 from zlb.membership import machine_checks
 from zlb.membership.grid_owner import create_grid
-from zlb.membership.machine_checks import Finding, check_machine
-from zlb.membership.visitors import list_visitors
+from zlb.membership.machine_checks import Finding, check_machine, list_visitors
 from zlb.nodes.peer_survey import PeerSeen
 
 HEAD = "  sl  local_address rem_address   st tx_queue rx_queue\n"

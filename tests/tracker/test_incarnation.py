@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from zlb.core.errors import ZlbError
-from zlb.tracker import incarnation as module
-from zlb.tracker.incarnation import next_incarnation
+from zlb.tracker import run_tracker as module
+from zlb.tracker.run_tracker import next_incarnation
 
 
 class Clock:
@@ -32,7 +32,7 @@ def test_it_is_the_clock_but_more_than_last_time(tmp_path: Path, clock: Clock) -
 
 
 def test_a_damaged_file_counts_as_none(tmp_path: Path, clock: Clock) -> None:
-    (tmp_path / module.FILE).write_text("?")
+    (tmp_path / "incarnation").write_text("?")
     assert [next_incarnation(tmp_path) for _ in range(2)] == [1000, 1001]
 
 

@@ -29,7 +29,7 @@ from zlb.core.replica import (
     fold,
 )
 from zlb.tracker import raft_store as module
-from zlb.tracker import write_ahead_log
+from zlb.tracker import raft_tables, write_ahead_log
 from zlb.tracker.file_identity import FileIdentity
 from zlb.tracker.raft_store import Store, StoreFailed
 
@@ -477,7 +477,7 @@ def test_a_failed_write_ends_it(data: Path, opened: Open) -> None:
 
 
 def test_a_snapshot_too_large_ends_it(data: Path, opened: Open, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SNAPSHOT_BYTES_MAX", 10)
+    monkeypatch.setattr(raft_tables, "SNAPSHOT_BYTES_MAX", 10)
     store = opened(data)
     store.save([snapshot(1, 1, bytes(10))])
     saved = store.load()

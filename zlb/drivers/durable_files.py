@@ -1,4 +1,4 @@
-"""Replaces whole files durably, and lets one process at a time do so."""
+"""Atomic, durable file replacement, and locks between processes."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import fcntl
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from typing import IO
 
 
 def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
@@ -34,12 +35,39 @@ def sync_folder(folder: Path) -> None:
         os.close(opened)
 
 
-@contextmanager
-def lock_folder(folder: Path) -> Iterator[None]:
-    """While entered, hold a lock that one process at a time can have."""
-    opened = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+def claim_file(path: Path) -> IO[str] | None:
+    """Open or create a file and lock it until it is closed. Return None if it is already locked."""
+    file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666), "r+", errors="replace")
     try:
-        fcntl.flock(opened, fcntl.LOCK_EX)
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        file.close()
+        return None
+    return file
+
+
+def rewrite_claimed(claimed: IO[str], text: str) -> None:
+    """Replace the content of a claimed file in place, because a new file would not have its lock."""
+    content = text.encode()
+    os.pwrite(claimed.fileno(), content, 0)
+    os.ftruncate(claimed.fileno(), len(content))
+
+
+def lock_file(path: Path) -> AbstractContextManager[None]:
+    """Wait for an exclusive lock on a file, which is created if needed, and hold it while entered."""
+    return _hold_lock(path, os.O_WRONLY | os.O_CREAT)
+
+
+def lock_folder(folder: Path) -> AbstractContextManager[None]:
+    """Wait for an exclusive lock on a directory, and hold it while entered."""
+    return _hold_lock(folder, os.O_RDONLY)
+
+
+@contextmanager
+def _hold_lock(path: Path, flags: int) -> Iterator[None]:
+    descriptor = os.open(path, flags | os.O_CLOEXEC, 0o666)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(opened)  # and the lock is gone
+        os.close(descriptor)

@@ -7,7 +7,6 @@ A directory in a newer format is refused.
 from __future__ import annotations
 
 import atexit
-import fcntl
 import hashlib
 import json
 import logging
@@ -29,7 +28,7 @@ from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import SECOND, STATE_LAST_NS
 from zlb.core.work import Contacts, Rate, Record, Standing
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory, mark_directory
-from zlb.drivers.durable_files import lock_folder, replace_file
+from zlb.drivers.durable_files import claim_file, lock_folder, replace_file, rewrite_claimed
 
 log = logging.getLogger(__name__)
 
@@ -106,7 +105,8 @@ class State:
         try:
             self._make()
             for number in range(IDENTITIES_MAX):
-                if self._claim(self.path / f"identity-{number}"):
+                if claimed := claim_file(self.path / f"identity-{number}"):
+                    self._claimed = claimed
                     return self._start_identity()
             self._warn(f"{IDENTITIES_MAX} peers use it already")
         except OSError as error:
@@ -225,17 +225,6 @@ class State:
             then = "nothing will be remembered; choose another with --state-dir or ZLB_STATE_DIR"
             log.warning("state directory %s cannot be used (%s): %s", self.path, reason, then)
 
-    def _claim(self, path: Path) -> bool:
-        """Open and lock the file. Return False if a running process holds the lock."""
-        file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666), "r+", errors="replace")
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            file.close()
-            return False
-        self._claimed = file
-        return True
-
     def _start_identity(self) -> Identity:
         """Return the identity in the claimed file with its next incarnation, which is saved."""
         assert self._claimed is not None
@@ -246,12 +235,9 @@ class State:
         return identity
 
     def _remember(self, identity: Identity) -> None:
-        """Write an identity into the claimed file, in place: a new file would have another lock."""
         assert self._claimed is not None
-        number, line = self._claimed.fileno(), f"{identity.node} {identity.incarnation}\n".encode()
-        os.pwrite(number, line, 0)
-        os.ftruncate(number, len(line))
-        os.fsync(number)
+        rewrite_claimed(self._claimed, f"{identity.node} {identity.incarnation}\n")
+        os.fsync(self._claimed.fileno())
 
     def _write(self, name: str, value: object) -> None:
         replace_file(self.path / f"{name}.json", json.dumps(value).encode())

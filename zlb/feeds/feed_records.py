@@ -5,7 +5,6 @@ Its process holds a lock on the file as long as it lives, so that followers can 
 
 from __future__ import annotations
 
-import fcntl
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -15,13 +14,14 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_SERVERS_MAX
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
+from zlb.drivers.durable_files import claim_file, rewrite_claimed
 from zlb.drivers.state_dir import default_state_dir
 
 
 class FeedRecord:
     """The node, the endpoint and the incarnation of one process that serves `feed`. Only one process can hold it.
 
-    `slot` tells servers of one feed apart; None is for its publisher. `state_dir`: None is the platform's place.
+    `slot` tells servers of one feed apart; None is for its publisher. `state_dir`: None means the default.
     """
 
     def __init__(self, feed: str, state_dir: Path | None, slot: int | None = None) -> None:
@@ -44,22 +44,15 @@ class FeedRecord:
         """Hold the record until `release`, or the end of this process. Return false if another process does."""
         with suppress(OSError):  # without the file only followers that name a peer find us
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            self._held = self.path.open("a+")
-        if self._held is not None:
-            try:
-                fcntl.flock(self._held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                self.release()
-                return False
+            self._held = claim_file(self.path)
+            return self._held is not None
         return True
 
     def write(self, node: NodeId, endpoint: Endpoint, incarnation: int) -> None:
         """Note where we listen. Raise `ZlbError` if the disk is full."""
         if self._held is not None:
             try:
-                self._held.truncate(0)
-                self._held.write(f"{node} {endpoint} {incarnation}\n")
-                self._held.flush()
+                rewrite_claimed(self._held, f"{node} {endpoint} {incarnation}\n")
             except OSError as error:
                 raise ZlbError(f"{self.path} cannot be written: {error.strerror}", ExitCode.FAILED) from None
 

@@ -1,4 +1,8 @@
-"""Files of other machines, `zlb://HOST/path`: for programs, and for every tool that knows fsspec."""
+"""Serves directories and accesses them as `zlb://HOST/path`, from Python or through fsspec.
+
+As in NFS, each request names a file by its handle, so clients can retry after a server restart. The retry logic is
+pure, in `protocols/files`. Read `client.py` first, then `serving.py`.
+"""
 
 from zlb.files.client import FileClient, RemoteFile
 from zlb.files.local_copies import fetch

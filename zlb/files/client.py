@@ -6,18 +6,24 @@ import errno
 import io
 import os
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from typing import IO, Any
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
-from zlb.core.limits import FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES, FILE_READ_BYTES_MAX, LISTING_ENTRIES_MAX
+from zlb.core.limits import (
+    FILE_PATH_BYTES_MAX,
+    FILE_PIECE_BYTES,
+    FILE_READ_BYTES_MAX,
+    LISTING_ENTRIES_MAX,
+    SECOND,
+)
 from zlb.drivers.file_names import check_name
 from zlb.drivers.system_calls import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
-from zlb.files.read_ahead import ReadAhead
 from zlb.files.replacement import Replacement
 from zlb.files.stable_writer import StableWriter
 
@@ -27,6 +33,8 @@ CREATION = {
     "a": os.O_CREAT | os.O_APPEND,
 }
 """Modes of the built-in `open` that work in place, and their flags."""
+READ_AHEAD_FRESH_NS = SECOND
+"""Read-ahead data is dropped after a pause this long, because the file may have changed."""
 
 
 class FileClient:
@@ -348,3 +356,51 @@ def _encode(path: Path) -> bytes:
     if len(encoded) > FILE_PATH_BYTES_MAX:
         raise os_error(errno.ENAMETOOLONG, path)
     return encoded
+
+
+class ReadAhead:
+    """Prefetches for a sequential reader, at most as much as it has already read, so at most half is wasted."""
+
+    def __init__(self, client: FileClient, handle: Handle, name: str | bytes) -> None:
+        self._client, self._handle, self._name = client, handle, name
+        self._pieces: Iterator[memoryview] = iter(())
+        self._rest = memoryview(b"")
+        """The rest of the last piece."""
+        self._offset = self._in_a_row = 0
+        """The offset at which the last read ended, and how much was read without a gap before it."""
+        self._requested = 0
+        """The end of what was requested."""
+        self._read_at = 0
+        self._connection: object = None
+
+    def read(self, offset: int, count: int) -> Iterator[memoryview]:
+        """Yield up to `count` bytes from `offset` on."""
+        connection = self._client.connection  # links belong to one thread
+        is_next = offset == self._offset and connection is self._connection
+        if not is_next or time.monotonic_ns() - self._read_at > READ_AHEAD_FRESH_NS:
+            self.stop()
+        self._offset, self._connection, is_end = offset, connection, False
+        while count and (self._rest or not is_end):
+            if not self._rest:
+                is_end = self._take_piece(count)
+            part, self._rest = self._rest[:count], self._rest[count:]
+            count -= len(part)
+            self._offset += len(part)
+            self._in_a_row += len(part)
+            yield part
+        self._read_at = time.monotonic_ns()
+
+    def stop(self) -> None:
+        """Drop all pieces, also those that are still to come."""
+        self._pieces, self._rest, self._in_a_row = iter(()), memoryview(b""), 0
+
+    def _take_piece(self, wanted: int) -> bool:
+        """Put the next piece into `_rest`. Return whether the file ends with it."""
+        piece = next(self._pieces, None)
+        if piece is None:
+            count = max(wanted, self._in_a_row)
+            self._requested = self._offset + count
+            self._pieces = self._client.read_pieces(self._handle, self._offset, count, self._name)
+            piece = next(self._pieces)
+        self._rest = piece
+        return len(piece) < min(FILE_READ_BYTES_MAX, self._requested - self._offset)

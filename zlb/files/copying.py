@@ -8,20 +8,23 @@ batch could not carry, are copied one by one, which also yields their exact erro
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import posixpath
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from hashlib import blake2b
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.files import FileKind, SmallFile
-from zlb.core.limits import FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
+from zlb.core.limits import COPY_TARGETS_MAX, FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
 from zlb.drivers.file_names import check_name, is_partial, partial_name
 from zlb.drivers.system_calls import os_error
 from zlb.files.client import FileClient
-from zlb.files.copy_targets import TargetRecord
+from zlb.files.local_copies import cache_directory
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
 from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
 
@@ -29,6 +32,7 @@ OnSkip = Callable[[Path, OSError | None], None]
 """Called with the local path of an entry that is not copied, and the error; None for a link, pipe or device."""
 Level = dict[bytes, dict[bytes, TreeEntry]]
 """The directories of one depth and their entries. A relative path is empty or begins with a slash."""
+log = logging.getLogger(__name__)
 
 
 def get(
@@ -296,3 +300,41 @@ class _Upload(_TreeCopy):
             if not isinstance(error.filename, str):
                 raise
             self._on_skip(source, error)
+
+
+class TargetRecord:
+    """Remembers that a copy has created a directory.
+
+    Like `cp -r`, copying `data` to `backup` creates `backup`, or `backup/data` if it exists. With no record, repeating
+    an interrupted copy would start a second tree inside the first.
+
+    The record is a file named after `key`. It holds the inode and birth time, or nothing until these are known.
+    """
+
+    def __init__(self, key: str) -> None:
+        self._path = cache_directory() / "copy-targets-v1" / blake2b(key.encode(), digest_size=16).hexdigest()
+
+    def matches(self, identity: tuple[int, int]) -> bool:
+        """Return whether the same copy has created this directory."""
+        try:
+            return self._path.read_bytes() in (b"", b"%d %d" % identity)
+        except OSError:  # there is no record, or `save` has warned
+            return False
+
+    def save(self, identity: tuple[int, int] | None) -> None:
+        """Record the directory; None just before it is created."""
+        try:
+            self._path.parent.mkdir(parents=True, exist_ok=True)
+            self._path.write_bytes(b"%d %d" % identity if identity else b"")
+            records = list(self._path.parent.iterdir())
+            if len(records) > COPY_TARGETS_MAX:
+                with suppress(FileNotFoundError):  # another process prunes, too
+                    min(records, key=lambda record: record.stat().st_mtime_ns).unlink()
+        except OSError as error:
+            if identity:
+                log.warning("this copy cannot be resumed: %s: %s", self._path.parent, error.strerror)
+
+    def forget(self) -> None:
+        """Remove the record, if there is one."""
+        with suppress(OSError):
+            self._path.unlink()

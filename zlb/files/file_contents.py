@@ -6,6 +6,7 @@ import errno
 import os
 import stat
 from abc import ABC, abstractmethod
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from threading import Lock
@@ -13,12 +14,51 @@ from threading import Lock
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
 from zlb.drivers.system_calls import os_error
-from zlb.files.open_files import OpenFiles
 from zlb.files.quota import Quota
 
 READ_NOW = getattr(os, "RWF_NOWAIT", None)
 """Reads only what is in memory; Linux alone has it."""
 KINDS = {stat.S_IFREG: FileKind.FILE, stat.S_IFDIR: FileKind.DIRECTORY, stat.S_IFLNK: FileKind.SYMLINK}
+OpenFileKey = tuple[int, int, bool]
+"""Number, generation, and whether it is open for writing."""
+
+
+class OpenFiles:
+    """A thread-safe LRU cache of descriptors. One in use is taken out, so that no other thread closes it."""
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self._files: OrderedDict[OpenFileKey, int] = OrderedDict()
+        self._lock = Lock()
+
+    def take(self, key: OpenFileKey) -> int | None:
+        """Take out the descriptor of an open file; None if it is not open."""
+        with self._lock:
+            return self._files.pop(key, None)
+
+    def put_back(self, key: OpenFileKey, fd: int) -> None:
+        """Keep a descriptor for the next request. Close the least recently used one if there are too many.
+
+        A file that was removed meanwhile is closed, as `close` could not do it.
+        """
+        with self._lock:
+            surplus = [self._files.pop(key)] if key in self._files else []
+            if os.fstat(fd).st_nlink:
+                self._files[key] = fd
+            else:
+                surplus.append(fd)
+            if len(self._files) > self._capacity:
+                surplus.append(self._files.popitem(last=False)[1])
+        for unused in surplus:
+            os.close(unused)
+
+    def close(self, number: int | None = None) -> None:
+        """Close the file of that number, or all files. The space of a removed file is not free before."""
+        with self._lock:
+            keys = [key for key in self._files if number in (None, key[0])]
+            closed = [self._files.pop(key) for key in keys]
+        for fd in closed:
+            os.close(fd)
 
 
 def handle_key(handle: Handle) -> tuple[int, int]:

@@ -20,9 +20,8 @@ from fsspec.spec import AbstractBufferedFile
 from zlb.core.files import Attributes, FileKind
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.files.address import SCHEME, show_address
-from zlb.files.client import FileClient
+from zlb.files.client import FileClient, ReadAhead
 from zlb.files.connection import PATIENCE_NS
-from zlb.files.read_ahead import ReadAhead
 from zlb.files.stable_writer import StableWriter
 from zlb.files.transfers import retry_if_replaced
 

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from hashlib import blake2b
 from pathlib import Path
 
 from zlb.core.limits import FILE_COPIES_BYTES_MAX
+from zlb.drivers.durable_files import lock_file
 from zlb.drivers.file_names import check_name
 from zlb.files.address import parse_address
 from zlb.files.client import FileClient
@@ -39,7 +37,7 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
         file_name = path.rstrip(b"/").rpartition(b"/")[2]
         check_name(file_name)
         copy = directory / name / os.fsdecode(file_name)
-        with _lock(directory / f"lock-{name[0]}"):
+        with lock_file(directory / f"lock-{name[0]}"):  # all files share sixteen locks
             if not copy.exists():
                 copy.parent.mkdir(exist_ok=True)
                 download(client, path, copy, lambda _done, _size: None)
@@ -53,14 +51,6 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
 def cache_directory() -> Path:
     """Return the directory for data that may be deleted at any time."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb"
-
-
-@contextmanager
-def _lock(path: Path) -> Iterator[None]:
-    """Let one process or thread at a time make a copy. Files share sixteen locks."""
-    with path.open("w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield
 
 
 def _remove_oldest(directory: Path, bytes_max: int, keep: Path) -> None:

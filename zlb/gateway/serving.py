@@ -17,8 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from aiohttp import web
+from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from aiohttp.http_exceptions import HttpProcessingError
+from yarl import URL
 
 from zlb.core import endpoints, humanize
 from zlb.core.complaint import Complaint
@@ -31,11 +32,10 @@ from zlb.gateway.certificate import CertificateFiles
 from zlb.gateway.gateway_directory import GatewayDirectory
 from zlb.gateway.gateway_link import GatewayLink
 from zlb.gateway.haproxy import Haproxy, serve_agent_checks
-from zlb.gateway.health_checks import check_servers
 from zlb.gateway.proxy import Proxy, ProxyServer, Sticky
 from zlb.gateway.status import AnswerCounts, show_status
 from zlb.gateway.upstream import SILENCE_S
-from zlb.protocols.gateway.backend import SLOW_START_NS
+from zlb.protocols.gateway.backend import SLOW_START_NS, Backend
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 from zlb.protocols.gateway.router import PERIOD_NS, Router
 
@@ -48,6 +48,10 @@ IDLE_S = 75.0
 """How long a connection may be open without a request, or with an incomplete head."""
 DRAIN_S = 30.0
 """How long requests may still take when the gateway ends."""
+CHECK_EVERY_S = 2.0
+CHECK_TIMEOUT_S = 2.0
+CHECKS_AT_ONCE = 100
+"""With more servers than answer within `CHECK_EVERY_S`, each is asked less often."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,3 +305,28 @@ def _explain_taken(host: str, port: int) -> Iterator[None]:
     except OSError as error:
         why = str(error.strerror).rpartition(": ")[2]  # asyncio puts the address in front once more
         raise ZlbError(f"cannot listen on {host}:{port}: {why}", ExitCode.BIND) from None
+
+
+async def check_servers(router: Router, session: ClientSession, path: str, stopped: asyncio.Event) -> None:
+    """Request `path` from every server every two seconds, until `stopped`. Status codes below 400 are good."""
+    slots = asyncio.Semaphore(CHECKS_AT_ONCE)
+
+    async def check(backend: Backend) -> None:
+        async with slots:
+            url = URL(f"http://{backend.address}{path}", encoded=True)
+            try:
+                async with session.get(
+                    url, allow_redirects=False, timeout=ClientTimeout(CHECK_TIMEOUT_S)
+                ) as answer:
+                    is_ok = answer.status < 400
+            except (ClientError, TimeoutError, OSError):
+                is_ok = False
+        backend.on_check(time.monotonic_ns(), is_ok)
+
+    loop = asyncio.get_running_loop()
+    while not stopped.is_set():
+        next_at = loop.time() + CHECK_EVERY_S
+        await asyncio.gather(*(check(backend) for backend in router.backends.values()))
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(next_at):
+                await stopped.wait()

@@ -6,9 +6,12 @@ import ctypes
 import platform
 import socket
 import stat
+import struct
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,7 +29,6 @@ from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.peer_status import survey
 from zlb.membership.signing_key import FILE as SIGNING_FILE
-from zlb.membership.visitors import list_visitors
 from zlb.protocols.membership.admission import GridRole
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S
 from zlb.version import __version__
@@ -41,6 +43,8 @@ PROBE_S = 2.0
 """How long a connection may take."""
 TIME_ERROR = 5
 """What ntp_adjtime(3) returns if nothing keeps the clock right."""
+ESTABLISHED = "01"
+"""A connection state in /proc/net/tcp."""
 
 
 class Finding(NamedTuple):
@@ -216,3 +220,24 @@ def _check_reach(grid: GridMembership) -> Finding:
     return Finding(
         "port", f"{port}: no other machine is connected, or could try to", "run zlb doctor on another one"
     )
+
+
+def list_visitors(port: int, folder: Path = Path("/proc/net")) -> set[str]:
+    """Return the addresses of other machines that are connected to `port`; none if the system does not tell."""
+    found = set()
+    for name in ("tcp", "tcp6"):
+        with suppress(OSError):
+            for line in (folder / name).read_text().splitlines()[1:]:
+                _, local, remote, state = line.split()[:4]
+                if state == ESTABLISHED and int(local.rpartition(":")[2], 16) == port:
+                    found.add(_read_address(remote.partition(":")[0]))
+    return {address for address in found if not ip_address(address).is_loopback}
+
+
+def _read_address(text: str) -> str:
+    """Convert an address from words of 32 bits in the byte order of this CPU."""
+    packed = b"".join(struct.pack("=I", int(text[at : at + 8], 16)) for at in range(0, len(text), 8))
+    if len(packed) == 4:
+        return socket.inet_ntoa(packed)
+    address = IPv6Address(packed)
+    return str(address.ipv4_mapped or address)

@@ -1,1 +1,5 @@
-"""The other world: virtual time, a modelled network and CPU, crash points, all drawn from one seed. No real clock."""
+"""A deterministic simulator that runs the production nodes in virtual time.
+
+Nodes do no I/O, so one seed can decide every delay, loss and crash, and any failure can be replayed. `scenarios`
+builds systems on the `engine`, and `studies` measures them. Read `engine/world.py` first.
+"""

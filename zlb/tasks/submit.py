@@ -4,24 +4,52 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import zmq
 
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Event, NeighbourRefused, TaskEnded
 from zlb.core.ids import Endpoint
-from zlb.core.limits import COUNT_MAX, SECOND
-from zlb.core.work import Task
+from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, MS, PARAMS_BYTES_MAX, SECOND
+from zlb.core.work import SearchRange, Task
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import OnEvent, run_reactor
 from zlb.drivers.stop_token import StopToken
+from zlb.kernels import load_kernel
 from zlb.membership.grid_membership import open_bus
 from zlb.nodes.task_submitter import TaskSubmitter
 from zlb.search.result_checker import checker
+from zlb.wire import values
 
 CONNECT_NS = 3 * SECOND
+COST_NS = 100 * MS
+"""The default estimate of a task's run time. Peers correct it from measured times."""
+
+
+def make_task(
+    name: str,
+    kernel: str,
+    params: Mapping[str, object],
+    *,
+    span: tuple[int, int] = (0, 1),
+    hits: int = 1,
+    cost_ns: int = COST_NS,
+) -> Task:
+    """Describe a search of the half-open `span` that ends after `hits` hits. Raise `ValueError` if it is invalid.
+
+    `name` must be unique. `cost_ns` estimates the run time on one slot.
+    """
+    if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
+        raise ValueError(f"hits is an integer from 1 to {HITS_PER_REPORT_MAX}")
+    if not 0 <= span[0] <= span[1] or cost_ns < 0:
+        raise ValueError("the start and size of span, and cost_ns, must not be negative")
+    load_kernel(kernel).validate(params, [span])
+    packed = values.pack(params)
+    if len(packed) > PARAMS_BYTES_MAX:
+        raise ValueError(f"params are longer than {PARAMS_BYTES_MAX} bytes")
+    return Task(name, SearchRange(kernel, packed, *span, hits), cost_ns)
 
 
 def run_tasks(

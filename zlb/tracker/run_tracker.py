@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
 
-from zlb.core import endpoints
+from zlb.core import endpoints, ids
 from zlb.core.config import RaftConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, Notice
@@ -19,13 +20,13 @@ from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import with_own_address
+from zlb.drivers.durable_files import replace_file
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.admission import GridRole
-from zlb.tracker.incarnation import next_incarnation
 
 if TYPE_CHECKING:
     from zlb.tracker.raft_store import Store
@@ -170,3 +171,22 @@ def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
 
     alone = options.founders.voters == (options.me,)
     return [make_first_snapshot(options.founders, draw_history(random.SystemRandom()) if alone else "")], ""
+
+
+def next_incarnation(directory: Path) -> int:
+    """Return the incarnation of a new process, and save it. It is the time in ns, and more than the last one.
+
+    A clock may be behind after a start: a Raspberry Pi has none that runs on. `directory` is the node's own, and only
+    one process may use it. Raises `ZlbError` (FAILED) if it cannot be written.
+    """
+    file = directory / "incarnation"
+    try:
+        last = int(file.read_text()) if file.exists() else 0
+    except ValueError:  # damaged: then the clock has to do
+        last = 0
+    incarnation = ids.next_incarnation(time.time_ns(), last)
+    try:
+        replace_file(file, f"{incarnation}\n".encode())
+    except OSError as error:
+        raise ZlbError(f"cannot save to {file}: {error.strerror}", ExitCode.FAILED) from None
+    return incarnation

@@ -21,7 +21,7 @@ from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
 from zlb.core.errors import ExitCode
 from zlb.core.ids import Endpoint
-from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PARAMS_BYTES_MAX, SECOND, TASK_FILE_BYTES_MAX
+from zlb.core.limits import SECOND, TASK_FILE_BYTES_MAX
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import name_input, read_chunks
 
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 Endpoints = tuple[Endpoint, ...]
 KEYS = "kernel", "params", "range", "cost", "hits"
 BYTE_PARAMS = "prefix", "suffix", "target", "at_least"
-COST_NS = 100 * MS
-"""What a task is taken for if its line has no cost. Peers correct it by what tasks really take."""
 TASKS_MAX = 1_000_000
 """Some 1 GB of memory."""
 
@@ -158,9 +156,8 @@ def _decode_byte_params(kernel: Kernel, params: Mapping[str, object]) -> Mapping
 
 
 def _read_task(name: str, given: object) -> Task:
-    from zlb.core.work import SearchRange, Task
     from zlb.kernels import load_kernel
-    from zlb.wire import values
+    from zlb.tasks.submit import COST_NS, make_task
 
     if not isinstance(given, Mapping) or not isinstance(given.get("kernel"), str):
         raise ValueError('a task is an object like {"kernel": "sleep"}')
@@ -169,16 +166,9 @@ def _read_task(name: str, given: object) -> Task:
     params, hits = given.get("params", {}), given.get("hits", 1)
     if not isinstance(params, Mapping):
         raise ValueError("params are an object")
-    if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
-        raise ValueError(f"hits is an integer from 1 to {HITS_PER_REPORT_MAX}")
     start, stop = parse_range(str(given.get("range", ":1")))
     cost_ns = COST_NS if "cost" not in given else types.read_duration(str(given["cost"]))
     if cost_ns is None:
         raise ValueError(f"cost is a duration like 250ms, not {given['cost']!r}")
-    kernel = load_kernel(given["kernel"])
-    params = _decode_byte_params(kernel, params)
-    kernel.validate(params, [(start, stop)])
-    packed = values.pack(params)
-    if len(packed) > PARAMS_BYTES_MAX:
-        raise ValueError(f"params are longer than {PARAMS_BYTES_MAX} bytes")
-    return Task(name, SearchRange(given["kernel"], packed, start, stop, hits), cost_ns)
+    params = _decode_byte_params(load_kernel(given["kernel"]), params)
+    return make_task(name, given["kernel"], params, span=(start, stop), hits=hits, cost_ns=cost_ns)

@@ -1,1 +1,5 @@
-"""Records the operations of clients, and checks that they are linearizable."""
+"""Records client operations and checks them for linearizability or staleness.
+
+The checks see only calls and results, so they work for simulated and real clusters (`zlb tracker judge`). Read
+`operations.py` first.
+"""

@@ -1,1 +1,5 @@
-"""Whole systems in the simulated world, and the checks that must hold in each."""
+"""The simulated systems behind `zlb sim` and the feed demos.
+
+They only build and run a system, so commands, studies and tests can share them. Scenarios that only tests need are in
+`tests/simulated`. Read `volunteers.py` first.
+"""
