@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 from click.testing import CliRunner, Result
@@ -12,7 +11,7 @@ from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, NeighbourUp, WorkerView
 from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.work import Oracle, Rate, SearchJob, StopRule
+from zlb.core.work import Rate, SearchJob, StopRule
 from zlb.drivers import process_setup
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
@@ -20,8 +19,8 @@ from zlb.membership import peer_status
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.registry import Registry
-from zlb.search import run_submitter
-from zlb.search.run_submitter import SubmitterOptions
+from zlb.search import direct_search
+from zlb.search.request import SearchRequest
 from zlb.tracker import tracker_client
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse, name_subject
 from zlb.wire import values
@@ -46,14 +45,6 @@ def found(job: JobId) -> list[Event]:
     return [NeighbourUp(PEER), HitFound(job, 828028, DIGEST, PEER)]
 
 
-class Submitted(NamedTuple):
-    """What a command asked the grid to do."""
-
-    job: SearchJob
-    options: SubmitterOptions
-    state_dir: Path
-
-
 @dataclass
 class FakeGrid:
     """Records what it was asked to do and plays `script`; ends as `ending` says, or raises `error`."""
@@ -61,22 +52,22 @@ class FakeGrid:
     script: Callable[[JobId], Sequence[Event]] = found
     ending: Callable[[JobId], JobEnded] = ended
     error: BaseException | None = None
-    calls: list[Submitted] = field(default_factory=list)
+    calls: list[SearchRequest] = field(default_factory=list)
     ended = staticmethod(ended)
     progress = staticmethod(progress)
     found = staticmethod(found)
 
     def submit(
         self,
-        job: SearchJob,
-        oracle: Oracle,
-        options: SubmitterOptions,
+        request: SearchRequest,
+        resumed: object,
         state: State,
         on_event: Callable[[Event], None],
         stop: StopToken,
     ) -> JobEnded:
-        self.calls.append(Submitted(job, options, state.path))
-        self.check = oracle.check
+        job = request.job
+        self.calls.append(request)
+        self.check = request.make_oracle().check
         for event in self.script(job.id):
             on_event(event)
         last = self.ending(job.id)
@@ -94,7 +85,7 @@ class FakeGrid:
 @pytest.fixture
 def grid(monkeypatch: pytest.MonkeyPatch) -> FakeGrid:
     fake = FakeGrid()
-    monkeypatch.setattr(run_submitter, "run_submitter", fake.submit)
+    monkeypatch.setattr(direct_search, "coordinate", fake.submit)
     return fake
 
 
@@ -120,6 +111,7 @@ def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seen: list[PeerSeen]) 
     for name in ("ZLB_PEERS", "ZLB_TRACKERS", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("ZLB_STATE_DIR", str(tmp_path))
+    monkeypatch.setattr(direct_search, "keep_kernels_in", lambda kernel_dir: None)
     monkeypatch.setattr(process_setup, "prepare_process", lambda kernel_dir=None: None)
 
     def invoke(*arguments: str, env: dict[str, str] | None = None) -> Result:

@@ -19,7 +19,7 @@ from zlb.core.work import StopRule
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker import commands
 from zlb.protocols.verification.samples import share_pattern, share_word
-from zlb.search import job_follower
+from zlb.search import tracked_search
 from zlb.search.result_checker import checker
 from zlb.wire import values
 
@@ -503,7 +503,7 @@ def test_an_id_can_be_typed_as_it_was_read_out(call: Call, tracked: Any) -> None
 
 
 def test_a_job_that_waits_says_for_what(call: Call, tracked: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_follower, "WAITS_NS", 0)
+    monkeypatch.setattr(tracked_search, "WAITS_NS", 0)
     monkeypatch.setattr("zlb.cli.output.screen.PLAIN_EVERY_NS", 0)
     tracked.job("j-1", priority=3)
     tracked.job("j-2", priority=9)
@@ -514,8 +514,8 @@ def test_a_job_that_waits_says_for_what(call: Call, tracked: Any, monkeypatch: p
 def test_a_job_whose_coordinator_nobody_can_reach_says_so(
     call: Call, tracked: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(job_follower, "WAITS_NS", 0)
-    monkeypatch.setattr(job_follower, "STUCK_NS", 0)
+    monkeypatch.setattr(tracked_search, "WAITS_NS", 0)
+    monkeypatch.setattr(tracked_search, "STUCK_NS", 0)
     monkeypatch.setattr("zlb.cli.output.screen.PLAIN_EVERY_NS", 0)
     tracked.job("j-1")
     tracked.join()

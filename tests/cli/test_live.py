@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 from click.testing import Result
-from rich.console import Console
 
-from zlb.cli.output import screen, writer
+from zlb.cli.output import console, screen, writer
+from zlb.cli.output.console import SafeConsole
 from zlb.core.events import HitFound, NeighbourUp, Notice
 
 Call = Callable[..., Result]
@@ -69,15 +69,13 @@ class Terminal(StringIO):
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> Terminal:
     """stdout and stderr of the command."""
-    from rich import console
-
     terminal = Terminal()
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(writer, "sys", SimpleNamespace(stdout=terminal, stderr=terminal))
     monkeypatch.setattr(
         console,
-        "Console",
-        lambda file, no_color: Console(
+        "SafeConsole",
+        lambda file, no_color: SafeConsole(
             file=file,
             force_terminal=True,
             width=terminal.columns,

@@ -12,9 +12,9 @@ import pytest
 
 from zlb.core.events import HitFound, JobSnapshot
 from zlb.core.work import Hit
-from zlb.search import run_submitter
+from zlb.search import direct_search
 
-REAL_SUBMITTER = run_submitter.run_submitter
+REAL_SUBMITTER = direct_search.coordinate
 SEARCH = ("-d", "10", "-r", ":10000", "--local", "1")
 DIGESTS = (hashlib.sha256(b"%d" % n).digest() for n in range(10_000))
 HITS = [Hit(n, digest) for n, digest in enumerate(DIGESTS) if int.from_bytes(digest) % 1024 == 0]
@@ -41,7 +41,7 @@ def interrupt(submit, grid, monkeypatch):
         grid.ending = lambda job: grid.ended(job, "cancelled", "interrupted")._replace(hits=len(hits))
         result = submit(*arguments, env=env)
         assert result.exit_code == 130, result.stderr
-        monkeypatch.setattr(run_submitter, "run_submitter", REAL_SUBMITTER)
+        monkeypatch.setattr(direct_search, "coordinate", REAL_SUBMITTER)
         return result.stderr.splitlines()[-1].removeprefix("to continue: ")
 
     return run

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.core.config import Method, Scheme
+from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.work import StopRule
-from zlb.search.run_submitter import SubmitterOptions
+from zlb.membership.grid_target import GridTarget
 from zlb.wire import values
 
 Call = Callable[..., Result]
@@ -64,12 +64,14 @@ def test_a_target_that_makes_no_sense_either_way_is_warned_of(submit: Call, grid
 
 def test_a_plain_search(submit: Call, grid: Any, tmp_path: Path) -> None:
     assert submit("-d", "20").exit_code == 0
-    ((job, options, state_dir),) = grid.calls
+    (request,) = grid.calls
+    job = request.job
     assert job.id.startswith("j-")
     assert len(job.id) == 8
     assert (job.kernel, params(grid)) == ("sha256", {"difficulty": 20})
     assert (job.spans, job.rule, job.hits_wanted) == (((0, 2**32),), StopRule.LOWEST, 1)
-    assert (options, state_dir) == (SubmitterOptions(), tmp_path)
+    assert (request.target, request.timeout_ns) == (GridTarget(tmp_path, 0), None)
+    assert request.options.coordinator == CoordinatorConfig()
     assert grid.check(828028) == sha256(b"828028").digest()
     assert grid.check(828029) is None
 
@@ -357,7 +359,7 @@ def test_touching_ranges_are_no_overlap(submit: Call, grid: Any) -> None:
 )
 def test_timeouts(submit: Call, grid: Any, text: str, duration_ns: int) -> None:
     submit("-d", "9", "--timeout", text)
-    assert grid.calls[0].options.timeout_ns == duration_ns
+    assert grid.calls[0].timeout_ns == duration_ns
 
 
 @pytest.mark.parametrize(
@@ -405,8 +407,9 @@ def test_one_peer_is_no_quorum(submit: Call, grid: Any) -> None:
     assert result.exit_code == 2 and "this process is one peer" in result.stderr and not grid.calls
 
 
-def test_schemes(submit: Call, grid: Any) -> None:
-    submit("-d", "9", "--scheme", "seed:2.5")
+@pytest.mark.parametrize("name", ["round-trip", "seed"])
+def test_schemes(submit: Call, grid: Any, name: str) -> None:
+    submit("-d", "9", "--scheme", f"{name}:2.5")
     assert (grid.calls[0].options.coordinator.scheme, grid.calls[0].options.coordinator.seed_factor) == (
         Scheme.ROUND_TRIP,
         2.5,
@@ -446,7 +449,8 @@ def test_what_the_environment_wants_as_usual_is_no_reason_for_a_warning(submit: 
 def test_the_seeds_scheme_takes_no_size(submit: Call, grid: Any, chunk: str) -> None:
     said = refused(submit("-d", "9", "--scheme", "seed", "--chunk", chunk))
     assert (
-        said == "--chunk and --scheme seed cannot be combined: that scheme sets the size" and not grid.calls
+        said == "--chunk and --scheme round-trip cannot be combined: that scheme sets the size"
+        and not grid.calls
     )
 
 
@@ -476,7 +480,7 @@ def test_where_it_runs(
 ) -> None:
     result = submit("-d", "9", *arguments.split(), env={"ZLB_PEERS": variable})
     assert result.exit_code == 0, result.output
-    assert (grid.calls[0].options.peers, grid.calls[0].options.slots) == (peers, slots)
+    assert (grid.calls[0].target.peers, grid.calls[0].target.slots or None) == (peers, slots)
 
 
 def test_a_bad_endpoint_in_the_environment_is_named(submit: Call) -> None:
@@ -495,12 +499,12 @@ def test_every_option_has_a_variable(submit: Call, grid: Any) -> None:
 
 def test_the_state_directory_can_be_named(submit: Call, grid: Any, tmp_path: Path) -> None:
     submit("-d", "9", "--state-dir", str(tmp_path / "other"))
-    assert grid.calls[0].state_dir == tmp_path / "other"
+    assert grid.calls[0].target.state_dir == tmp_path / "other"
 
 
 def test_an_address_needs_no_transport(submit: Call, grid: Any) -> None:
     submit("-d", "9", "--peer", "localhost:7001", "--peer", "[::1]:7002")
-    assert grid.calls[0].options.peers == ("tcp://localhost:7001", "tcp://[::1]:7002")
+    assert grid.calls[0].target.peers == ("tcp://localhost:7001", "tcp://[::1]:7002")
 
 
 def test_a_range_with_a_dash_is_understood_though_not_taken(submit: Call) -> None:

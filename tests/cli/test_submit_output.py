@@ -489,7 +489,7 @@ def test_dry_run_tells_how_the_peers_are_and_the_capacity_of_the_seed(
     assert said[13].endswith("1 slot of 2.5 M/s, busy for 3.00 s")
     assert said[14:] == [
         "subjob  500000 integers at first, then up to 25 M",
-        "seed    125000 integers each (2.5 M/s x 50 ms x 1), in a tree of height 6, with --scheme seed",
+        "seed    125000 integers each (2.5 M/s x 50 ms x 1), in a tree of height 6, with --scheme round-trip",
         "time    about 84 ms, the whole range 5 min 44 s, at 12.5 M/s (as the peers say)",
     ]
     (plan,) = lines(submit("-d", "20", "--dry-run", "--json", "--scheme", "seed:2", *at))
@@ -511,7 +511,7 @@ def test_a_job_that_tells_more_tells_how_the_peers_are(submit: Call, seen: list[
         "grid    peers tcp://127.0.0.1:7001",
         "peer    p-1 at tcp://127.0.0.1:7001, round trip 2 ms, 1 slot of 1 M/s, idle",
         "subjob  5000 integers each",
-        "seed    5000 integers each (1 M/s x 2 ms x 2.5), with --scheme seed",
+        "seed    5000 integers each (1 M/s x 2 ms x 2.5), with --scheme round-trip",
     ]
 
 

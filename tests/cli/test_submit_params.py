@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import pytest
 from click.testing import Result
 
-from zlb.cli.options import job_request, kernel_params
+from zlb.cli.options import kernel_params, search_request
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.wire import values
 
@@ -51,7 +51,8 @@ def foreign(monkeypatch: pytest.MonkeyPatch) -> Foreign:
     def load(name: str) -> Kernel:
         return kernel if name == kernel.name else load_kernel(name)
 
-    monkeypatch.setattr(job_request, "load_kernel", load)
+    monkeypatch.setattr(search_request, "load_kernel", load)
+    monkeypatch.setattr("zlb.search.request.load_kernel", load)
     return kernel
 
 

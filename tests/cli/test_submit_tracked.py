@@ -261,8 +261,8 @@ def test_peers_known_from_before_do_the_job(
     assert (result.exit_code, result.stdout) == (0, f"828028\t{DIGEST}\n")
     said = "asking 2 of 3 peers known from before; the job ends with this process"
     assert result.stderr.splitlines()[0] == f"zlb submit: no tracker answers at ipc://t: {said}"
-    ((_, options, _),) = grid.calls
-    assert (options.peers, options.timeout_ns) == (("ipc://p", "ipc://r"), 300 * 10**9)
+    (request,) = grid.calls
+    assert (request.target.peers, request.timeout_ns) == (("ipc://p", "ipc://r"), 300 * 10**9)
 
 
 @pytest.mark.parametrize("more", [("--detach",), ()])

@@ -15,16 +15,16 @@ from zlb.core.ids import Endpoint, JobId
 from zlb.core.work import Rate, SearchJob, StopRule
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
-from zlb.kernels import load_kernel
+from zlb.membership.grid_target import GridTarget
 from zlb.peer.run_peer import PeerOptions, PeerStarted, run_peer
-from zlb.search.result_checker import make_oracle
-from zlb.search.run_submitter import SubmitterOptions, run_submitter
+from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.search.direct_search import coordinate
+from zlb.search.request import SearchRequest
 from zlb.wire import values
 
 pytestmark = pytest.mark.slow
 
 ENOUGH_S = 30
-TWO_SLOTS = SubmitterOptions(slots=2)
 LONG = {"seconds": 0.001, "every": 10}
 """Parameters of the kernel `sleep`: an integer takes a millisecond, every tenth is a hit."""
 
@@ -44,7 +44,7 @@ def state(tmp_path: Path) -> Iterator[State]:
 def run(state: State) -> Callable[..., Any]:
     """Run a job to its end; returns how it ended, and its hits."""
 
-    def submit(asked: SearchJob, options: SubmitterOptions = TWO_SLOTS, **more: Any) -> Any:
+    def submit(asked: SearchJob, peers: tuple[Endpoint, ...] = (), **more: Any) -> Any:
         hits: list[int] = []
         on_event = more.pop("on_event", lambda event: None)
 
@@ -53,7 +53,8 @@ def run(state: State) -> Callable[..., Any]:
                 hits.append(event.n)
             on_event(event)
 
-        ended = run_submitter(asked, make_oracle(load_kernel("sleep"), LONG), options, state, listen, **more)
+        request = SearchRequest.recall(GridTarget(state.path, 2, peers), asked)
+        ended = coordinate(request, ResumedState(), state, listen, **more)
         return ended.status, sorted(hits)
 
     return submit
@@ -108,7 +109,7 @@ def test_a_peer_runs_beside_its_submitter(run: Callable[..., Any], tmp_path: Pat
         thread = threading.Thread(target=run_peer, args=arguments)
         thread.start()
         assert started.wait(ENOUGH_S)
-        assert run(job("j-1", 20), SubmitterOptions((at,))) == ("complete", [0, 10])
+        assert run(job("j-1", 20), (at,)) == ("complete", [0, 10])
         stop.request()
         thread.join(ENOUGH_S)
         assert not thread.is_alive()

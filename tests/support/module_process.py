@@ -22,7 +22,7 @@ from typing import IO
 IMPORTED = (
     "zlb.search.result_checker",
     "zlb.peer.run_peer",
-    "zlb.search.run_submitter",
+    "zlb.search.direct_search",
     "zlb.cli.commands.peer",
     "zlb.cli.commands.submit",
     "zlb.cli.commands.tracker",

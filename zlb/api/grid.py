@@ -28,8 +28,7 @@ if TYPE_CHECKING:
     from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
-    from zlb.search.job import Job
-    from zlb.search.task_job import TaskJob
+    from zlb.search.job import Job, TaskJob
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -60,7 +59,7 @@ class Grid(Executor):
             raise TypeError(f"max_workers is a number of processes, not {max_workers!r}")
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
-        self._where = tuple(parse_endpoint(one) for one in where)
+        self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
         self._max_workers, self._state_dir = max_workers, state_dir
         self._target: GridTarget | None = None
         if engine is not None:
@@ -88,7 +87,7 @@ class Grid(Executor):
         """
         self._check_process()
         if (task := find_name(fn)) is not None:
-            return submit_task(self._start_task(task, [[one] for one in args], kwargs, None))
+            return submit_task(self._start_task(task, [[argument] for argument in args], kwargs, None))
         self._refuse_verify()
         return self._tasks.submit(self._options, fn, args, kwargs)
 
@@ -142,8 +141,8 @@ class Grid(Executor):
             long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
             iterables = tuple(zip(*(rows[number] for number in long_first), strict=True))
             order = [0] * len(rows)
-            for place, number in enumerate(long_first):
-                order[number] = place
+            for position, number in enumerate(long_first):
+                order[number] = position
         return self._tasks.map(
             self._options, fn, iterables, timeout, buffersize, ordered, order if ordered else None
         )
@@ -214,7 +213,8 @@ class Grid(Executor):
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for what makes no sense.
         """
-        from zlb.search.start import Wish, choose_rule, start_search
+        from zlb.search.grid_search import choose_rule, make_request, start_job
+        from zlb.search.job import Job
 
         self._check_process()
         self._check_open()
@@ -231,21 +231,16 @@ class Grid(Executor):
             )
         if numbers is None:
             raise ValueError("what is searched? Give a range of integers, or words=FILE")
-        wish = Wish(
-            rules.verify,
-            rules.timeout,
-            rules.priority,
-            name,
-            None if checkpoint is None else Path(checkpoint),
-        )
-        return start_search(self._find_target(), kernel, numbers, until, wish, params)
+        request = make_request(self._find_target(), kernel, numbers, until, rules, params)
+        request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
+        return start_job(request, Job)
 
     def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere
         """Return a job at the trackers of this grid, from any submitter.
 
         Raise `zlb.JobFailed` if there is none of that id.
         """
-        from zlb.search.start import find_job
+        from zlb.search.grid_search import find_job
 
         return find_job(self._find_target(), JobId(id))
 
@@ -297,26 +292,28 @@ class Grid(Executor):
 
     def _start(self, feed: NextBatch, on_output: OnOutput) -> Runner:
         """Start what runs calls: peers, if there are some that let us, else processes of this machine."""
-        place = self._find_target()
-        if place.engine is not None:
+        target = self._find_target()
+        if target.engine is not None:
             from zlb.calls.engine_runs import EngineRunner
 
-            return EngineRunner(place.engine, place.slots, feed)
-        if place.endpoints:
+            return EngineRunner(target.engine, target.slots, feed)
+        if target.endpoints:
             from zlb.calls.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
             from zlb.core.grid_errors import Refused, Unreachable
 
-            patience_s = CONNECT_S if place.is_named else UNNAMED_S
+            patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
-                return PeerRunner(place.endpoints, place.state_dir, feed, on_output, patience_s)
+                return PeerRunner(target.endpoints, target.state_dir, feed, on_output, patience_s)
             except (Refused, Unreachable) as error:
-                if place.trackers and isinstance(error, Unreachable) and place.is_named:  # they have answered
+                if (
+                    target.trackers and isinstance(error, Unreachable) and target.is_named
+                ):  # they have answered
                     raise Unreachable(
                         "the trackers know no peer: start one with zlb-peer --tracker"
                     ) from None
-                if place.is_named:
+                if target.is_named:
                     raise
-        return TaskProcesses(place.slots, feed, on_output, see_program=see_program)
+        return TaskProcesses(target.slots, feed, on_output, see_program=see_program)
 
     def _start_task(
         self, task: str, iterables: Iterable[Iterable[Any]], keywords: dict[str, Any], timeout: float | None

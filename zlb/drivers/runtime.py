@@ -3,7 +3,7 @@
     stop = StopToken()
     run_reactor(Reactor(Submitter(...), bus, print, save=state.save), stop)      # blocks; `stop.request()` ends it
 
-What goes with one role: `run_peer.py`, `run_tracker.py`, `run_submitter.py`.
+What goes with one role: `run_peer.py`, `run_tracker.py`, `direct_search.py`.
 """
 
 from __future__ import annotations

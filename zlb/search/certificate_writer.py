@@ -6,7 +6,6 @@ import contextlib
 import errno
 import os
 import stat
-import time
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -14,8 +13,10 @@ from typing import TYPE_CHECKING
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded
-from zlb.core.work import Hit, SearchJob
+from zlb.core.work import Hit
 from zlb.drivers.durable_files import replace_file
+from zlb.search.request import SearchRequest
+from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
     from zlb.protocols.verification.certificate import Certificate
@@ -25,27 +26,22 @@ MODE = 0o666
 
 
 class CertificateWriter:
-    """Gathers what a certificate of `job` needs besides its rows. Raise as `require_writable` does, at once.
+    """Collects the hits for the certificate of a request. Fails at once if the file could not be written."""
 
-    `verify` is how results are checked, one of `certificate.CHECKS`; `word` is the kernel's, if it has samples.
-    The job begins now, unless it `started_unix_ns`.
-    """
-
-    def __init__(
-        self,
-        path: Path,
-        job: SearchJob,
-        verify: str,
-        word: Callable[[int], int] | None,
-        state_dir: Path,
-        started_unix_ns: int | None = None,
-    ) -> None:
-        require_writable(path, state_dir)
-        self.path = path
-        self._job, self._state_dir = job, state_dir
-        self._verify, self._word = verify, word
+    def __init__(self, request: SearchRequest) -> None:
+        assert request.certificate is not None
+        self.path, self._job, self._state_dir = request.certificate, request.job, request.target.state_dir
+        oracle = (
+            checker(request.job.kernel, request.job.params, request.job.spans)
+            if request.kernel is None
+            else request.make_oracle()
+        )
+        if isinstance(oracle, str):
+            raise ZlbError(f"no certificate: {oracle}", ExitCode.FAILED)
+        require_writable(self.path, self._state_dir)
+        self._verify, self._word = request.options.verify_text, oracle.word
         self._hits: list[Hit] = []
-        self._started_unix_ns = time.time_ns() if started_unix_ns is None else started_unix_ns
+        self._started_unix_ns = request.options.submitted_wall_ns
 
     def listen(self, on_event: Callable[[Event], None]) -> Callable[[Event], None]:
         """Return a listener that passes events on, and keeps their hits."""
@@ -58,7 +54,6 @@ class CertificateWriter:
         return keep_hits
 
     def write(self, ended: JobEnded) -> None:
-        """See the function `write`."""
         from zlb.protocols.verification.certificate import Certificate
         from zlb.protocols.verification.coverage_rows import unify_patterns
         from zlb.protocols.verification.samples import share_word

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 from zlb.calls.call_queue import was_interrupted
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobWaits
-from zlb.core.grid_errors import JobFailed
+from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits
+from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
 from zlb.core.work import Hit
@@ -77,6 +77,7 @@ class Job:
         self._ended: JobEnded | None = None
         self._failure: BaseException | None = None
         self._callbacks: list[Callable[[], None]] = []
+        self._waits = ""
         self._stop = StopToken()
         self._run = run
         self._thread = threading.Thread(target=self._follow, name=f"zlb-{job}", daemon=outlives_us)
@@ -204,6 +205,9 @@ class Job:
                 with self._changed:
                     self._hits.append(self._make_hit(n, digest))
                     self._changed.notify_all()
+            case JobPolled(job, waits=why) if why != self._waits:
+                self._waits = why
+                self._on_event(JobWaits(job, why))
             case JobWaits(_, why) if why:
                 import logging  # 20 ms
 
@@ -214,11 +218,9 @@ class Job:
 
 def explain(error: BaseException) -> BaseException:
     """Return an error of commands as the one that programs catch."""
-    from zlb.core.grid_errors import Unreachable
-
-    if type(error) is not ZlbError:
-        return error
-    return Unreachable(str(error)) if error.exit_code is ExitCode.UNREACHABLE else JobFailed(str(error))
+    if isinstance(error, ZlbError) and error.exit_code is ExitCode.UNREACHABLE:
+        return Unreachable(str(error))
+    return JobFailed(str(error)) if type(error) is ZlbError else error
 
 
 def _render_html(job: Job) -> str:
@@ -243,3 +245,43 @@ def _show_in_notebook(job: Job) -> None:
             shown.update(ipython.HTML(_render_html(job)))
 
     threading.Thread(target=follow, name="zlb-notebook", daemon=True).start()
+
+
+class TaskJob(Job):
+    """Calls of a named task: iterate over their results in order, await them, or ask for the `result`, a list.
+
+    A call that has raised an exception raises `zlb.JobFailed` in its place. At trackers the job outlives this program.
+    """
+
+    _results: Iterator[Any] | None = None
+
+    def __len__(self) -> int:
+        return self.progress().size
+
+    def __next__(self) -> Any:
+        """Return the next result, as of an iterator."""
+        if self._results is None:
+            self._results = iter(self)
+        return next(self._results)
+
+    def __iter__(self) -> Iterator[Any]:
+        """Yield each result as soon as it is there, and those before it."""
+        early: dict[int, bytes] = {}
+        number = 0
+        for n, packed in super().__iter__():
+            early[n] = packed
+            while number in early:
+                yield self._read(number, early.pop(number))
+                number += 1
+
+    def result(self, timeout: float | None = None) -> list[Any]:
+        """Return all results in order, once the job has ended. See `Job.result` for what it raises."""
+        return [self._read(n, packed) for n, packed in super().result(timeout)]
+
+    def _read(self, number: int, packed: bytes) -> Any:
+        from zlb.calls.named_tasks import read_result
+
+        value, error = read_result(packed)
+        if error:
+            raise JobFailed(f"call {number} of {self.id} raised {error}")
+        return value

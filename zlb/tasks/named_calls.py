@@ -14,7 +14,7 @@ from zlb.core.limits import SECOND
 from zlb.membership.grid_target import GridTarget
 
 if TYPE_CHECKING:
-    from zlb.search.task_job import TaskJob
+    from zlb.search.job import TaskJob
 
 
 def find_name(function: object) -> str | None:
@@ -27,7 +27,7 @@ def find_name(function: object) -> str | None:
 
 
 def start_task(
-    place: GridTarget,
+    target: GridTarget,
     name: str,
     iterables: Iterable[Iterable[Any]],
     keywords: dict[str, Any],
@@ -39,13 +39,13 @@ def start_task(
     Raise `ValueError` if the task has to run here and is not installed.
     """
     from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
-    from zlb.search.start import Wish, start_search
-    from zlb.search.task_job import TaskJob
+    from zlb.search.grid_search import make_request, start_job
+    from zlb.search.job import TaskJob
     from zlb.wire import values
 
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
         raise ValueError("timeout, retries and memory are not for named tasks: only priority and verify are")
-    if not place.endpoints:
+    if not target.endpoints:
         load_task(name)
     params = pack_iterables(iterables, keywords)
     try:
@@ -58,8 +58,10 @@ def start_task(
         return TaskJob(ended.job, 0, lambda on_event, stop: ended)
     if timeout is not None:  # as in `Executor.map`, any number is valid
         timeout = min(max(timeout, 1 / SECOND), threading.TIMEOUT_MAX)
-    wish = Wish(options.verify, timeout, options.priority, "")
-    return start_search(place, f"task:{name}", range(count), "all", wish, params, TaskJob)
+    request = make_request(
+        target, f"task:{name}", range(count), "all", options._replace(timeout=timeout), params
+    )
+    return start_job(request, TaskJob)
 
 
 def submit_task(job: TaskJob) -> Future[Any]:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import zmq
 
@@ -18,7 +18,6 @@ from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTr
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import Endpoint
 from zlb.core.limits import ENTRY_BYTES_MAX, MS, SECOND
-from zlb.core.work import SearchJob
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
@@ -205,22 +204,6 @@ def find_peers(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     """Return where the peers on the roster of these trackers listen. Raises `ZlbError` as `Trackers` does."""
     with Trackers(endpoints) as trackers:
         return tuple(Endpoint(line.endpoint) for line in trackers.list_peers() if line.endpoint)
-
-
-def describe_job(job: SearchJob, name: str, **more: Any) -> commands.Submit:
-    """Return the command that puts a job into the log. `more`: further fields of `Submit`."""
-    return commands.Submit(
-        job=job.id,
-        key=job.id,
-        name=name,
-        kernel=job.kernel,
-        params=job.params,
-        spans=commands.write_spans(job.spans),
-        rule=job.rule,
-        hits_wanted=job.hits_wanted,
-        submitted_wall_ns=time.time_ns(),
-        **more,
-    )
 
 
 def require_fit(command: commands.Command) -> None:

@@ -62,7 +62,7 @@ def peers(tracker: Endpoints, json: bool) -> None:
 
     with open_trackers(tracker) as trackers:
         lines = trackers.list_peers()
-    seen = {one.node: one for one in survey(Endpoint(line.endpoint) for line in lines if line.endpoint)}
+    seen = {peer.node: peer for peer in survey(Endpoint(line.endpoint) for line in lines if line.endpoint)}
     if json:
         _echo([tables.peer_json(line, seen.get(NodeId(line.node))) for line in lines])
     elif lines:
@@ -76,16 +76,14 @@ def peers(tracker: Endpoints, json: bool) -> None:
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
-    from zlb.cli.options.job_from_tracker import recall_request
     from zlb.cli.output import tables
-    from zlb.search.job_follower import describe
+    from zlb.search.tracked_search import fetch_request
 
     with open_trackers(tracker) as trackers:
         job = job or _find_job(trackers)
-        spec = describe(trackers, job)
+        request = fetch_request(trackers, job)
         line = _look_at(trackers, job)
-    request = recall_request(spec)
-    _echo([tables.job_json(line, spec, request)] if json else tables.job_lines(line, spec, request))
+    _echo([tables.job_json(line, request)] if json else tables.job_lines(line, request))
 
 
 @shared.command("wait")
@@ -121,12 +119,13 @@ def wait(
     Without JOB it is the only open one, or else the newest. After Ctrl-C the job goes on.
     """
     from zlb.cli.commands import tracked_job
+    from zlb.search.tracked_search import TrackedSearch, fetch_request
 
-    if job is None:
-        with open_trackers(tracker) as trackers:
-            job = _find_job(trackers)
     output = OutputOptions(json, progress, quiet, verbose)
-    ctx.exit(tracked_job.wait(job, tracker, output, timeout))
+    with open_trackers(tracker) as trackers:
+        request = fetch_request(trackers, job or _find_job(trackers))._replace(timeout_ns=timeout)
+        code = tracked_job.wait(TrackedSearch(request, trackers), output)
+    ctx.exit(code)
 
 
 @shared.command("result")
@@ -156,12 +155,15 @@ def result(
     Without JOB it is the only open one, or else the newest.
     """
     from zlb.cli.commands import tracked_job
+    from zlb.search.tracked_search import TrackedSearch, fetch_request
 
-    if job is None:
-        with open_trackers(tracker) as trackers:
-            job = _find_job(trackers)
     output = OutputOptions(json, "none", quiet, verbose)
-    ctx.exit(tracked_job.show_result(job, tracker, output, certificate, state_dir))
+    with open_trackers(tracker) as trackers:
+        request = fetch_request(trackers, job or _find_job(trackers), state_dir)._replace(
+            certificate=certificate
+        )
+        code = tracked_job.show_result(TrackedSearch(request, trackers), output)
+    ctx.exit(code)
 
 
 @shared.command("cancel")

@@ -208,17 +208,17 @@ def _describe(signed: SignedCertificate, signature: Signature, found: Certificat
 
 def _describe_job(job: SearchJob) -> list[tuple[str, str]]:
     """What was asked for, as `zlb status` has it."""
-    from zlb.cli.options.job_from_tracker import recall_request
     from zlb.cli.output.dry_run import kernel_rows, stop_words
-    from zlb.protocols.tracker.commands import Submit, write_spans
+    from zlb.drivers.state_dir import default_state_dir
+    from zlb.membership.grid_target import GridTarget
+    from zlb.search.request import SearchRequest
 
-    spans = write_spans(job.spans)
-    request = recall_request(Submit(job.id, "", "", job.kernel, job.params, spans, job.rule, job.hits_wanted))
-    ranges = request.search.ranges
+    request = SearchRequest.recall(GridTarget(default_state_dir(), 0), job)
+    ranges = request.ranges
     shown = " and ".join(f"[{start}, {stop})" for start, stop in ranges[:RANGES_SHOWN_MAX])
     if len(ranges) > RANGES_SHOWN_MAX:
         shown += f" and {len(ranges) - RANGES_SHOWN_MAX} more"
-    return [("range", shown), *kernel_rows(request.search), ("stop", stop_words(request))]
+    return [("range", shown), *kernel_rows(request), ("stop", stop_words(request))]
 
 
 def _describe_coverage(found: CertificateVerdict) -> str:

@@ -1,8 +1,9 @@
-"""What a person asks `zlb-submit` for: one typed field for each option, never changed once it is read."""
+"""The options of `zlb submit`. Each is declared once, at the attribute that holds its value."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -10,99 +11,292 @@ import click
 from click.core import ParameterSource
 from msgspec import Struct
 
-from zlb.cli.options.command import OutputOptions
-from zlb.cli.options.kernel_params import Given
-from zlb.cli.options.types import ChunkSize, Verification
-from zlb.core.config import CoordinatorConfig, Method, Scheme
+from zlb.cli.options import command as shared
+from zlb.cli.options import puzzle_types, types
+from zlb.cli.options.block_headers import HeaderType
+from zlb.cli.options.command import OutputOptions, option
+from zlb.cli.options.kernel_params import Given, ParamType
+from zlb.cli.options.puzzle_examples import print_examples
+from zlb.cli.options.ranges import RangeError, parse_integer
+from zlb.cli.options.typed_puzzle import TypedPuzzleType
+from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
+from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX
+from zlb.kernels.hashes.registry import describe_hashes
+from zlb.search.request import parse_verification
 
-SHARES = Verification(Method.SHARES, 1)
+SEARCH, STOP, RUN, WHERE, OUTPUT = "What to search", "When to stop", "How to run", "Where", "Output"
+ROUND_TRIP_FACTOR_MAX = 4
 
 
-class SubmitOptions(Struct, frozen=True):
-    """Fields are named like their options. None, False and () mean: not given. Times are in ns.
+class ChunkType(types.TextType[tuple[int, int]]):
+    """A duration with its unit (`250ms`) or a number of integers (`1e6`, `4Mi`)."""
 
-    `typed` holds the names of options on the command line, `from_environment` those that a variable has set.
-    """
+    name = "dur|n"
 
-    state_dir: Path
-    range: tuple[Span, ...] = ()
-    difficulty: int | None = None
-    target: bytes | None = None
-    nbits: bytes | None = None
-    at_least: bytes | None = None
-    digest: bytes | str | None = None
-    match: str | None = None
-    algo: str | None = None
-    encoding: str | None = None
-    times: int | None = None
-    prefix: bytes | None = None
-    suffix: bytes | None = None
-    header: bytes | None = None
-    roll_version: int | None = None
-    param: tuple[Given, ...] = ()
-    words: Path | None = None
+    def parse(self, text: str) -> tuple[int, int]:
+        """Return the duration in ns and the number of integers. One of them is 0."""
+        duration_ns = types.read_duration(text.strip())
+        if duration_ns is not None:
+            return types.require_bounded(duration_ns), 0
+        try:
+            count = parse_integer(text.strip())
+        except RangeError as error:
+            hint = "neither a duration (250ms, 2s) nor a number of integers (1e6, 4Mi)"
+            raise ValueError(f"{hint}: {types.point_out(error)}") from None
+        if count == 0:
+            raise ValueError("a subjob holds at least one integer")
+        return 0, count
 
-    first: bool = False
-    lowest: bool = False
-    count: int | None = None
-    all: bool = False
-    timeout: int | None = None
 
-    chunk: ChunkSize | None = None
-    verify: Verification = SHARES
-    certificate: Path | None = None
-    checkpoint: Path | None = None
-    scheme: tuple[Scheme, float] = (Scheme.FACTORING, 1.0)
-    local: int | None = None
-    name: str | None = None
-    detach: bool = False
-    priority: int | None = None
-    deadline: int | None = None
-    dry_run: bool = False
-    peer: tuple[Endpoint, ...] = ()
-    tracker: tuple[Endpoint, ...] = ()
+class VerifyType(types.TextType[tuple[Method, int]]):
+    name = "level"
 
-    json: bool = False
-    progress: str = "auto"
-    quiet: bool = False
-    verbose: bool = False
+    def parse(self, text: str) -> tuple[Method, int]:
+        return parse_verification(text)
 
-    typed: frozenset[str] = frozenset()
-    from_environment: frozenset[str] = frozenset()
+
+class SchemeType(types.TextType[tuple[Scheme, float]]):
+    """`factoring`, or `round-trip` with an optional factor. `seed` is a hidden alias of `round-trip`."""
+
+    name = "name"
+
+    def parse(self, text: str) -> tuple[Scheme, float]:
+        if text == "factoring":
+            return Scheme.FACTORING, 1.0
+        scheme, colon, factor = text.partition(":")
+        if scheme not in ("round-trip", "seed"):
+            raise ValueError(f"{text!r} is not factoring, round-trip or round-trip:FACTOR")
+        if colon and not (
+            re.fullmatch(r"[0-9](\.[0-9]{1,9})?", factor) and 1 <= float(factor) <= ROUND_TRIP_FACTOR_MAX
+        ):
+            raise ValueError(f"the factor must be 1 to {ROUND_TRIP_FACTOR_MAX}, not {factor!r}")
+        return Scheme.ROUND_TRIP, float(factor or 1)
+
+
+class _Flag(Struct):
+    make_decorator: Callable[[str], Any]
+    """Takes the long name of the option."""
+
+
+def flag(*short_names: str, **attrs: Any) -> Any:
+    """Declare an option that is named after its attribute."""
+    return _Flag(lambda name: option(*short_names, name, **attrs))
+
+
+def shared_flag(decorator: object) -> Any:
+    """Declare an option by a decorator that other commands use too."""
+    return _Flag(lambda _name: decorator)
+
+
+class SubmitFlags:
+    """The parsed command line. None, False and () mean that an option was not given. Durations are in ns."""
+
+    like: Mapping[str, object] | None = flag(
+        heading=SEARCH,
+        type=TypedPuzzleType(),
+        help='A puzzle as it is written in the task: \'sha256(X + "YNT7") = "9a1f..."\'. X is a number, XXXX are four '
+        "letters and digits.",
+    )
+    range: tuple[Span, ...] = flag(
+        "-r",
+        type=types.RangeType(),
+        multiple=True,
+        show_default="0:2**32",
+        help="A:B is A up to B - 1; also A:+N and :B, with 2**32, 2^32, 1e6, 4Gi, 0xff. Repeatable.",
+    )
+    difficulty: int | None = flag(
+        "-d",
+        type=types.NumberType(0, 512),
+        metavar="BITS",
+        help="Number of zero bits that the hash must end in. Alternatives: --digest, --target, --at-least, --nbits, "
+        "--header.",
+    )
+    target: bytes | None = flag(
+        type=puzzle_types.HexType(),
+        help="Largest digest that is a hit, in hex at full length. Implies --match bitcoin.",
+    )
+    nbits: bytes | None = flag(
+        type=puzzle_types.HexType(4),
+        metavar="HEX8",
+        help="Target in Bitcoin's compact form, such as 1d00ffff.",
+    )
+    at_least: bytes | None = flag(
+        type=puzzle_types.BoundType(),
+        help="Smallest digest that is a hit, in hex, padded with zeros on the right.",
+    )
+    digest: bytes | str | None = flag(
+        type=puzzle_types.DigestType(),
+        help="This digest, or part of it: e7b0..., ...ffff; ? is any digit, and bits:0001... are bits.",
+    )
+    match: str | None = flag(
+        "-m",
+        type=click.Choice(["trailing", "leading", "bitcoin"]),
+        show_default="trailing",
+        help="Where the zero bits are.",
+    )
+    algo: str | None = flag(
+        "-a",
+        type=types.KernelType(),
+        show_default="sha256",
+        help=f"{describe_hashes()} or another installed kernel.",
+    )
+    times: int | None = flag(type=types.CountType(), help="Number of hash iterations.")
+    words: Path | None = flag(
+        type=types.EXISTING_FILE, help="Search a word list (one word per line) instead of integers."
+    )
+    encoding: str | None = flag(
+        "-e",
+        type=puzzle_types.EncodingType(),
+        show_default="dec",
+        help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 has zeros in front, "
+        "[a-z0-9]:4 are words of four such characters.",
+    )
+    prefix: bytes | None = flag(
+        type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE."
+    )
+    suffix: bytes | None = flag(
+        type=puzzle_types.BytesType(), help="Bytes after the integer: text, hex:00ff or @FILE."
+    )
+    header: bytes | None = flag(
+        type=HeaderType(),
+        help="An 80-byte block header: sha256d, its nonce searched, the target from its nBits.",
+    )
+    roll_version: int | None = flag(
+        type=puzzle_types.VersionsType(),
+        help="Try N versions of the header for each nonce (BIP 320): a power of two up to 65536.",
+    )
+    param: tuple[Given, ...] = flag(
+        type=ParamType(),
+        multiple=True,
+        help="A parameter of a kernel without options: 100, 0xff, hex:00ff, json:[1], @FILE or text; repeatable.",
+    )
+    examples: None = flag(
+        is_flag=True,
+        is_eager=True,
+        expose_value=False,
+        callback=print_examples,
+        help="Print example puzzles with their commands, and exit.",
+    )
+
+    first: bool = flag(heading=STOP, is_flag=True, help="At any hit; the default of long searches.")
+    lowest: bool = flag(
+        is_flag=True, help="At the smallest hit: always the same answer. The default up to 24 bits."
+    )
+    count: int | None = flag("-n", type=types.CountType(), help="After N hits.")
+    all: bool = flag(is_flag=True, help="At the end of the range, with every hit.")
+    timeout: int | None = flag(
+        type=types.DurationType(), help="After 90, 90s, 5m or 1h30m; the job is cancelled."
+    )
+
+    chunk: tuple[int, int] | None = flag(
+        heading=RUN,
+        type=ChunkType(),
+        show_default="a share of what is left, 10s at most",
+        help="Subjob size: a maximum duration (250ms) or a number of integers (1e6).",
+    )
+    verify: tuple[Method, int] = flag(
+        type=VerifyType(),
+        default="shares",
+        help="How results are checked: none, shares (samples), spot (parts again), quorum:N (N peers search all).",
+    )
+    certificate: Path | None = flag(
+        type=types.FILE, help="Write a signed coverage certificate for zlb verify."
+    )
+    checkpoint: Path | None = flag(
+        type=types.FILE,
+        help="Without a tracker: save progress and hits to this file every second, and resume from it if it exists.",
+    )
+    scheme: tuple[Scheme, float] = flag(
+        type=SchemeType(),
+        metavar="NAME",
+        default="factoring",
+        help="How to size subjobs: factoring (adaptive), or round-trip[:1-4] (fixed: rate x round trip x factor).",
+    )
+    local: int | None = flag(
+        type=types.SlotsType(),
+        is_flag=False,
+        flag_value="cores",
+        metavar="[N]",
+        help="Search on N local threads (default: one per core). Implied without --peer, --tracker or a grid.",
+    )
+    name: str | None = flag(metavar="TEXT", help="A name for the job.")
+    detach: bool = flag(
+        is_flag=True, help="With --tracker: print the job id and exit. Reattach with zlb wait."
+    )
+    priority: int | None = flag(
+        type=types.NumberType(0, PRIORITY_MAX),
+        show_default="5",
+        help="With --tracker: 0 to 9. Jobs with a higher one go first.",
+    )
+    deadline: int | None = flag(
+        type=types.DurationType(), help="With --tracker: the job fails if it takes longer."
+    )
+    dry_run: bool = flag(is_flag=True, help="Print the plan (probability, time, peers) without searching.")
+
+    peer: tuple[Endpoint, ...] = shared_flag(
+        shared.peer_option(WHERE, "A running peer, like 127.0.0.1:7001. Repeatable; one is enough.")
+    )
+    tracker: tuple[Endpoint, ...] = shared_flag(
+        shared.tracker_option(WHERE, "A tracker, which keeps the job while you are away. Repeatable.")
+    )
+    state_dir: Path = shared_flag(
+        shared.state_dir_option(
+            WHERE, "Where this machine keeps measured rates, compiled kernels, its key, and whom it trusts."
+        )
+    )
+
+    json: bool = flag(
+        heading=OUTPUT,
+        is_flag=True,
+        help="One JSON object per line: accepted, hit, accused, done; with -v also progress.",
+    )
+    progress: str = flag(
+        type=click.Choice(["auto", "bar", "plain", "none"]),
+        default="auto",
+        help="How progress is shown, on stderr.",
+    )
+    quiet: bool = shared_flag(
+        shared.common_options(
+            OUTPUT, quiet="No summary, no progress.", verbose="Log peers and events to stderr."
+        )
+    )
+    verbose: bool
+
+    @classmethod
+    def declare(cls, command: shared.Function) -> shared.Function:
+        """Add all options to a command, as a decorator."""
+        for name, value in reversed(list(vars(cls).items())):
+            if isinstance(value, _Flag):
+                command = value.make_decorator(f"--{name.replace('_', '-')}")(command)
+        return command
+
+    def __init__(self, ctx: click.Context) -> None:
+        vars(self).update(ctx.params)
+        source = ctx.get_parameter_source
+        self.typed = {name for name in ctx.params if source(name) is ParameterSource.COMMANDLINE}
+        self.from_environment = {name for name in ctx.params if source(name) is ParameterSource.ENVIRONMENT}
+        for name, value in (self.like or {}).items():
+            if name == "encoding" and value == "dec" and (self.encoding or self.words) is not None:
+                continue  # X is then encoded differently, or is a word
+            if getattr(self, name) is not None:
+                raise click.UsageError(f"--like and --{name} cannot be combined: the puzzle says it")
+            setattr(self, name, value)
 
     @property
     def output(self) -> OutputOptions:
-        """How results and progress are shown."""
         return OutputOptions(self.json, self.progress, self.quiet, self.verbose)
 
     @property
-    def coordinator(self) -> CoordinatorConfig:
-        """How the job is coordinated if this process does it."""
-        chunk, default = self.chunk or ChunkSize(None, None), CoordinatorConfig()
-        return CoordinatorConfig(
-            verify=self.verify.method,
-            copies=self.verify.copies,
-            rows=self.certificate is not None,
+    def search_options(self) -> SearchOptions:
+        chunk_ns, chunk_count = self.chunk or (0, 0)
+        return SearchOptions(
+            priority=PRIORITY_DEFAULT if self.priority is None else self.priority,
+            within_ns=self.deadline or 0,
+            chunk_ns=chunk_ns,
+            chunk_count=chunk_count,
+            verify=self.verify[0],
+            copies=self.verify[1],
             scheme=self.scheme[0],
             seed_factor=self.scheme[1],
-            chunk_count=chunk.count,
-            chunk_ns=default.chunk_ns if chunk.time_ns is None else chunk.time_ns,
         )
-
-
-def read_options(ctx: click.Context, given: Mapping[str, Any]) -> SubmitOptions:
-    """Return what click has parsed, and where it came from. `--like` stands for other options."""
-
-    def names(source: ParameterSource) -> frozenset[str]:
-        return frozenset(name for name in given if ctx.get_parameter_source(name) is source)
-
-    typed, variables = names(ParameterSource.COMMANDLINE), names(ParameterSource.ENVIRONMENT)
-    values = dict(given)
-    for name, value in (values.pop("like", None) or {}).items():
-        if name == "encoding" and value == "dec" and (values[name] or values["words"]) is not None:
-            continue  # X is then written in another way, or a word
-        if values[name] is not None:
-            raise click.UsageError(f"--like and --{name} cannot be combined: the puzzle says it")
-        values[name] = value
-    return SubmitOptions(**values, typed=typed, from_environment=variables)

@@ -5,17 +5,15 @@ from __future__ import annotations
 import math
 import re
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import click
 from click.shell_completion import CompletionItem
-from msgspec import Struct
 
 from zlb.cli.options.ranges import RangeError, parse_integer, parse_range
 from zlb.core import endpoints
-from zlb.core.config import Method, Scheme
 from zlb.core.ids import Endpoint, NodeId, Span
-from zlb.core.limits import COPIES_MAX, GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
+from zlb.core.limits import GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
 from zlb.drivers.lending import DAY_MINUTES, QuietHours
 
 T = TypeVar("T")
@@ -27,7 +25,6 @@ DEFAULT_PEER = "tcp://127.0.0.1:7001"
 DEFAULT_OPEN_PEER = "tcp://*:7401"
 """Of one that other machines of its grid reach."""
 DEFAULT_TRACKER = "tcp://127.0.0.1:7101"
-SEED_FACTOR_MAX = 4.0
 
 _UNITS = {
     "ns": 1,
@@ -46,13 +43,6 @@ DURATION_NS_MAX = 3650 * _UNITS["d"]
 
 _HOURS = re.compile(r"([0-9]{1,2}):([0-9]{2})-([0-9]{1,2}):([0-9]{2})")
 _FINGERPRINT = re.compile(r"[a-z2-7]{4}(-[a-z2-7]{4}){3}")
-
-
-class ChunkSize(Struct, frozen=True):
-    """The size of subjobs: one of a time and a number of integers."""
-
-    time_ns: int | None
-    count: int | None
 
 
 class FiniteRange(click.FloatRange):
@@ -101,44 +91,12 @@ class DurationType(TextType[int]):
     name = "dur"
 
     def parse(self, text: str) -> int:
-        """ns, more than none."""
+        """Return the duration in ns. It must be positive."""
         text = text.strip()
         duration_ns = read_duration(f"{text}s" if _PLAIN_SECONDS.fullmatch(text) else text)
         if duration_ns is None:
             raise ValueError(f"{text!r} is not a duration: 90, 90s, 250ms, 5m or 1h30m")
-        return _require_bounded(duration_ns)
-
-
-class Verification(NamedTuple):
-    """How results are checked, and by how many each integer is searched."""
-
-    method: Method
-    copies: int
-
-    @property
-    def text(self) -> str:
-        """As `--verify` takes it."""
-        return f"{self.method}:{self.copies}" if self.method is Method.QUORUM else str(self.method)
-
-
-class ChunkType(TextType[ChunkSize]):
-    """A duration with its unit (`250ms`) or a number of integers (`1e6`, `4Mi`)."""
-
-    name = "dur|n"
-
-    def parse(self, text: str) -> ChunkSize:
-        """The one that was meant."""
-        duration_ns = read_duration(text.strip())
-        if duration_ns is not None:
-            return ChunkSize(_require_bounded(duration_ns), None)
-        try:
-            count = parse_integer(text.strip())
-        except RangeError as error:
-            hint = "neither a duration (250ms, 2s) nor a number of integers (1e6, 4Mi)"
-            raise ValueError(f"{hint}: {point_out(error)}") from None
-        if count == 0:
-            raise ValueError("a subjob holds at least one integer")
-        return ChunkSize(None, count)
+        return require_bounded(duration_ns)
 
 
 class NumberType(TextType[int]):
@@ -254,40 +212,6 @@ class MachineNameType(TextType[str]):
         return text.lower()
 
 
-class VerifyType(TextType[Verification]):
-    """How results are checked: `none`, `shares`, `spot`, or `quorum:N`."""
-
-    name = "level"
-
-    def parse(self, text: str) -> Verification:
-        """The method, and how many search each integer."""
-        method, colon, copies = text.partition(":")
-        if method not in [one.value for one in Method] or bool(colon) != (method == Method.QUORUM):
-            raise ValueError(f"{text!r} is not none, shares, spot or quorum:N, like quorum:2")
-        if not colon:
-            return Verification(Method(method), 1)
-        if not re.fullmatch(r"[0-9]{1,9}", copies) or not 2 <= int(copies) <= COPIES_MAX:
-            raise ValueError(f"a quorum has 2 to {COPIES_MAX} members, not {copies!r}")
-        return Verification(Method.QUORUM, int(copies))
-
-
-class SchemeType(TextType[tuple[Scheme, float]]):
-    """How subjobs are sized: `factoring`, or `seed` with a factor from 1 to 4 (`seed:2.5`)."""
-
-    name = "name"
-
-    def parse(self, text: str) -> tuple[Scheme, float]:
-        """The scheme, and its factor."""
-        scheme, colon, factor = text.partition(":")
-        if scheme not in [one.value for one in Scheme] or (colon and scheme != Scheme.ROUND_TRIP):
-            raise ValueError(f"{text!r} is not factoring, seed or seed:FACTOR")
-        if not colon:
-            return Scheme(scheme), 1.0
-        if not re.fullmatch(r"[0-9](\.[0-9]{1,9})?", factor) or not 1 <= float(factor) <= SEED_FACTOR_MAX:
-            raise ValueError(f"the factor of the seed's scheme is 1 to {SEED_FACTOR_MAX:g}, not {factor!r}")
-        return Scheme(scheme), float(factor)
-
-
 class CountType(TextType[int]):
     """A number of things, at least one, written like the integers of a range."""
 
@@ -397,7 +321,7 @@ def read_duration(text: str) -> int | None:
     return total_ns
 
 
-def _require_bounded(duration_ns: int) -> int:
+def require_bounded(duration_ns: int) -> int:
     if duration_ns <= 0:
         raise ValueError("a duration of nothing")
     if duration_ns > DURATION_NS_MAX:

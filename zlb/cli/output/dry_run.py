@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from msgspec import structs
 
 from zlb.cli.options.command import as_json
-from zlb.cli.options.job_request import DEFAULT_KERNEL, JobRequest, SearchSpec
 from zlb.cli.options.kernel_params import show_params, write_params
-from zlb.cli.options.types import Verification
 from zlb.cli.output.odds import chance, chance_of_none
 from zlb.core import humanize
 from zlb.core.config import CoordinatorConfig, Method, Scheme
+from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
+from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 PEERS_SHOWN_MAX = 16
 """A plan is to fit a screen."""
@@ -27,19 +28,6 @@ _CHECKED = {
     Method.SPOT: "every hit, samples of all work, and parts that another peer searches again",
     Method.QUORUM: "every hit; {} peers search each number",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Workforce:
-    """Those who would do a job: `slots` of all `peers`, each `slot_per_s` integers a second, `rtt_ns` away on average.
-
-    `peers` is 0 for a job without any, on this machine.
-    """
-
-    peers: int
-    slots: int
-    slot_per_s: float
-    rtt_ns: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,84 +60,95 @@ class Resources:
         return None if self.slot_per_s is None else self.slot_per_s * self.slots
 
     @property
-    def force(self) -> Workforce | None:
-        """Who would do the job, as far as it is known; None without a speed, or if no peer has answered."""
-        if not self.slot_per_s or ((self.peers or self.trackers) and not self.seen):
-            return None
-        rtts = [one.rtt_ns for one in self.seen]
-        rtt_ns = sum(rtts) // len(rtts) if rtts else 0
-        return Workforce(len(self.seen), self.slots, self.slot_per_s, rtt_ns)
+    def rtt_ns(self) -> int:
+        """The mean round-trip time of the peers that answered."""
+        return sum(peer.rtt_ns for peer in self.seen) // max(len(self.seen), 1)
 
 
-def seconds_needed(request: JobRequest, per_s: float | None) -> tuple[float, float] | None:
+def find_resources(request: SearchRequest, warn: Callable[[str], None]) -> Resources:
+    """Ask the target of the request for its peers, and those for their speed."""
+    from zlb.drivers.cores import count_cores
+    from zlb.drivers.state_dir import State
+    from zlb.membership.peer_status import survey
+    from zlb.tracker.tracker_client import find_peers
+
+    target = request.target
+    state, peers = State(target.state_dir, target.trackers), target.peers
+    if target.trackers:
+        try:
+            peers = find_peers(target.trackers)
+        except ZlbError as error:
+            warn(str(error))
+            peers = state.find_peers()
+    slots, rate = target.slots or count_cores(), state.rates().get(request.job.kernel)
+    return _with_speed(request, Resources(target.peers, slots, rate, target.trackers, tuple(survey(peers))))
+
+
+def grid_lines(request: SearchRequest, resources: Resources) -> list[str]:
+    """Return the part of the plan that `--verbose` prints: the peers and the subjob sizes."""
+    return [f"{label:7} {text}" for label, text in _grid(request, resources)]
+
+
+def seconds_needed(request: SearchRequest, per_s: float | None) -> tuple[float, float] | None:
     """For the whole range, and on average until the stop rule is reached; None without a speed."""
     if not per_s:
         return None
-    search, wanted = request.search, request.job.hits_wanted
-    whole = search.size / per_s
-    if search.tests_per_hit is not None:
-        return whole, min(whole, wanted * search.tests_per_hit / per_s) if wanted else whole
+    wanted = request.job.hits_wanted
+    whole = request.size / per_s
+    if request.tests_per_hit is not None:
+        return whole, min(whole, wanted * request.tests_per_hit / per_s) if wanted else whole
     # The integer of a digest may be anywhere, and is the only one.
-    return whole, whole / 2 if search.hashes and wanted == 1 else whole
+    return whole, whole / 2 if request.hashes and wanted == 1 else whole
 
 
-def plan_lines(
-    request: JobRequest, place: Resources, verification: Verification, config: CoordinatorConfig
-) -> list[str]:
+def plan_lines(request: SearchRequest, resources: Resources) -> list[str]:
     """The plan for people."""
-    search, place = request.search, _with_speed(request, place)
+    options = request.options
     rows = [
-        ("range", " and ".join(f"[{start}, {stop})" for start, stop in search.ranges)),
-        ("size", _size(search)),
-        *kernel_rows(search),
+        ("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)),
+        ("size", _size(request)),
+        *kernel_rows(request),
         ("stop", stop_words(request)),
         *_hits(request),
-        ("checked", f"{verification.text}: {_CHECKED[verification.method].format(verification.copies)}"),
-        *_grid(request, place, config),
-        ("time", _time(seconds_needed(request, place.per_s), place)),
+        ("checked", f"{options.verify_text}: {_CHECKED[options.verify].format(options.copies)}"),
+        *_grid(request, resources),
+        ("time", _time(seconds_needed(request, resources.per_s), resources)),
     ]
     return [f"{label:7} {text}" for label, text in rows]
 
 
-def grid_lines(request: JobRequest, place: Resources, config: CoordinatorConfig) -> list[str]:
-    """Who does the job, and how large its subjobs are, for people."""
-    return [f"{label:7} {text}" for label, text in _grid(request, _with_speed(request, place), config)]
-
-
-def plan_json(
-    request: JobRequest, place: Resources, verification: Verification, config: CoordinatorConfig
-) -> str:
+def plan_json(request: SearchRequest, resources: Resources) -> str:
     """The plan as one JSON object, see docs/reference/json.md."""
-    search, job, place = request.search, request.job, _with_speed(request, place)
-    needed, tries = seconds_needed(request, place.per_s), search.tests_per_hit
+    job, options = request.job, request.options
+    needed, tries = seconds_needed(request, resources.per_s), request.tests_per_hit
     wanted = max(job.hits_wanted, 1)
     fields: dict[str, object] = {
         "event": "plan",
-        "ranges": [[str(start), str(stop)] for start, stop in search.ranges],
-        "size": str(search.size),
-        "kernel": search.kernel_name,
-        "encoding": search.encoding,
-        "match": search.match,
+        "ranges": [[str(start), str(stop)] for start, stop in request.ranges],
+        "size": str(request.size),
+        "kernel": request.job.kernel,
+        "encoding": request.encoding,
+        "match": request.match,
         "stop": job.rule.value,
         "hits_wanted": str(job.hits_wanted),
         "tests_per_hit": tries,
-        "expected_hits": search.expected_hits,
-        "chance_of_none": None if tries is None else chance_of_none(search.size, tries),
-        "chance": None if tries is None else chance(search.size, tries, wanted),
-        "verify": verification.text,
-        "peers": list(place.peers),
-        "trackers": list(place.trackers),
-        "slots": place.slots,
-        "seen": [seen_fields(one) | {"endpoint": one.endpoint} for one in place.seen],
-        "subjob": _subjob_fields(request, place, config),
-        "hashrate": place.per_s,
+        "expected_hits": request.expected_hits,
+        "chance_of_none": None if tries is None else chance_of_none(request.size, tries),
+        "chance": None if tries is None else chance(request.size, tries, wanted),
+        "verify": options.verify_text,
+        "peers": list(resources.peers),
+        "trackers": list(resources.trackers),
+        "slots": resources.slots,
+        "seen": [seen_fields(peer) | {"endpoint": peer.endpoint} for peer in resources.seen],
+        "subjob": _subjob_fields(request, resources),
+        "hashrate": resources.per_s,
         "eta_s": needed[1] if needed else None,
         "whole_range_s": needed[0] if needed else None,
     }
-    if search.rolled is not None:
-        fields["versions"] = search.rolled
-    if not search.hashes:
-        fields["params"] = write_params(search.params)
+    if request.rolled is not None:
+        fields["versions"] = request.rolled
+    if not request.hashes:
+        fields["params"] = write_params(request.params)
     return as_json(fields)
 
 
@@ -165,55 +164,52 @@ def seen_fields(seen: PeerSeen | None) -> dict[str, object]:
     }
 
 
-def _subjob_fields(
-    request: JobRequest, place: Resources, config: CoordinatorConfig
-) -> dict[str, object] | None:
-    if place.force is None:
+def _subjob_fields(request: SearchRequest, resources: Resources) -> dict[str, object] | None:
+    if (sizes := find_sizes(request, resources)) is None:
         return None
-    sizes = find_sizes(request.search.size, config, place.force)
     counts = {"first": str(sizes.first), "grown": str(sizes.grown), "seed": None, "seed_height": None}
-    return counts | ({"seed": str(sizes.seed), "seed_height": sizes.seed_height} if place.seen else {})
+    return counts | ({"seed": str(sizes.seed), "seed_height": sizes.seed_height} if resources.seen else {})
 
 
-def _with_speed(request: JobRequest, place: Resources) -> Resources:
-    """Return the place with the slots and speed of the peers that have answered, as far as these say what they are.
+def _with_speed(request: SearchRequest, resources: Resources) -> Resources:
+    """Return the resources with the slots and speed of the peers that have answered, as far as these say what they are.
 
     Some kernels know their speed from their parameters. Peers tell theirs for the default kernel only.
     """
-    loads = [one.load for one in place.seen if one.load is not None]
-    slots = sum(load.slots for load in loads) or place.slots
-    slot_per_s, speed_from = place.slot_per_s, place.speed_from
-    tell = getattr(request.search.kernel, "slot_per_s", None)
+    loads = [peer.load for peer in resources.seen if peer.load is not None]
+    slots = sum(load.slots for load in loads) or resources.slots
+    slot_per_s, speed_from = resources.slot_per_s, resources.speed_from
+    tell = getattr(request.kernel, "slot_per_s", None)
     if tell is not None:
-        slot_per_s = tell(request.search.params)
+        slot_per_s = tell(request.params)
         speed_from = f"as its parameters say, on {humanize.count(slots, 'thread')}"
-    elif loads and request.search.kernel_name == DEFAULT_KERNEL:
+    elif loads and request.job.kernel == DEFAULT_KERNEL:
         slot_per_s, speed_from = sum(load.rate * load.slots for load in loads) / slots, "as the peers say"
     elif loads:
         speed_from = "if their slots are as fast as those here"
-    elif place.peers or place.trackers:
+    elif resources.peers or resources.trackers:
         speed_from = "this machine's speed; the peers' is not known"
-    return replace(place, slots=slots, slot_per_s=slot_per_s, speed_from=speed_from)
+    return replace(resources, slots=slots, slot_per_s=slot_per_s, speed_from=speed_from)
 
 
-def _size(search: SearchSpec) -> str:
-    size = f"{search.size} integers"
-    if search.rolled is None:
+def _size(request: SearchRequest) -> str:
+    size = f"{request.size} integers"
+    if request.rolled is None:
         return size
-    return f"{size}: {search.size // search.rolled} nonces in {humanize.count(search.rolled, 'version')}"
+    return f"{size}: {request.size // request.rolled} nonces in {humanize.count(request.rolled, 'version')}"
 
 
-def kernel_rows(search: SearchSpec) -> list[tuple[str, str]]:
+def kernel_rows(request: SearchRequest) -> list[tuple[str, str]]:
     """What wins; of a kernel that is none of ours only its parameters are known, and what it expects."""
-    if search.kernel is None:
-        return [("kernel", f"{search.kernel_name}, which is not known here")]
-    if search.hashes:
-        match = "" if search.match is None else f", match {search.match}"
-        times = f" {search.params['times']} times" if "times" in search.params else ""
-        how = f"{search.kernel_name}{times}, encoding {search.encoding}{match}"
-        return [("kernel", how), ("goal", _goal(search))]
-    rows = [("kernel", search.kernel_name), *(("param", line) for line in show_params(search.params))]
-    return [*rows, ("goal", _tries(search.tests_per_hit))] if search.tests_per_hit is not None else rows
+    if request.kernel is None:
+        return [("kernel", f"{request.job.kernel}, which is not known here")]
+    if request.hashes:
+        match = "" if request.match is None else f", match {request.match}"
+        times = f" {request.params['times']} times" if "times" in request.params else ""
+        how = f"{request.job.kernel}{times}, encoding {request.encoding}{match}"
+        return [("kernel", how), ("goal", _goal(request))]
+    rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(request.params))]
+    return [*rows, ("goal", _tries(request.tests_per_hit))] if request.tests_per_hit is not None else rows
 
 
 def _tries(tests_per_hit: float) -> str:
@@ -221,8 +217,8 @@ def _tries(tests_per_hit: float) -> str:
     return f"{tries} {'try' if tries == '1' else 'tries'} for a hit on average"
 
 
-def _goal(search: SearchSpec) -> str:
-    match search.params:
+def _goal(request: SearchRequest) -> str:
+    match request.params:
         case {"digest": bytes(digest)}:
             return f"digest {digest.hex()}"
         case {"digest": str(part)}:
@@ -232,15 +228,15 @@ def _goal(search: SearchSpec) -> str:
         case {"target": bytes(target)}:
             goal = f"digest at most {target.hex()}"
         case _:
-            goal = f"{search.params['difficulty']} zero bits"
-    assert search.tests_per_hit is not None
-    return f"{goal}: {_tries(search.tests_per_hit)}"
+            goal = f"{request.params['difficulty']} zero bits"
+    assert request.tests_per_hit is not None
+    return f"{goal}: {_tries(request.tests_per_hit)}"
 
 
-def _hits(request: JobRequest) -> list[tuple[str, str]]:
-    size, tries, mean = request.search.size, request.search.tests_per_hit, request.search.expected_hits
+def _hits(request: SearchRequest) -> list[tuple[str, str]]:
+    size, tries, mean = request.size, request.tests_per_hit, request.expected_hits
     if tries is None or mean is None:
-        return [("hits", "one, if the range holds its integer" if request.search.hashes else "unknown")]
+        return [("hits", "one, if the range holds its integer" if request.hashes else "unknown")]
     spread = math.sqrt(mean * (1 - 1 / tries))
     return [
         ("hits", f"{_few(mean)} ± {_few(spread)} expected in the whole range"),
@@ -248,7 +244,7 @@ def _hits(request: JobRequest) -> list[tuple[str, str]]:
     ]
 
 
-def stop_words(request: JobRequest) -> str:
+def stop_words(request: SearchRequest) -> str:
     """When the job ends, besides the end of its range."""
     wanted = request.job.hits_wanted
     return {
@@ -265,25 +261,25 @@ def _chances(size: int, tests_per_hit: float, wanted: int) -> str:
     return f"{some} for {'a hit' if wanted == 1 else humanize.count(wanted, 'hit')}, {none} for none at all"
 
 
-def _grid(request: JobRequest, place: Resources, config: CoordinatorConfig) -> list[tuple[str, str]]:
-    if place.trackers:
-        rows = [("grid", f"trackers {' '.join(place.trackers)}")]
-    elif place.peers:
-        rows = [("grid", f"peers {' '.join(place.peers)}")]
+def _grid(request: SearchRequest, resources: Resources) -> list[tuple[str, str]]:
+    if resources.trackers:
+        rows = [("grid", f"trackers {' '.join(resources.trackers)}")]
+    elif resources.peers:
+        rows = [("grid", f"peers {' '.join(resources.peers)}")]
     else:
-        each = f" of {humanize.rate(place.slot_per_s)}" if place.slot_per_s else ""
-        rows = [("grid", f"this process, {humanize.count(place.slots, 'thread')}{each}")]
-    if (place.trackers or place.peers) and not place.seen:
+        each = f" of {humanize.rate(resources.slot_per_s)}" if resources.slot_per_s else ""
+        rows = [("grid", f"this process, {humanize.count(resources.slots, 'thread')}{each}")]
+    if (resources.trackers or resources.peers) and not resources.seen:
         rows.append(("peer", "none answers"))
-    rows += [("peer", _peer(one)) for one in place.seen[:PEERS_SHOWN_MAX]]
-    if len(place.seen) > PEERS_SHOWN_MAX:
-        rows.append(("peer", f"and {len(place.seen) - PEERS_SHOWN_MAX} more: see zlb peers"))
+    rows += [("peer", _peer(peer)) for peer in resources.seen[:PEERS_SHOWN_MAX]]
+    if len(resources.seen) > PEERS_SHOWN_MAX:
+        rows.append(("peer", f"and {len(resources.seen) - PEERS_SHOWN_MAX} more: see zlb peers"))
     rows = [(label, humanize.shorten(text)) for label, text in rows]
-    if place.force is not None:
-        sizes = find_sizes(request.search.size, config, place.force)
+    if (sizes := find_sizes(request, resources)) is not None:
+        config = request.options.coordinator
         rows.append(("subjob", _subjob(sizes, config)))
-        if place.seen:
-            rows.append(("seed", _seed(sizes, place.force, config.seed_factor)))
+        if resources.seen:
+            rows.append(("seed", _round_trip(sizes, resources, config.seed_factor)))
     return rows
 
 
@@ -301,18 +297,18 @@ def _subjob(sizes: Sizes, config: CoordinatorConfig) -> str:
     return f"{humanize.number(sizes.first)} integers at first, then up to {humanize.number(sizes.grown)}"
 
 
-def _seed(sizes: Sizes, force: Workforce, factor: float) -> str:
-    """The capacity of `--scheme seed`, as its formula has it."""
-    product = f"{humanize.rate(force.slot_per_s)} x {humanize.seconds(force.rtt_ns / SECOND)} x {factor:g}"
+def _round_trip(sizes: Sizes, resources: Resources, factor: float) -> str:
+    """The capacity of `--scheme round-trip`, as its formula has it."""
+    product = f"{humanize.rate(resources.slot_per_s or 0)} x {humanize.seconds(resources.rtt_ns / SECOND)} x {factor:g}"
     tree = "" if sizes.seed_height is None else f", in a tree of height {sizes.seed_height}"
-    return f"{humanize.number(sizes.seed)} integers each ({product}){tree}, with --scheme seed"
+    return f"{humanize.number(sizes.seed)} integers each ({product}){tree}, with --scheme round-trip"
 
 
-def _time(needed: tuple[float, float] | None, place: Resources) -> str:
-    if needed is None or place.per_s is None:
+def _time(needed: tuple[float, float] | None, resources: Resources) -> str:
+    if needed is None or resources.per_s is None:
         return "unknown: not measured here yet, as zlb-peer does when it starts"
     whole, mean = needed
-    speed = f"{humanize.rate(place.per_s)} ({place.speed_from})"
+    speed = f"{humanize.rate(resources.per_s)} ({resources.speed_from})"
     return f"about {humanize.seconds(mean)}, the whole range {humanize.seconds(whole)}, at {speed}"
 
 
@@ -320,16 +316,21 @@ def _few(value: float) -> str:
     return f"{value:.0f}" if 100 <= value < 10**6 else humanize.number(value)
 
 
-def find_sizes(size: int, config: CoordinatorConfig, force: Workforce) -> Sizes:
-    """Return what the coordinator of a job of `size` integers would give to one slot of that workforce."""
-    sizer, power = ChunkSizer(config, force.slot_per_s), force.slot_per_s * force.slots
-    first = sizer.next_count(size, power, force.rtt_ns)
+def find_sizes(request: SearchRequest, resources: Resources) -> Sizes | None:
+    """Return what the coordinator would lease to one slot; None without a speed, or if no peer answered."""
+    if not resources.slot_per_s or (request.target.endpoints and not resources.seen):
+        return None
+    size, config = request.size, request.options.coordinator
+    sizer, power = ChunkSizer(config, resources.slot_per_s), resources.slot_per_s * resources.slots
+    first = sizer.next_count(size, power, resources.rtt_ns)
     # as if much had been done: what it may be, not what it may grow to with the next step
     sizer.allow_double(size)
-    grown = sizer.next_count(size, power, force.rtt_ns)
+    grown = sizer.next_count(size, power, resources.rtt_ns)
     fixed = structs.replace(config, scheme=Scheme.ROUND_TRIP, chunk_count=None)
-    capacity = ChunkSizer(fixed, force.slot_per_s).next_count(size, power, force.rtt_ns)
-    return Sizes(min(first, size), min(grown, size), capacity, find_height(size, capacity, force.peers))
+    capacity = ChunkSizer(fixed, resources.slot_per_s).next_count(size, power, resources.rtt_ns)
+    return Sizes(
+        min(first, size), min(grown, size), capacity, find_height(size, capacity, len(resources.seen))
+    )
 
 
 def find_height(size: int, capacity: int, peers: int) -> int | None:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from types import MappingProxyType
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from zlb.cli.options.block_headers import make_header
 from zlb.cli.options.command import OutputOptions, as_json
-from zlb.cli.options.job_request import JobRequest
-from zlb.cli.output.job_summary import per_s, rewards, summarise
-from zlb.cli.output.screen import Screen
+from zlb.cli.options.invocation import suggest
+from zlb.cli.output.screen import Screen, open_screen
+from zlb.cli.output.terminal import highlight
 from zlb.core import humanize
 from zlb.core.errors import ExitCode
 from zlb.core.events import (
@@ -20,23 +20,30 @@ from zlb.core.events import (
     Event,
     HitFound,
     JobEnded,
+    JobPolled,
     JobProgress,
     JobWaits,
     NeighbourLost,
     NeighbourRefused,
     NeighbourUp,
     Notice,
+    TrackerOutage,
     WorkerAccused,
     WorkerView,
 )
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
-from zlb.core.work import TASK_FAMILY
+from zlb.core.work import TASK_FAMILY, StopRule
+from zlb.protocols.verification.credit import split
+from zlb.search.request import SearchRequest
+from zlb.search.run import UNCLAIMED, SearchRun
 from zlb.wire import values
 
 if TYPE_CHECKING:
     from zlb.drivers.state_dir import State
 
+CREDITED_MAX = 8
+"""Peers named in the summary."""
 PROGRESS_JSON_NS = SECOND
 
 
@@ -83,7 +90,7 @@ def _show_bytes(value: object) -> str:
 class TextResults:
     """What stdout gets: here a line per hit and nothing else."""
 
-    def __init__(self, request: JobRequest, screen: Screen) -> None:
+    def __init__(self, request: SearchRequest, screen: Screen) -> None:
         self.request = request
         self.screen = screen
         self.resumed = 0
@@ -94,13 +101,13 @@ class TextResults:
 
     def hit(self, event: HitFound) -> None:
         """A hit. Of a rolled header its nonce, and the version as a third column; of a padded integer its text."""
-        search, columns = self.request.search, [str(event.n), event.digest.hex()]
-        if (result := read_result(search.kernel_name, event.digest)) is not None:
+        request, columns = self.request, [str(event.n), event.digest.hex()]
+        if (result := read_result(request.job.kernel, event.digest)) is not None:
             columns[1] = json.dumps(*result.values())
-        if search.header is not None and search.rolled is not None:
-            found = make_header(search.header, event.n)
+        if request.header is not None and request.rolled is not None:
+            found = make_header(request.header, event.n)
             columns = [str(found.nonce), event.digest.hex(), f"{found.version:08x}"]
-        if (written := search.written(event.n)) is not None:
+        if (written := request.written(event.n)) is not None:
             columns.append(written)
         self.screen.write("\t".join(columns))
 
@@ -117,40 +124,38 @@ class TextResults:
 class JsonResults(TextResults):
     """One JSON object per line; the fields are documented in docs/reference/json.md. Integers are strings."""
 
-    def __init__(self, request: JobRequest, screen: Screen, with_progress: bool) -> None:
+    def __init__(self, request: SearchRequest, screen: Screen, with_progress: bool) -> None:
         super().__init__(request, screen)
         self._with_progress = with_progress
         self._progress_at_ns = 0
 
     def on_accepted(self, peers: int) -> None:
-        """See docs/reference/json.md."""
-        search = self.request.search
+        request = self.request
         fields: dict[str, object] = {
-            "range": [str(search.ranges[0][0]), str(search.ranges[-1][1])],
-            "expected_hits": search.expected_hits,
+            "range": [str(request.ranges[0][0]), str(request.ranges[-1][1])],
+            "expected_hits": request.expected_hits,
             "peers": peers,
         }
-        if len(search.ranges) > 1:
-            fields["ranges"] = [[str(start), str(stop)] for start, stop in search.ranges]
-        if search.rolled is not None:
-            fields["versions"] = search.rolled
+        if len(request.ranges) > 1:
+            fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
+        if request.rolled is not None:
+            fields["versions"] = request.rolled
         if self.request.name is not None:
             fields["name"] = self.request.name
         self._write("accepted", fields)
 
     def hit(self, event: HitFound) -> None:
-        """See docs/reference/json.md."""
-        search = self.request.search
-        if (result := read_result(search.kernel_name, event.digest)) is not None:
+        request = self.request
+        if (result := read_result(request.job.kernel, event.digest)) is not None:
             self._write("hit", {"n": str(event.n)} | result)
             return
-        bits = None if search.match is None else zero_bits(event.digest, search.match)
+        bits = None if request.match is None else zero_bits(event.digest, request.match)
         fields: dict[str, object] = {"n": str(event.n)}
-        if search.header is not None:
-            found = make_header(search.header, event.n)
+        if request.header is not None:
+            found = make_header(request.header, event.n)
             fields |= {"nonce": str(found.nonce), "version": f"{found.version:08x}"}
             fields["header"] = found.header.hex()
-        if (written := search.written(event.n)) is not None:
+        if (written := request.written(event.n)) is not None:
             fields["text"] = written
         fields |= {"digest": event.digest.hex(), "bits": bits}
         self._write("hit", fields | ({"peer": event.worker} if event.worker else {}))
@@ -169,10 +174,11 @@ class JsonResults(TextResults):
             "elapsed_s": _seconds(event.elapsed_ns),
             "hashrate": per_s(event.done - self.resumed, event.elapsed_ns),
         }
-        self._write("progress", fields | ({} if self.request.tracked else {"peers": len(event.workers)}))
+        self._write(
+            "progress", fields | ({"peers": len(event.workers)} if self.request.names_workers else {})
+        )
 
     def on_ended(self, event: JobEnded) -> None:
-        """See docs/reference/json.md."""
         fields: dict[str, object] = {"status": event.outcome}
         if event.outcome == "failed":
             fields["detail"] = event.detail
@@ -183,7 +189,6 @@ class JsonResults(TextResults):
         self._write("done", fields)
 
     def on_accused(self, event: WorkerAccused) -> None:
-        """See docs/reference/json.md."""
         self._write("accused", {"peer": event.node, "why": event.why, "again": str(event.again)})
 
     def _write(self, event: str, fields: dict[str, object]) -> None:
@@ -197,42 +202,33 @@ def name_cheats(state: State) -> dict[NodeId, str]:
 
     file = state.path / "trust.json"
     why = f"failed checks in earlier jobs and gets no work; to forgive all peers, rename {file}"
-    return {one.node: f"{one.node} {why}" for one in state.standings() if not read_standing(one).accepted}
+    return {peer.node: f"{peer.node} {why}" for peer in state.standings() if not read_standing(peer).accepted}
 
 
-def open_report(
-    request: JobRequest,
-    screen: Screen,
-    output: OutputOptions,
-    dialled: int,
-    known: Mapping[NodeId, str] = MappingProxyType({}),
-) -> Report:
-    """Return what shows the events of a job that asks `dialled` peers; 0 for one at trackers.
-
-    `known`: what to say when that peer joins.
-    """
-    results = JsonResults(request, screen, output.verbose) if output.json else TextResults(request, screen)
-    return Report(results, dialled, known, output.quiet, output.verbose)
+@contextmanager
+def open_report(request: SearchRequest, output: OutputOptions) -> Iterator[Report]:
+    with open_screen(request, output) as screen:
+        yield Report(request, screen, output)
 
 
 class Report:
-    """Takes a job's events as they come; `end` has the last word, which a job that reached no peer never gets."""
+    """Renders the events of a job as they arrive. A job that reached no peer gets no call of `end`."""
 
-    def __init__(
-        self, results: TextResults, dialled: int, known: Mapping[NodeId, str], quiet: bool, verbose: bool
-    ) -> None:
+    def __init__(self, request: SearchRequest, screen: Screen, output: OutputOptions) -> None:
+        self.screen = screen
         self.refusals: list[str] = []
-        self._results = results
-        self._request, self._screen = results.request, results.screen
-        self._dialled = dialled
-        self._known = dict(known)
-        self._quiet, self._verbose = quiet, verbose
+        self.greetings: dict[NodeId, str] = {}
+        """What to say when that peer joins."""
+        self._request = request
+        self._results = (
+            JsonResults(request, screen, output.verbose) if output.json else TextResults(request, screen)
+        )
+        self._quiet, self._verbose = output.quiet, output.verbose
         self._neighbours: dict[str, None] = {}
         self._accepted = False
         self._is_over = False
 
     def on_event(self, event: Event) -> None:
-        """Tell people or programs about an event."""
         match event:
             case HitFound():
                 self.accept(len(self._neighbours))
@@ -241,44 +237,49 @@ class Report:
                 if self._neighbours or self._accepted:
                     self.accept(len(self._neighbours))
                     self._results.progress(event)
-                self._screen.update(event)
+                self.screen.update(event)
             case NeighbourUp(node):
                 self._neighbours[node] = None
                 self._accept_if_all_answered()
-                if node in self._known:
-                    self._tell(self._known.pop(node))
+                if node in self.greetings:
+                    self.inform(self.greetings.pop(node))
                 else:
-                    self._murmur(f"{node} joined")
+                    self._log(f"{node} joined")
             case NeighbourLost(node, reason) if node in self._neighbours and not self._is_over:
                 del self._neighbours[node]
-                self._known[node] = f"{node} is back"
+                self.greetings[node] = f"{node} is back"
                 how = "does not answer" if reason == SILENT else f"has left ({reason})"
-                self._tell(f"{node} {how}: others take over what it had not finished")
+                self.inform(f"{node} {how}: others take over what it had not finished")
             case EndpointSilent(endpoint) if self._neighbours:
-                self._tell(f"nobody answers at {endpoint}: the job goes on without it")
+                self.inform(f"nobody answers at {endpoint}: the job goes on without it")
             case NeighbourRefused(where, _, detail):
                 line = f"{where} refused: {detail}"
                 if line not in self.refusals:  # it is tried again and again: once is enough
                     self.refusals.append(line)
-                    self._screen.say(line)
+                    self.screen.say(line)
                 self._accept_if_all_answered()
             case WorkerAccused(_, node, why, again):
                 self._results.on_accused(event)
                 if not self._quiet:
-                    self._screen.say(humanize.accusation(node, why, "this job", again))
+                    self.screen.say(humanize.accusation(node, why, "this job", again))
             case JobWaits(_, why):
-                self._tell(why)
+                self.inform(why)
+            case JobPolled(_, is_paused, coordinator, waits):
+                standing = waits or (f"coordinated by {coordinator}" if coordinator else UNCLAIMED)
+                self.screen.is_paused, self.screen.standing = is_paused, "paused" if is_paused else standing
+            case TrackerOutage(text):
+                self.screen.say(text)
             case Notice(text):
-                self._murmur(text)
+                self._log(text)
             case JobEnded():
-                self._screen.close()
+                self.screen.close()
                 self._is_over = True
 
     def on_resumed(self, done: int) -> None:
         """Note that the job starts from a checkpoint with `done` integers."""
         self._results.resumed = done
         share = humanize.share(done, self._request.job.size)
-        self._tell(f"resuming from the checkpoint: {share} of the range is done")
+        self.inform(f"resuming from the checkpoint: {share} of the range is done")
 
     def accept(self, peers: int) -> None:
         """Say once that the job begins. `peers` know of it; if it is at trackers, they may hear of it."""
@@ -288,25 +289,34 @@ class Report:
 
     def end(self, ended: JobEnded) -> None:
         """The summary, after everything else."""
-        self._screen.close()
+        self.screen.close()
         self.accept(len(self._neighbours))
         self._results.on_ended(ended)
         if not self._quiet:
             for line in summarise(self._request, ended):
-                self._screen.say(line)
+                self.screen.say(line)
+
+    def finish(self, search: SearchRun, ended: JobEnded) -> ExitCode:
+        """Print the summary, and then write the certificate, whose failure must not hide the result."""
+        self.end(ended)
+        if search.request.certificate is not None:
+            search.write_certificate(ended)
+            self.inform(f"to check the certificate: {suggest('verify', search.request.certificate)}")
+        return exit_code(ended)
 
     def _accept_if_all_answered(self) -> None:
         """Peers answer within milliseconds of each other; later ones are not waited for, see `JobProgress`."""
-        if self._neighbours and len(self._neighbours) + len(self.refusals) >= self._dialled:
+        if self._neighbours and len(self._neighbours) + len(self.refusals) >= len(self._request.target.peers):
             self.accept(len(self._neighbours))
 
-    def _tell(self, line: str) -> None:
+    def inform(self, line: str) -> None:
+        """Write a line to stderr, except under `--quiet`."""
         if not self._quiet:
-            self._screen.say(line)
+            self.screen.say(line)
 
-    def _murmur(self, line: str) -> None:
+    def _log(self, line: str) -> None:
         if self._verbose:
-            self._screen.say(line)
+            self.screen.say(line)
 
 
 def describe_credit(view: WorkerView, parts: dict[NodeId, int]) -> dict[str, object]:
@@ -316,3 +326,67 @@ def describe_credit(view: WorkerView, parts: dict[NodeId, int]) -> dict[str, obj
 
 def _seconds(elapsed_ns: int) -> float:
     return round(elapsed_ns / SECOND, 6)
+
+
+def summarise(request: SearchRequest, ended: JobEnded) -> list[str]:
+    """Return one line on how it went, and more if several peers did it or work was done twice."""
+    outcome, is_good = _describe_outcome(request, ended), ended.outcome in ("found", "complete")
+    facts = [humanize.rate(per_s(ended.tested, ended.elapsed_ns))]
+    workers = sum(worker.tested > 0 or worker.credit > 0 for worker in ended.workers)
+    if workers or request.names_workers:
+        facts.append(humanize.count(workers, "peer"))
+    word, colon, rest = outcome.partition(" ")
+    details = f"{colon}{rest} ({', '.join(facts)})"
+    lines: list[str] = [highlight(f"{request.title}: ", word, details, "green" if is_good else "yellow")]
+    by_credit = sorted(rewards(ended).items(), key=lambda item: (-item[1], item[0]))
+    if len(by_credit) > 1:
+        parts = (f"{node} {humanize.percent(ppm / 1e6)}" for node, ppm in by_credit[:CREDITED_MAX])
+        more = f", and {len(by_credit) - CREDITED_MAX} more" if len(by_credit) > CREDITED_MAX else ""
+        lines.append(f"done by {', '.join(parts)}{more}")
+    if ended.recomputed and ended.done:
+        lines.append(f"about {humanize.count(ended.recomputed, 'integer')} were searched twice")
+    return lines
+
+
+def _describe_outcome(request: SearchRequest, ended: JobEnded) -> str:
+    """Return what the job came to, in one sentence without its end."""
+    hits, after = humanize.count(ended.hits, "hit"), f"in {humanize.seconds(ended.elapsed_ns / SECOND)}"
+    so_far = f"{hits} in {humanize.share(ended.done, request.size)} of the range, {after}"
+    match ended.outcome:
+        case "found":
+            which = f"{hits} " if request.job.rule is StopRule.COUNT else ""
+            return f"found {which}after {_count_tries(ended.tested)} {after}"
+        case "complete":
+            return f"complete: {hits} among {humanize.count(ended.done, 'integer')}, {after}"
+        case "exhausted":
+            wanted = f"only {ended.hits} of {humanize.count(request.job.hits_wanted, 'hit')} found"
+            return (
+                f"{wanted if ended.hits else 'not found'}: {_describe_range(request)} was searched, {after}"
+            )
+        case "timeout":
+            return f"timeout: {so_far}"
+        case outcome:
+            why = f" ({ended.detail})" if ended.detail else ""
+            return f"{outcome}{why}: {so_far}"
+
+
+def _describe_range(request: SearchRequest) -> str:
+    ranges = request.ranges
+    if len(ranges) > 1:
+        return "every range"
+    start, stop = ranges[0]
+    return f"all of {start:,} to {stop - 1:,}"
+
+
+def _count_tries(tested: int) -> str:
+    return "1 try" if tested == 1 else f"{humanize.number(tested)} tries"
+
+
+def rewards(ended: JobEnded) -> dict[NodeId, int]:
+    """Return how a reward would be split, in parts per million: by what each peer has contributed."""
+    return split({view.node: view.credit for view in ended.workers if view.credit})
+
+
+def per_s(integers: int, elapsed_ns: int) -> float:
+    """Return integers a second."""
+    return round(integers * SECOND / elapsed_ns, 1) if elapsed_ns > 0 else 0.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from zlb.cli.options.job_request import JobRequest
 from zlb.core import humanize
+from zlb.search.request import SearchRequest
 
 SUM_MAX = 10_000
 """Terms of an exact Poisson sum; beyond, the normal distribution is near enough."""
@@ -36,13 +36,13 @@ def chance(size: int, tests_per_hit: float, wanted: int) -> float:
     return min(max(1 - fewer, 0.0), 1.0)
 
 
-def warn_of_bad_odds(request: JobRequest) -> str:
+def warn_of_bad_odds(request: SearchRequest) -> str:
     """Return a warning if the range hardly holds the hits that are wanted, else nothing.
 
     Digits of a digest are mostly those of a message that somebody has hashed: that hit is no matter of chance.
     """
-    tries = None if "digest" in request.search.params else request.search.tests_per_hit
-    odds = 1.0 if tries is None else chance(request.search.size, tries, max(request.job.hits_wanted, 1))
+    tries = None if "digest" in request.params else request.tests_per_hit
+    odds = 1.0 if tries is None else chance(request.size, tries, max(request.job.hits_wanted, 1))
     if odds >= ODDS_MIN:
         return ""
     how = f"1 chance in {humanize.number(round(1 / odds))}" if odds else "next to no chance"

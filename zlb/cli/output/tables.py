@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 
 from zlb.cli.options.command import as_json
-from zlb.cli.options.job_request import JobRequest
 from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
-from zlb.protocols.tracker.commands import OPEN, Submit
+from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import CreditLine, JobLine, PeerLine
 from zlb.protocols.verification.credit import MILLION, split
+from zlb.search.request import SearchRequest
 
 JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "COORDINATOR", "AGE", "NAME")
 PEER_HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "ROUND TRIP", "MEMBER FOR", "ENDPOINT", "COORDINATES")
@@ -69,17 +69,16 @@ def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
     return humanize.rate(load.rate * load.slots), busy, away
 
 
-def job_lines(line: JobLine, spec: Submit, request: JobRequest) -> list[str]:
+def job_lines(line: JobLine, request: SearchRequest) -> list[str]:
     """One job in full."""
     now_ns = time.time_ns()
-    search = request.search
     hits = humanize.count(line.hits, "hit")
     detail = f" ({humanize.text(line.detail)})" if line.detail else ""
     rows = [
         ("job", f"{line.job}{f', {request.name}' if request.name else ''}"),
         ("status", f"{line.status.value}{detail}, priority {line.priority}"),
-        ("range", " and ".join(f"[{start}, {stop})" for start, stop in search.ranges)),
-        *kernel_rows(search),
+        ("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)),
+        *kernel_rows(request),
         ("stop", stop_words(request)),
         ("done", f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"),
         ("tested", f"{line.tested} integers, about {line.recomputed} of them twice"),
@@ -96,8 +95,8 @@ def job_lines(line: JobLine, spec: Submit, request: JobRequest) -> list[str]:
         rows.append(("age", f"{age}, submitted {_show_submitted(line)}"))
     if line.status not in OPEN:
         rows.append(("took", humanize.seconds(line.elapsed_ns / SECOND)))
-    elif spec.within_ns:
-        left_s = (spec.within_ns - line.elapsed_ns) / SECOND
+    elif request.options.within_ns:
+        left_s = (request.options.within_ns - line.elapsed_ns) / SECOND
         rows.append(("fails", f"if not done within another {humanize.seconds(max(left_s, 0))}"))
     return [f"{label:7} {text}" for label, text in rows]
 
@@ -124,7 +123,7 @@ def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     return found
 
 
-def job_json(line: JobLine, spec: Submit | None = None, request: JobRequest | None = None) -> str:
+def job_json(line: JobLine, request: SearchRequest | None = None) -> str:
     """A job as one JSON object; with what was asked for, if given."""
     fields: dict[str, object] = {
         "event": "job",
@@ -144,12 +143,12 @@ def job_json(line: JobLine, spec: Submit | None = None, request: JobRequest | No
         "elapsed_s": line.elapsed_ns / SECOND,
         "submitted": _show_submitted(line) if line.submitted_wall_ns else None,
     }
-    if spec is not None and request is not None:
-        fields["ranges"] = [[str(start), str(stop)] for start, stop in request.search.ranges]
-        if request.search.rolled is not None:
-            fields["versions"] = request.search.rolled
-        fields |= {"stop": spec.rule.value, "hits_wanted": str(spec.hits_wanted)}
-        fields["deadline_s"] = spec.within_ns / SECOND if spec.within_ns else None
+    if request is not None:
+        fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
+        if request.rolled is not None:
+            fields["versions"] = request.rolled
+        fields |= {"stop": request.job.rule.value, "hits_wanted": str(request.job.hits_wanted)}
+        fields["deadline_s"] = request.options.within_ns / SECOND if request.options.within_ns else None
     return as_json(fields)
 
 

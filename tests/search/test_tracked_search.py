@@ -1,16 +1,18 @@
 """What `zlb submit` says of a job at trackers that gets no results."""
 
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
 from msgspec.structs import replace
 
-from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
+from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.queries import JobLine
-from zlb.search import job_follower
-from zlb.search.job_follower import JobFollower
+from zlb.search import tracked_search
+from zlb.search.request import SearchRequest
+from zlb.search.tracked_search import TrackedSearch
 from zlb.tracker.tracker_client import Trackers
 
 LINE = JobLine("j-1", "", "sha256", Status.RUNNING, "", 5, "p-1", 1, 100, 10, 0, 10, 0, 0, 0)
@@ -41,10 +43,11 @@ def test_says_what_a_job_that_stands_still_waits_for(
     monkeypatch: pytest.MonkeyPatch, changed: dict[str, Any], after_s: int, why: str
 ) -> None:
     now = [0]
-    monkeypatch.setattr(job_follower.time, "monotonic_ns", lambda: now[0])
+    monkeypatch.setattr(tracked_search.time, "monotonic_ns", lambda: now[0])
     job = replace(LINE, **changed)
     asked = cast(Trackers, Ask(job, replace(LINE, job="j-2", priority=4)))
-    follower = JobFollower(asked, JobId("j-1"), lambda event: None, lambda text: None)
+    request = SearchRequest.create(GridTarget(Path(), 0), "sleep", {}, ((0, 100),))
+    follower = TrackedSearch(request, asked)
     assert follower.explain_wait(job) == ""
     now[0] = after_s * SECOND
     assert follower.explain_wait(job) == why

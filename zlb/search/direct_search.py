@@ -6,16 +6,16 @@ import itertools
 import random
 import time
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from zlb.core import endpoints
-from zlb.core.config import CoordinatorConfig, SubmitterConfig, WorkerConfig
+from zlb.core.config import SubmitterConfig, WorkerConfig
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import UNREACHABLE, Event, JobEnded, NeighbourRefused
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
-from zlb.core.work import TASK_FAMILY, Oracle, Rate, SearchJob
+from zlb.core.work import TASK_FAMILY, Rate, SearchJob
+from zlb.drivers.process_setup import keep_kernels_in
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.run_executor import RunExecutor
@@ -23,38 +23,40 @@ from zlb.drivers.runtime import OnEvent, count_cores, run_reactor
 from zlb.drivers.state_dir import State, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.search.checkpoint_file import SearchCheckpoint
+from zlb.search.request import SearchRequest
+from zlb.search.run import SearchRun
 
 ENGINE_SLICE_NS = 500 * MS
-"""Of searches on somebody else's engine, where a call may take 10 ms beside its work."""
+"""The slice length on an external engine, where each call may have 10 ms of overhead."""
 
 
-class SubmitterOptions(Struct, frozen=True):
-    """On which `peers` a job runs, and how. Without any, `slots` threads of this process do it.
+class DirectSearch(SearchRun):
+    """A search that ends with this process, unless it is resumed from its `checkpoint`."""
 
-    `slots`: None is one per core. The job is cancelled after `timeout_ns`; None is never.
-    With an `engine`, whatever has `submit`, searches of this process run there.
-    """
+    def __init__(self, request: SearchRequest) -> None:
+        self.state = State(request.target.state_dir)
+        super().__init__(request)
+        self.checkpoint = SearchCheckpoint(request.job, request.checkpoint)
+        self.checkpoint.load(request.make_oracle())
+        self.checkpoint.save()
 
-    peers: tuple[Endpoint, ...] = ()
-    slots: int | None = None
-    coordinator: CoordinatorConfig = field(default_factory=CoordinatorConfig)
-    timeout_ns: int | None = None
-    engine: object = None
-    resumed: ResumedState = field(default_factory=ResumedState)
+    def run(self, on_event: OnEvent, stop: StopToken) -> JobEnded:
+        with self.state, self.checkpoint.record(self._collect_hits(on_event)) as listen:
+            if not self.request.target.peers:
+                keep_kernels_in(self.state.kernel_dir())
+            return coordinate(self.request, self.checkpoint.resumed, self.state, listen, stop)
 
 
-def run_submitter(
-    job: SearchJob,
-    oracle: Oracle,
-    options: SubmitterOptions,
+def coordinate(
+    request: SearchRequest,
+    resumed: ResumedState,
     state: State,
     on_event: OnEvent,
     stop: StopToken | None = None,
 ) -> JobEnded:
-    """Run `job` to its end and return how it ended. Blocks; `stop` cancels the job.
-
-    Raise `ZlbError` (UNREACHABLE) when no peer answers.
-    """
+    """Run the job to its end. Raise `ZlbError` (UNREACHABLE) if no peer answers."""
+    job, target = request.job, request.target
     ended: list[JobEnded] = []
     refusals: list[str] = []
 
@@ -66,30 +68,30 @@ def run_submitter(
                 refusals.append(f"{where} refused: {detail}")
         on_event(event)
 
-    prepare = _prepare_for_peers if options.peers else _prepare_alone
-    run_reactor(prepare(job, oracle, options, state, watch), stop)
+    prepare = _prepare_for_peers if target.peers else _prepare_alone
+    run_reactor(prepare(request, resumed, state, watch), stop)
     if not ended:
         raise ZlbError("shutdown timed out: the job's result is unknown", ExitCode.FAILED)
     if ended[0].detail == UNREACHABLE:
         raise (
-            ZlbError(refusals[-1], ExitCode.UNREACHABLE) if refusals else NobodyAnswers("peer", options.peers)
+            ZlbError(refusals[-1], ExitCode.UNREACHABLE) if refusals else NobodyAnswers("peer", target.peers)
         )
-    if not (options.peers or _is_task(job)):
+    if request.hashes and not target.peers:
         _remember_rate(state, job.kernel, ended[0])
     return ended[0]
 
 
 def _prepare_for_peers(
-    job: SearchJob, oracle: Oracle, options: SubmitterOptions, state: State, watch: OnEvent
+    request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent
 ) -> Reactor:
-    """Return what runs the job on peers."""
     import zmq
 
     from zlb.membership.grid_membership import open_bus
     from zlb.nodes.submitter import Submitter
     from zlb.protocols.verification.trust import read_standing
 
-    peers, coordinator = options.peers, replace(options.coordinator, remembers=True)
+    job, target = request.job, request.target
+    peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True)
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not _is_task(job)
     bus = open_bus(
@@ -106,28 +108,27 @@ def _prepare_for_peers(
         bus.publish_endpoint or "",
         peers,
         job,
-        oracle,
-        SubmitterConfig(coordinator=coordinator, timeout_ns=options.timeout_ns),
+        request.make_oracle(),
+        SubmitterConfig(coordinator=coordinator, timeout_ns=request.timeout_ns),
         random.SystemRandom(),  # test samples must not be guessed
         {standing.node: read_standing(standing) for standing in state.standings()},
-        options.resumed,
+        resumed,
     )
     node.coordinator.emits_snapshots = True
     return Reactor(node, bus, watch, save=state.save)
 
 
-def _prepare_alone(
-    job: SearchJob, oracle: Oracle, options: SubmitterOptions, state: State, watch: OnEvent
-) -> Reactor:
-    """Return what runs the job in this process. Nothing is measured before: subjobs start small, and soon grow."""
+def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent) -> Reactor:
+    """No rate is measured first: subjobs start small and grow quickly."""
     from zlb.nodes.local_search import LocalSearch
     from zlb.protocols.scheduling.coordinator import Coordinator
     from zlb.protocols.worker.worker import Worker
 
+    job, target = request.job, request.target
     me, incarnation = new_identity()
-    slots = options.slots or count_cores()
+    slots = target.slots or count_cores()
     config = WorkerConfig(slots=slots)
-    if options.engine is not None:
+    if target.engine is not None:
         config = replace(config, slice_ns=ENGINE_SLICE_NS, run_ns=ENGINE_SLICE_NS)
     worker = Worker(me, incarnation, config, itertools.count(1))
     worker.rates.update(state.rates())
@@ -135,14 +136,14 @@ def _prepare_alone(
         draw_node_id("c"),
         incarnation,
         job,
-        oracle,
-        options.coordinator,
+        request.make_oracle(),
+        request.options.coordinator,
         random.SystemRandom(),
-        resumed=options.resumed,
+        resumed=resumed,
     )
     coordinator.emits_snapshots = True
-    node = LocalSearch(coordinator, worker, options.timeout_ns)
-    return Reactor(node, None, watch, _choose_executor(slots, options.engine, _is_task(job)), state.save)
+    node = LocalSearch(coordinator, worker, request.timeout_ns)
+    return Reactor(node, None, watch, _choose_executor(slots, target.engine, _is_task(job)), state.save)
 
 
 def _is_task(job: SearchJob) -> bool:
@@ -173,9 +174,6 @@ def _remember_rate(state: State, kernel: str, ended: JobEnded) -> None:
     A lower rate than the known one is that of a short job, or of a busy machine. Kernels that do not hash are left
     out: what an integer costs them depends on their parameters.
     """
-    from zlb.kernels import load_kernel
-    from zlb.kernels.hashes.kernel import HashKernel
-
     per_s = max((worker.per_s for worker in ended.workers), default=0.0)
-    if per_s > state.rates().get(kernel, 0.0) and isinstance(load_kernel(kernel), HashKernel):
+    if per_s > state.rates().get(kernel, 0.0):
         state.save([Rate(kernel, per_s)])

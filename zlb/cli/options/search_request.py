@@ -1,0 +1,303 @@
+"""Turns the options of `zlb submit` into a `SearchRequest`. Every mistake raises `click.UsageError`."""
+
+from __future__ import annotations
+
+import click
+
+from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
+from zlb.cli.options.kernel_params import merge_params
+from zlb.cli.options.ranges import merge
+from zlb.cli.options.submit_options import SubmitFlags
+from zlb.cli.options.types import ONE_PER_CORE
+from zlb.core.config import Method, Scheme
+from zlb.core.ids import Span
+from zlb.core.limits import TEXT_BYTES_MAX
+from zlb.core.work import StopRule
+from zlb.kernels import Kernel, KernelError, load_kernel
+from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
+from zlb.kernels.hashes.encoding import read_encoding
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.membership.grid_target import GridTarget, find_grid_peers
+from zlb.search.request import DEFAULT_ENCODING, DEFAULT_KERNEL, SearchRequest
+
+DEFAULT_SPAN: Span = (0, 2**32)
+"""Searched if no range is given, or the part of it that the encoding can write."""
+
+EASY_TARGET_TESTS = 16
+"""A target that fewer tries meet is a mistake: its bytes are in reverse order, most likely."""
+
+SHORT_TESTS = 2**24
+"""Integers that a hit takes on average, a second's work or less: finding the lowest one costs next to nothing then, and
+every machine gives the same answer."""
+
+_HEADER_IMPLIES = {"algo": "sha256d", "encoding": "u32le", "match": "bitcoin"}
+_GOALS = ("difficulty", "target", "nbits", "at_least", "digest")
+_NBITS_TARGET_BYTES = 32
+_FUNCTION_OF_LENGTH = {
+    16: ("MD5", "md5"),
+    20: ("SHA-1", "sha1"),
+    32: ("SHA-256", "sha256"),
+    64: ("SHA-512", "sha512"),
+}
+_OF_HASHES = ("difficulty", "target", "nbits", "at_least", "digest", "match", "encoding", "prefix", "suffix")
+_OF_TRACKERS = ("detach", "priority", "deadline")
+
+
+def choose_target(flags: SubmitFlags) -> GridTarget:
+    """The command line wins over the environment, and within the environment trackers win over peers."""
+    typed = {"local", "peer", "tracker"} & flags.typed
+    if len(typed) > 1:
+        raise click.UsageError(f"{_join_options(sorted(typed)[:2])} cannot be combined")
+    target = GridTarget(flags.state_dir, ONE_PER_CORE, is_named=True)
+    if flags.local is not None and typed <= {"local"}:
+        return target._replace(slots=flags.local)
+    if flags.tracker and "peer" not in typed:
+        return target._replace(trackers=flags.tracker)
+    return target._replace(peers=flags.peer, is_named=bool(flags.peer))
+
+
+def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
+    """Clear options from the environment that do not apply, and return a warning for each.
+
+    Raise `click.UsageError` if the command line asks for such a thing.
+    """
+    if target.trackers and flags.checkpoint is not None:
+        raise click.UsageError(
+            "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
+        )
+    ignored: dict[str, str] = {}
+    for name in () if target.trackers else _OF_TRACKERS:
+        if name in flags.typed:
+            raise click.UsageError(f"--{name} needs --tracker")
+        if name in flags.from_environment and (name != "detach" or flags.detach):
+            ignored[name] = f"--{name} needs --tracker"
+    if flags.algo is not None and not _hashes(flags.algo):
+        of_hashes = [name for name in _OF_HASHES if name in flags.from_environment]
+        ignored |= dict.fromkeys(of_hashes, f"kernel {flags.algo} does not hash")
+    for name in ignored:
+        setattr(flags, name, False if name == "detach" else None)
+    return [f"ignoring ZLB_{name.upper()}: {why}" for name, why in ignored.items()]
+
+
+def refuse_conflicts(flags: SubmitFlags) -> None:
+    """Raise `click.UsageError` for options that contradict each other, or a name that cannot be shown."""
+    if flags.detach and flags.timeout is not None:
+        raise click.UsageError("--timeout and --detach cannot be combined; --deadline limits the job itself")
+    if flags.checkpoint is not None and flags.certificate is not None:
+        raise click.UsageError(
+            "--checkpoint and --certificate cannot be combined: a certificate covers one run"
+        )
+    if flags.scheme[0] is Scheme.ROUND_TRIP and flags.chunk is not None:
+        raise click.UsageError(
+            "--chunk and --scheme round-trip cannot be combined: that scheme sets the size"
+        )
+    if flags.name is not None:
+        if len(flags.name) > TEXT_BYTES_MAX:
+            raise click.UsageError(f"--name is too long: {TEXT_BYTES_MAX} characters at most")
+        if not flags.name.isprintable():
+            raise click.UsageError(f"--name {flags.name!a} contains characters that cannot be printed")
+
+
+def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest, str]:
+    """Return the request, and a warning if it is probably not what the user meant."""
+    kernel, name, params = choose_kernel(flags)
+    ranges, overlapped = merge(flags.range or (_default_span(params),))
+    header = None if flags.header is None else Versions(flags.header[:NONCE_AT], flags.roll_version or 1)
+    spans = ranges if header is None or flags.roll_version is None else integer_spans(header, ranges)
+    try:
+        request = SearchRequest.create(target, name, params, spans)
+        tries = request.tests_per_hit
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    is_short = request.hashes and tries is not None and tries <= SHORT_TESTS
+    rule, hits_wanted = choose_stop_rule(flags, is_short)
+    request = request._replace(
+        target=target if target.is_named else target._replace(peers=find_grid_peers(target.state_dir)),
+        job=request.job._replace(rule=rule, hits_wanted=hits_wanted),
+        ranges=ranges,
+        options=flags.search_options,
+        name=flags.name,
+        timeout_ns=flags.timeout,
+        certificate=flags.certificate,
+        checkpoint=flags.checkpoint,
+        header=header,
+    )
+    warnings = ["ranges overlap: integers in both are searched once"] if overlapped else []
+    if flags.target is not None and isinstance(kernel, HashKernel):
+        doubts = _doubt_target(kernel, params, flags.target)
+        if not doubts and flags.match is None and flags.header is None and name != "sha256d":
+            doubts = [
+                "a target means hashes that end in zeros, as in Bitcoin; if they begin with them: --match leading"
+            ]
+        warnings += doubts
+    return request, "; ".join(warnings)
+
+
+def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[SearchRequest, str]:
+    """Lower the default verification to what the kernel supports, with a note. An explicit level is never lowered."""
+    method, text = request.options.verify, request.options.verify_text
+    if method is Method.QUORUM and not request.target.endpoints:
+        raise click.UsageError(f"--verify {text} needs --peer or --tracker: this process is one peer")
+    if request.can_verify(method):
+        return request, ""
+    why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"
+    if "verify" in flags.typed | flags.from_environment:
+        raise click.UsageError(f"--verify {text}: {why}. --verify quorum:2 has two peers search everything")
+    note = f"note: {why}. To have two peers search everything: --verify quorum:2"
+    return request.with_options(verify=Method.NONE), note
+
+
+def _hashes(kernel: str) -> bool:
+    """Return whether that kernel hashes. An unknown one is reported later, with the installed ones."""
+    try:
+        return isinstance(load_kernel(kernel), HashKernel)
+    except KernelError:
+        return True
+
+
+def _doubt_target(kernel: HashKernel, params: dict[str, object], target: bytes) -> list[str]:
+    """Warn of a target that nearly every digest meets, or none, as one does whose bytes are in reverse order."""
+    tests, reversed_tests = (
+        kernel.tests_per_hit(params | {"target": order}) for order in (target, target[::-1])
+    )
+    if EASY_TARGET_TESTS <= tests <= TESTS_MAX:
+        return []
+    doubt = f"{'nearly every' if tests < EASY_TARGET_TESTS else 'no'} digest meets this target"
+    if EASY_TARGET_TESTS <= reversed_tests <= TESTS_MAX:
+        doubt += (
+            f"; its bytes seem to be in reverse order, as getwork has them: --target {target[::-1].hex()}"
+        )
+    return [doubt]
+
+
+def choose_kernel(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
+    """Return the kernel, its name and its parameters. Raise `click.UsageError`."""
+    kernel, name, params = _read_header(flags) if flags.header is not None else _read_parts(flags)
+    if isinstance(kernel, HashKernel) and flags.at_least is not None:
+        params["at_least"] = flags.at_least.ljust(kernel.algorithm.digest_bits // 8, b"\0")
+    _require_lengths(flags, kernel)
+    return kernel, name, params
+
+
+def _default_span(params: dict[str, object]) -> Span:
+    """Return what is searched if no range is given: less if there are fewer words to write integers with."""
+    try:
+        capacity = read_encoding(params.get("encoding", DEFAULT_ENCODING)).capacity
+    except KernelError:  # of a kernel that does not hash
+        return DEFAULT_SPAN
+    return DEFAULT_SPAN[0], min(DEFAULT_SPAN[1], capacity)
+
+
+def choose_stop_rule(flags: SubmitFlags, is_short: bool) -> tuple[StopRule, int]:
+    """Return the rule, and how many hits end the job; 0 is no limit. Short searches find the lowest hit."""
+    names = [name for name in ("first", "lowest", "count", "all") if getattr(flags, name)]
+    if len(names) > 1:
+        raise click.UsageError(f"{_join_options(names)} cannot be combined")
+    if flags.count:
+        return StopRule.COUNT, flags.count
+    if flags.all:
+        return StopRule.ALL, 0
+    return (StopRule.LOWEST if flags.lowest or (is_short and not flags.first) else StopRule.FIRST), 1
+
+
+def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
+    """Only what was given becomes a parameter: defaults are the kernel's own."""
+    goal, name = _read_goal(flags), flags.algo or DEFAULT_KERNEL
+    kernel = _load_kernel(name, flags)
+    if not goal and isinstance(kernel, HashKernel):
+        raise click.UsageError(
+            "what is searched? Give --difficulty, --digest, --target, --at-least, --nbits or a block --header"
+        )
+    if flags.roll_version is not None:
+        raise click.UsageError("--roll-version needs --header")
+    affixes = {key: getattr(flags, key) for key in ("encoding", "match", "prefix", "suffix", "times")}
+    params = merge_params(
+        goal | {key: value for key, value in affixes.items() if value is not None}, flags.param
+    )
+    if "target" in goal:
+        params.setdefault("match", "bitcoin")
+    return kernel, name, params
+
+
+def _read_header(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
+    """A header sets kernel, encoding and match, and its target unless another goal was named."""
+    assert flags.header is not None
+    for key, implied in _HEADER_IMPLIES.items():
+        if getattr(flags, key) not in (None, implied):
+            raise click.UsageError(f"--header means --{key} {implied}, not {getattr(flags, key)}")
+    for key in ("prefix", "suffix", "times"):
+        if getattr(flags, key) is not None:
+            raise click.UsageError(
+                f"--{key} and --header cannot be combined: the header is the whole message"
+            )
+    if mistake := find_wrong_order(flags.header):
+        raise click.UsageError(f"--header: {mistake}")
+    goal = _read_goal(flags)
+    if goal:  # the target in the header is ignored, and need not make sense
+        params: dict[str, object] = {"prefix": flags.header[:NONCE_AT], "encoding": "u32le", **goal}
+        if "digest" not in goal and "at_least" not in goal:
+            params["match"] = "bitcoin"
+    else:
+        try:
+            params = header_params(flags.header)
+        except KernelError as error:
+            raise click.UsageError(f"--header: {error}") from None
+    if flags.roll_version is not None:
+        params["versions"] = flags.roll_version
+    name = _HEADER_IMPLIES["algo"]
+    return _load_kernel(name, flags), name, params
+
+
+def _load_kernel(name: str, flags: SubmitFlags) -> Kernel:
+    """Return the kernel. Those that hash have an option for each parameter, and take none by --param."""
+    try:
+        kernel = load_kernel(name)
+    except KernelError as error:
+        raise click.UsageError(str(error)) from None
+    if flags.param and isinstance(kernel, HashKernel):
+        raise click.UsageError(
+            f"--param is for other kernels: {kernel.name} has --difficulty, --prefix and other options"
+        )
+    return kernel
+
+
+def _read_goal(flags: SubmitFlags) -> dict[str, object]:
+    """Return `difficulty`, `target` or `digest` with its value; nothing if none was given."""
+    names = [key for key in _GOALS if getattr(flags, key) is not None]
+    if len(names) > 1:
+        raise click.UsageError(f"{_join_options(names)} cannot be combined")
+    for key in ("digest", "at_least"):
+        if getattr(flags, key) is not None and flags.match is not None:
+            raise click.UsageError(f"--match and --{key.replace('_', '-')} cannot be combined")
+    if flags.nbits is not None:
+        try:
+            return {"target": nbits_to_target(int.from_bytes(flags.nbits, "big"))}
+        except KernelError as error:
+            raise click.UsageError(f"--nbits: {error}") from None
+    return {name: getattr(flags, name) for name in names}
+
+
+def _require_lengths(flags: SubmitFlags, kernel: Kernel) -> None:
+    """Report a wrong length in hex digits, as it was typed, where the kernel would count bytes."""
+    if not isinstance(kernel, HashKernel):
+        return
+    length = kernel.algorithm.digest_bits // 8
+    for key in ("target", "digest"):
+        value = getattr(flags, key)
+        if isinstance(value, bytes) and len(value) != length:
+            fitting = _FUNCTION_OF_LENGTH.get(len(value))
+            hint = f": for {fitting[0]} add --algo {fitting[1]}" if fitting else ""
+            if not fitting and key == "digest" and len(value) < length:
+                hint = f"; digests that begin so are {value.hex()[:16]}..."
+            wanted = f"{kernel.name} needs {2 * length} hex digits"
+            raise click.UsageError(f"--{key}: {wanted}, not {2 * len(value)}{hint}")
+    if flags.nbits is not None and length != _NBITS_TARGET_BYTES:
+        raise click.UsageError(
+            f"--nbits needs a kernel with digests of {_NBITS_TARGET_BYTES} bytes, like sha256"
+        )
+
+
+def _join_options(names: list[str]) -> str:
+    """Return options as people write them: `--a, --b and --c`."""
+    *others, last = (f"--{name}" for name in names)
+    return f"{', '.join(others)} and {last}".replace("_", "-")

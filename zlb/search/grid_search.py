@@ -1,0 +1,111 @@
+"""The searches of `zlb.Grid`: its arguments become a `SearchRequest`, and the open search becomes a `Job`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from typing import TypeVar
+
+from zlb.calls.call_queue import Options
+from zlb.core.errors import ZlbError
+from zlb.core.events import JobEnded
+from zlb.core.ids import JobId
+from zlb.core.limits import HITS_PER_JOB_MAX, INTEGERS_MAX
+from zlb.core.work import TASK_FAMILY, StopRule
+from zlb.drivers.stop_token import StopToken
+from zlb.kernels import Kernel, register_kernel
+from zlb.membership.grid_target import GridTarget
+from zlb.search.job import Job, TaskJob, explain
+from zlb.search.request import SearchRequest, parse_verification
+from zlb.search.run import Listener, SearchRun
+from zlb.search.start import open_search
+
+J = TypeVar("J", bound=Job)
+
+
+def make_request(
+    target: GridTarget,
+    kernel: str | Kernel,
+    numbers: range,
+    until: str | int,
+    options: Options,
+    params: Mapping[str, object],
+) -> SearchRequest:
+    """Raise `ValueError` for invalid arguments."""
+    if not isinstance(kernel, str):
+        register_kernel(kernel)
+        kernel = kernel.name
+    is_range = isinstance(numbers, range) and numbers.step == 1
+    if not is_range or not 0 <= numbers.start < numbers.stop <= INTEGERS_MAX:
+        raise ValueError(
+            f"numbers are a range of step 1 within 0 .. 2**64 that is not empty, not {numbers!r:.40}"
+        )
+    request = SearchRequest.create(
+        target, kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
+    )
+    if options.verify is not None:
+        try:
+            method, copies = parse_verification(options.verify)
+        except ValueError:
+            raise ValueError(
+                f"verify is 'none', 'shares', 'spot' or like 'quorum:2', not {options.verify!r}"
+            ) from None
+        if not request.can_verify(method):
+            raise ValueError(
+                f"kernel {kernel} has no test samples: verify='quorum:2' has two peers search everything"
+            )
+        request = request.with_options(verify=method, copies=copies)
+    if target.trackers:  # the job outlives this program, so they enforce the timeout
+        return request.with_options(priority=options.priority, within_ns=options.timeout_ns)
+    return request._replace(timeout_ns=options.timeout_ns or None)
+
+
+def choose_rule(until: str | int) -> tuple[StopRule, int]:
+    """Return when a search ends: after the `first` or `lowest` hit, `all` hits, or a number of them."""
+    if isinstance(until, int) and not isinstance(until, bool) and 1 <= until <= HITS_PER_JOB_MAX:
+        return StopRule.COUNT, until
+    if until in ("first", "lowest", "all"):
+        return StopRule(str(until)), 0 if until == "all" else 1
+    raise ValueError(
+        f"until is 'first', 'lowest', 'all' or a number of hits up to {HITS_PER_JOB_MAX:,}, not {until!r}"
+    )
+
+
+def start_job(request: SearchRequest, kind: type[J]) -> J:
+    """Return once the trackers, if there are any, have accepted the job."""
+    try:
+        search = open_search(request)
+        with ExitStack() as on_failure:
+            on_failure.push(search)
+            search.submit()
+            on_failure.pop_all()
+    except ZlbError as error:
+        raise explain(error) from None
+    return _run_in_background(search, kind)
+
+
+def find_job(target: GridTarget, job: JobId) -> Job:
+    """Return a job at trackers. Raise `zlb.JobFailed` if there is none of that id."""
+    from zlb.search.tracked_search import TrackedSearch, fetch_request
+    from zlb.tracker.tracker_client import Trackers
+
+    if not target.trackers:
+        raise ValueError(
+            "jobs that outlive their program are at trackers: name one, as in Grid('tcp://lab:7101')"
+        )
+    try:
+        with Trackers(target.trackers) as trackers:
+            request = fetch_request(trackers, job, target.state_dir)
+    except ZlbError as error:
+        raise explain(error) from None
+    kind = TaskJob if request.job.kernel.startswith(f"{TASK_FAMILY}:") else Job
+    return _run_in_background(TrackedSearch(request), kind)
+
+
+def _run_in_background(search: SearchRun, kind: type[J]) -> J:
+    def run(on_event: Listener, stop: StopToken) -> JobEnded:
+        with closing(search):
+            return search.run(on_event, stop)
+
+    request = search.request
+    return kind(request.job.id, request.size, run, outlives_us=bool(request.target.trackers))

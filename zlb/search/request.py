@@ -1,0 +1,180 @@
+"""`SearchRequest`: what to search, where and how. Every front end fills one and passes it to `open_search`."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from zlb.core.config import Method, SearchOptions
+from zlb.core.ids import Span
+from zlb.core.limits import COPIES_MAX
+from zlb.core.work import Oracle, SearchJob, StopRule
+from zlb.drivers.random_names import draw_job_id
+from zlb.kernels import Kernel, load_kernel
+from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, Versions, read_versions
+from zlb.kernels.hashes.encoding import read_encoding
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.membership.grid_target import GridTarget
+from zlb.search.result_checker import make_oracle
+
+DEFAULT_KERNEL, DEFAULT_ENCODING, DEFAULT_MATCH = "sha256", "dec", "trailing"
+
+
+class SearchRequest(NamedTuple):
+    """Build one with `create`, and set the optional fields with `_replace` and `with_options`."""
+
+    target: GridTarget
+    job: SearchJob
+    kernel: Kernel | None
+    """None only for a job that was submitted elsewhere and whose kernel is not installed here."""
+    params: dict[str, object]
+    ranges: tuple[Span, ...]
+    """The ranges as the user gave them. With rolled versions they are nonces, unlike the job's spans."""
+    options: SearchOptions = SearchOptions()
+    name: str | None = None
+    timeout_ns: int | None = None
+    """How long this process runs or follows the job. `options.within_ns` is enforced by trackers instead."""
+    certificate: Path | None = None
+    checkpoint: Path | None = None
+    header: Versions | None = None
+    """Set if the integers stand for the nonces and versions of a block header."""
+    words: Mapping[int, str] | None = None
+    """Set if the integers are line numbers of a word list: the words that were found so far."""
+
+    @classmethod
+    def create(
+        cls,
+        target: GridTarget,
+        kernel_name: str,
+        params: Mapping[str, object],
+        spans: tuple[Span, ...],
+        rule: StopRule = StopRule.FIRST,
+        hits_wanted: int = 1,
+    ) -> SearchRequest:
+        """Describe a new job over sorted, disjoint `spans`. Raise `ValueError` if the kernel rejects it.
+
+        Results are checked by samples if the kernel has any.
+        """
+        from zlb.wire import values
+
+        kernel = load_kernel(kernel_name)
+        kernel.validate(params, list(spans))
+        hits_wanted = 0 if rule is StopRule.ALL else hits_wanted
+        job = SearchJob(draw_job_id(), kernel_name, values.pack(params), spans, rule, hits_wanted)
+        request = cls(target, job, kernel, dict(params), spans)
+        return request if request.can_verify(Method.SHARES) else request.with_options(verify=Method.NONE)
+
+    @classmethod
+    def recall(cls, target: GridTarget, job: SearchJob) -> SearchRequest:
+        """Describe a job from a tracker or a certificate, as far as the kernels installed here allow."""
+        from zlb.wire import values
+
+        try:
+            params = values.unpack(job.params)
+            kernel = load_kernel(job.kernel)
+            kernel.validate(params, job.spans)
+            _estimate_tests(kernel, params)
+        except Exception:  # noqa: BLE001 - a kernel is third-party code, and hits can be shown without it
+            return cls(target, job, None, {}, job.spans)
+        header = _find_header(job.kernel, params)
+        ranges = _find_nonces(header, job.spans) if header is not None and "versions" in params else job.spans
+        return cls(target, job, kernel, params, ranges, header=header)
+
+    def with_options(self, **changes: Any) -> SearchRequest:
+        return self._replace(options=replace(self.options, **changes))
+
+    def can_verify(self, method: Method) -> bool:
+        return method in (Method.NONE, Method.QUORUM) or hasattr(self.kernel, "sampler")
+
+    def make_oracle(self) -> Oracle:
+        assert self.kernel is not None, "a submitter has the kernel of its job"
+        return make_oracle(self.kernel, self.params)
+
+    @property
+    def title(self) -> str:
+        return f"{self.name} ({self.job.id})" if self.name else self.job.id
+
+    @property
+    def size(self) -> int:
+        return self.job.size
+
+    @property
+    def names_workers(self) -> bool:
+        """Whether events say which peers work on the job. Only a coordinator in this process knows."""
+        return self.words is None and not self.target.trackers
+
+    @property
+    def tests_per_hit(self) -> float | None:
+        """The mean number of integers per hit. None for a whole digest, or if the kernel has no estimate."""
+        return None if self.kernel is None else _estimate_tests(self.kernel, self.params)
+
+    @property
+    def expected_hits(self) -> float | None:
+        """The mean number of hits in all spans, if it is a matter of chance."""
+        return None if self.tests_per_hit is None else self.size / self.tests_per_hit
+
+    @property
+    def rolled(self) -> int | None:
+        """How many versions of a header are tried; None if only its own is."""
+        return self.header.count if self.header is not None and "versions" in self.params else None
+
+    @property
+    def hashes(self) -> bool:
+        """Whether the kernel is a built-in hash. The parameters of other kernels are opaque."""
+        return isinstance(self.kernel, HashKernel)
+
+    @property
+    def encoding(self) -> str | None:
+        """How integers are written; None if there is no message to write them into."""
+        return str(self.params.get("encoding", DEFAULT_ENCODING)) if self.hashes else None
+
+    def written(self, n: int) -> str | None:
+        """The characters that were hashed for an integer, where it is padded, of another alphabet, or a line."""
+        if self.words is not None:
+            return self.words[n]
+        encoding = read_encoding(self.encoding) if self.hashes else None
+        return encoding.encode(n).decode() if encoding and encoding.is_padded_text else None
+
+    @property
+    def match(self) -> str | None:
+        """Where a hit has its zero bits; None for other goals and kernels."""
+        if not self.hashes or "digest" in self.params or "at_least" in self.params:
+            return None
+        return str(self.params.get("match", DEFAULT_MATCH))
+
+
+def parse_verification(text: str) -> tuple[Method, int]:
+    """Return the method and the number of copies that `none`, `shares`, `spot` or `quorum:N` stands for."""
+    method, colon, copies = text.partition(":")
+    if method not in list(Method) or bool(colon) != (method == Method.QUORUM):
+        raise ValueError(f"{text!r} is not none, shares, spot or quorum:N, like quorum:2")
+    if colon and not (re.fullmatch(r"[0-9]{1,9}", copies) and 2 <= int(copies) <= COPIES_MAX):
+        raise ValueError(f"a quorum has 2 to {COPIES_MAX} members, not {copies!r}")
+    return Method(method), int(copies or 1)
+
+
+def _estimate_tests(kernel: Kernel, params: dict[str, object]) -> float | None:
+    if isinstance(kernel, HashKernel):
+        return None if isinstance(params.get("digest"), bytes) else kernel.tests_per_hit(params)
+    tests = float(kernel.tests_per_hit(params))
+    return max(tests, 1.0) if 0 < tests < math.inf else None
+
+
+def _find_header(kernel: str, params: Mapping[str, object]) -> Versions | None:
+    """The block header whose nonce is searched, if it is that."""
+    prefix, little = params.get("prefix"), params.get("encoding") == "u32le"
+    if kernel != "sha256d" or not little or not isinstance(prefix, bytes) or len(prefix) != NONCE_AT:
+        return None
+    return None if "suffix" in params else read_versions(prefix, params.get("versions", 1))
+
+
+def _find_nonces(versions: Versions, spans: tuple[Span, ...]) -> tuple[Span, ...]:
+    """The nonces that were asked for: those of the first versions, as all others have the same."""
+    shared = versions.shared
+    first = ((start, min(stop, NONCES * shared)) for start, stop in spans if start < NONCES * shared)
+    return tuple((start // shared, -(-stop // shared)) for start, stop in first)

@@ -1,0 +1,290 @@
+"""A search at the trackers. Polls them and emits the same events as a search that this process coordinates."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from pathlib import Path
+from queue import Empty, SimpleQueue
+
+from msgspec.structs import asdict
+
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import (
+    INTERRUPTED,
+    TIMEOUT,
+    HitFound,
+    JobEnded,
+    JobPolled,
+    JobProgress,
+    Notice,
+    TrackerOutage,
+    WorkerView,
+)
+from zlb.core.ids import Endpoint, JobId, NodeId
+from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, PEERS_KNOWN_MAX, SECOND
+from zlb.core.timers import NEVER
+from zlb.core.work import TASK_FAMILY, Oracle, Row, SearchJob
+from zlb.drivers.state_dir import State, default_state_dir
+from zlb.drivers.stop_token import StopToken
+from zlb.membership.grid_target import GridTarget
+from zlb.protocols.tracker.commands import (
+    OPEN,
+    Denied,
+    Status,
+    Steer,
+    Submit,
+    read_spans,
+    row_of,
+    write_spans,
+)
+from zlb.protocols.tracker.queries import (
+    CreditLine,
+    DescribeJob,
+    Evidenced,
+    JobLine,
+    JobView,
+    ListCredit,
+    ReadEvidence,
+    WatchJob,
+)
+from zlb.search.request import SearchRequest
+from zlb.search.run import UNCLAIMED, Listener, SearchRun
+from zlb.tracker import tracker_client
+from zlb.tracker.tracker_client import Trackers, TrackersRefuse
+
+PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
+"""The polling interval starts short, so that short jobs return quickly, and grows to spare the trackers."""
+WAITS_NS = 3 * SECOND
+"""After this long without progress, look for a reason."""
+STUCK_NS = 60 * SECOND
+"""No progress in this time although the job has a coordinator: perhaps other peers cannot reach it."""
+NOBODY = NodeId("")
+"""Trackers do not record who found a hit."""
+NO_COORDINATOR = "nobody"
+"""The coordinator in the certificate of a job that ended before any peer took it."""
+MISS_TRIES = 64
+"""Finds an integer that is not a hit even at a difficulty of one bit."""
+
+
+def fetch_request(trackers: Trackers, job: JobId, state_dir: Path | None = None) -> SearchRequest:
+    """Return a job as it was submitted. Raise `TrackersRefuse` if there is no such job."""
+    spec = trackers.ask(DescribeJob(job), Submit)
+    target = GridTarget(state_dir or default_state_dir(), 0, trackers=trackers.endpoints)
+    search = SearchJob(job, spec.kernel, spec.params, read_spans(spec.spans), spec.rule, spec.hits_wanted)
+    return SearchRequest.recall(target, search)._replace(options=spec, name=humanize.text(spec.name) or None)
+
+
+class TrackedSearch(SearchRun):
+    """A job that outlives this process. It also continues while no tracker answers, so polling does too.
+
+    For a job that was submitted earlier, pass the result of `fetch_request` and do not call `submit`.
+    """
+
+    def __init__(self, request: SearchRequest, trackers: Trackers | None = None) -> None:
+        if request.certificate is not None and not request.options.certified:
+            raise TrackersRefuse(Denied.NO_EVIDENCE, request.job.id)
+        super().__init__(request)
+        self.trackers = trackers or self.enter_context(tracker_client.Trackers(request.target.trackers))
+        self.left = ""
+        """Why following stopped before the job ended: `INTERRUPTED` or `TIMEOUT`."""
+        self.line: JobLine | None = None
+        """The result of the last poll."""
+        self._job = request.job.id
+        self._hits = 0
+        self._began: int | None = None
+        self._outage = ""
+        self._coordinator = "", 0
+        self._done, self._moved_at = -1, time.monotonic_ns()
+        self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
+        self._woken: SimpleQueue[None] = SimpleQueue()
+        self.trackers.unwanted = self._has_left
+
+    def submit(self) -> None:
+        """Raise `TrackersUnreachable` if no tracker ever answered, in which case the job does not exist."""
+        job = self.request.job
+        command = Submit(
+            job=job.id,
+            key=job.id,
+            name=self.request.name or "",
+            kernel=job.kernel,
+            params=job.params,
+            spans=write_spans(job.spans),
+            rule=job.rule,
+            hits_wanted=job.hits_wanted,
+            **asdict(self.request.options),
+        )
+        tracker_client.require_fit(command)
+        try:
+            self.trackers.tell(command)
+        except ZlbError as error:
+            if error.exit_code is ExitCode.UNREACHABLE and not (self.trackers.linked or self.left):
+                raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
+            raise
+
+    def run(self, on_event: Listener, stop: StopToken) -> JobEnded:
+        stop.on_request(self.leave)
+        return self.follow(on_event) or self.cancel(on_event)
+
+    def leave(self) -> None:
+        """Stop following soon, without cancelling the job. Safe in a signal handler."""
+        self.left = self.left or INTERRUPTED
+        self._woken.put(None)
+
+    def follow(self, on_event: Listener) -> JobEnded | None:
+        """Poll until the job has ended. Return None after `leave` or the request's timeout."""
+        period_ns = PERIOD_NS_MIN
+        while not self._has_left():
+            if (ended := self._try_poll(on_event)) is not None:
+                return ended
+            self._sleep(period_ns)
+            period_ns = min(period_ns * 3 // 2, PERIOD_NS_MAX)
+        return None
+
+    def cancel(self, on_event: Listener) -> JobEnded:
+        """Cancel the job. If it has ended meanwhile, return that result instead."""
+        self.trackers.unwanted = lambda: False
+        try:
+            self.trackers.tell(Steer(self._job, Status.CANCELLED), once=True)
+        except TrackersRefuse as refusal:
+            if refusal.why is not Denied.ENDED:
+                raise
+        ended = self.poll(on_event)
+        assert ended is not None, "a cancelled job has ended"
+        return ended._replace(detail=self.left) if ended.status == Status.CANCELLED else ended
+
+    def poll(self, on_event: Listener) -> JobEnded | None:
+        """Emit what is new since the last poll. Return None while the job is open."""
+        on_event = self._collect_hits(on_event)
+        while True:
+            view = self.trackers.ask(WatchJob(self._job, self._hits), JobView)
+            line = self.line = view.line
+            if line.coordinator and self._coordinator != (line.coordinator, line.epoch):
+                self._coordinator = line.coordinator, line.epoch
+                on_event(Notice(f"{line.coordinator} coordinates it, epoch {line.epoch}"))
+            self._hits += len(view.hits)
+            for n, digest in view.hits:
+                on_event(HitFound(self._job, n, digest, NOBODY))
+            if not view.hits or self._hits >= line.hits:
+                break
+        if line.status in OPEN:
+            on_event(
+                JobPolled(self._job, line.status is Status.PAUSED, line.coordinator, self.explain_wait(line))
+            )
+        on_event(
+            JobProgress(self._job, line.size, line.done, line.hits, 0.0, self._elapsed(line.elapsed_ns), ())
+        )
+        if line.status in OPEN:
+            return None
+        return _describe_end(line, self.trackers.ask(ListCredit((self._job,)), list[CreditLine]))
+
+    def count_peers(self, state: State | None = None) -> int | None:
+        """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""
+        try:
+            peers = self.trackers.list_peers()
+        except ZlbError:
+            return None
+        if state is not None:
+            known = state.contacts()
+            endpoints = sorted({Endpoint(peer.endpoint) for peer in peers if peer.endpoint})
+            trackers = tuple(dict.fromkeys(known.trackers + self.trackers.endpoints))
+            contacts = known._replace(trackers=trackers, peers=tuple(endpoints[:PEERS_KNOWN_MAX]))
+            if contacts != known:
+                state.save([contacts])
+        return len(peers)
+
+    def write_certificate(self, ended: JobEnded) -> None:
+        if self.request.certificate is None:
+            return
+        self.trackers.unwanted = lambda: False  # the timeout applied only while the job was open
+        rows = list[Row]()
+        while True:
+            page = self.trackers.ask(ReadEvidence(ended.job, len(rows)), Evidenced)
+            rows += map(row_of, page.rows)
+            if len(rows) >= page.count:
+                break
+        coordinator = NodeId(page.coordinator or NO_COORDINATOR)
+        super().write_certificate(ended._replace(rows=tuple(rows), coordinator=coordinator))
+
+    def explain_wait(self, line: JobLine) -> str:
+        """Return what a running job seems to wait for, or "" while it moves."""
+        if line.done != self._done or line.status is not Status.RUNNING:
+            self._done, self._moved_at = line.done, time.monotonic_ns()
+        still_ns = time.monotonic_ns() - self._moved_at
+        if still_ns < WAITS_NS:
+            return ""
+        for other in self.trackers.list_jobs():
+            if other.status is Status.RUNNING and other.priority > line.priority:
+                return f"waits for {other.job}, which has priority {other.priority}"
+        if not line.coordinator:
+            return UNCLAIMED
+        family, _, task = line.kernel.partition(":")
+        if family == TASK_FAMILY:  # only peers know which tasks they have
+            return f"no result for some seconds: is the task {task} installed on any peer?"
+        if still_ns >= STUCK_NS:
+            return f"no result for over a minute: can other peers reach {line.coordinator}? zlb doctor there tells"
+        return ""
+
+    def _try_poll(self, on_event: Listener) -> JobEnded | None:
+        try:
+            ended = self.poll(on_event)
+        except ZlbError as error:
+            if error.exit_code is not ExitCode.UNREACHABLE:
+                raise
+            if str(error) != self._outage and not self._has_left():
+                self._outage = str(error)
+                on_event(TrackerOutage(f"{error}; {self._job} goes on, and is asked for again"))
+            return None
+        if self._outage:
+            self._outage = ""
+            on_event(TrackerOutage("the trackers answer again"))
+        return ended
+
+    def _has_left(self) -> bool:
+        if not self.left and time.monotonic_ns() >= self._leave_at:
+            self.left = TIMEOUT
+        return bool(self.left)
+
+    def _elapsed(self, log_ns: int) -> int:
+        """Return how long the job has run. The trackers' `log_ns` stands still while nothing happens; this goes on."""
+        now = time.monotonic_ns()
+        if self._began is None or now - self._began < log_ns:
+            self._began = now - log_ns
+        return now - self._began
+
+    def _sleep(self, period_ns: int) -> None:
+        wait_ns = max(0, min(period_ns, self._leave_at - time.monotonic_ns()))
+        with contextlib.suppress(Empty):
+            self._woken.get(timeout=wait_ns / SECOND)
+
+
+def _describe_end(line: JobLine, credit: list[CreditLine]) -> JobEnded:
+    return JobEnded(
+        job=JobId(line.job),
+        status=line.status.value,
+        detail=humanize.text(line.detail),
+        hits=line.hits,
+        done=line.done,
+        tested=line.tested,
+        recomputed=line.recomputed,
+        elapsed_ns=line.elapsed_ns,
+        workers=tuple(WorkerView(NodeId(peer.node), 0, 0.0, 0, peer.integers) for peer in credit),
+    )
+
+
+def fit_to_trackers(job: SearchJob, oracle: Oracle) -> SearchJob:
+    """Return a job with the same hits whose counts fit 64 bits, as trackers require.
+
+    The full range has one integer too many, so one that is tested here and is not a hit is left out.
+    """
+    job = job._replace(hits_wanted=min(job.hits_wanted, COUNT_MAX))
+    if job.size <= COUNT_MAX:
+        return job
+    for n in range(COUNT_MAX, COUNT_MAX - MISS_TRIES, -1):
+        if oracle.check(n) is None:
+            above = ((n + 1, INTEGERS_MAX),) if n < COUNT_MAX else ()
+            return job._replace(spans=((0, n), *above))
+    raise ValueError(
+        "nearly every integer is a hit: at trackers such a search needs fewer than 2**64 integers"
+    )
