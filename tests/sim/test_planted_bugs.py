@@ -99,7 +99,7 @@ def leases_do_not_expire_by_silence(node: Node) -> None:
 @recovery_bug("without a link")
 def a_lost_neighbour_keeps_its_leases(node: Node) -> None:
     if isinstance(node, Submitter):
-        node.coordinator.on_lost = lambda now, node: []  # type: ignore[method-assign]
+        node.coordinator.on_lost = lambda now, node, is_silent: []  # type: ignore[method-assign]
 
 
 @bug
@@ -326,7 +326,7 @@ def what_a_silent_child_holds_is_lost(node: Node) -> None:
     if isinstance(node, Peer):
         core = node.worker.subleasing
         core.config = replace(core.config, sublease_silence_ns=NEVER // 2)
-        core.on_lost = lambda now, node: None  # type: ignore[method-assign]
+        core.on_lost = lambda now, node, is_silent: None  # type: ignore[method-assign]
 
 
 @bug
