@@ -129,7 +129,7 @@ def test_kinds_of_asks_and_of_entries_are_as_written(prose: str) -> None:
     about = {
         AskKind.COMMAND: "a command for the log",
         AskKind.QUERY: "a query",
-        AskKind.STEERING: "to this very",
+        AskKind.STEERING: "administration",
     }
     for kind, words in about.items():
         assert f"{int(kind)} ({words}" in prose
