@@ -102,7 +102,7 @@ class Zlb(rivals.Trio):
         said = []
         for endpoint in self.endpoints:
             with Asker([endpoint]) as asker:
-                said.append(admin.unpack_state(asker.ask(AskKind.STEERING, admin.pack(admin.Tell()))))
+                said.append(admin.unpack_state(asker.ask(AskKind.STEERING, commands.pack(admin.Tell()))))
         leaders = {state.leader for state in said}
         linked = all(other.linked for state in said for other in state.members)
         leader = leaders.pop()
@@ -204,7 +204,7 @@ class Callers:
 
 def rates(directory: Path, seconds: float) -> dict[str, dict[str, Any]]:
     """Durable commands and linearizable reads of one caller and of 64, at one fresh trio."""
-    read = queries.ask(queries.WatchJob("none", 0))
+    read = commands.pack(queries.WatchJob("none", 0))
     found = {}
     with Zlb(directory, durable=True) as trio:
         for name, kind, payload in (("writes", AskKind.COMMAND, COMMAND), ("reads", AskKind.QUERY, read)):
@@ -256,7 +256,7 @@ def heartbeats(directory: Path, seconds: float, spread: bool, peers: int = 1000)
         _beat(peers_there, 3.0)  # they join
         busy = _cpu_share(pid, seconds, lambda: _beat(peers_there, seconds))
         with Asker([trio.endpoints[trio.leader]]) as asker:
-            state = admin.unpack_state(asker.ask(AskKind.STEERING, admin.pack(admin.Tell())))
+            state = admin.unpack_state(asker.ask(AskKind.STEERING, commands.pack(admin.Tell())))
         for context in contexts:
             context.destroy(linger=0)
     return {

@@ -175,12 +175,12 @@ class FakeTrackers(Trackers):
             raise TrackersRefuse(value, name_subject(command))
         return value
 
-    def ask(self, query: queries.Query, kind: type) -> object:
+    def ask(self, query: queries.Query) -> object:
         if self.errors:
             raise self.errors.pop(0)
         if isinstance(query, queries.WatchJob) and self.script:
             self.script.pop(0)()
-        answer = queries.read(queries.answer(self.registry, queries.ask(query)), kind)
+        answer = query.read(queries.answer(self.registry, commands.pack(query)))
         if isinstance(answer, commands.Denied):
             raise TrackersRefuse(answer, name_subject(query))
         return answer

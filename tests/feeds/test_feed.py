@@ -25,7 +25,6 @@ from zlb.nodes.push_feed import PushSinkNode
 from zlb.protocols.feeds.pull_source import Update
 from zlb.protocols.tracker.queries import ListSinks
 from zlb.tracker.tracker_client import Trackers
-from zlb.wire.feed_messages import Subscription
 
 pytestmark = pytest.mark.slow
 
@@ -209,7 +208,7 @@ def test_who_serves_whom_is_in_the_trackers_log(
         def wait_until_logged() -> str:
             while True:
                 next(updates)
-                rows = trackers.ask(ListSinks("clock"), tuple[Subscription, ...])
+                rows = trackers.ask(ListSinks("clock"))
                 if [(row.sink, row.server) for row in rows] == [(node.me, node.sink.server)]:
                     return rows[0].server
 

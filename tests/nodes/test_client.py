@@ -98,7 +98,7 @@ def test_without_a_majority_it_says_who_is_missing_and_answers_when_they_return(
     for other in others:
         trackers.nodes.pop(other)
     asking.run(6 * SECOND)
-    number = asking.client.tracker_client.ask(trackers.now, AskKind.QUERY, queries.ask(queries.ListJobs()))
+    number = asking.client.tracker_client.ask(trackers.now, AskKind.QUERY, c.pack(queries.ListJobs()))
     asking.run(SECOND)
     whys = [event.why for event in asking.events if isinstance(event, NoTracker)]
     assert whys[-1] == "no majority: a reaches 1 of 3 trackers, b, c missing"

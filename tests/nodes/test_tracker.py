@@ -117,7 +117,7 @@ def test_query_at_a_tracker_that_reaches_nobody_is_not_answered_with_what_may_be
     room.away.add(lonely)
     room.command(leader, submit("new"))
     room.replies()
-    room.send(lonely, QUERY, queries.ask(queries.ListJobs()))
+    room.send(lonely, QUERY, c.pack(queries.ListJobs()))
     room.run(3 * SECOND)
     assert all(reply.outcome != AskOutcome.DONE for reply in room.replies())
 
@@ -126,7 +126,7 @@ def test_query_that_could_not_be_answered_is_forgotten_after_a_while() -> None:
     room, _leader, (lonely, _) = led()
     room.link("client", lonely)
     room.away.add(lonely)
-    room.send(lonely, QUERY, queries.ask(queries.ListJobs()))
+    room.send(lonely, QUERY, c.pack(queries.ListJobs()))
     assert len(room.nodes[lonely]._requests._queries) == 1
     room.run(6 * SECOND)
     assert not room.nodes[lonely]._requests._queries
@@ -137,7 +137,7 @@ def test_query_after_query_does_not_keep_the_first_from_being_forgotten() -> Non
     room.link("client", lonely)
     room.away.add(lonely)
     for _ in range(20):
-        room.send(lonely, QUERY, queries.ask(queries.ListJobs()))
+        room.send(lonely, QUERY, c.pack(queries.ListJobs()))
         room.run(SECOND)
     assert room.nodes[lonely]._requests.waiting <= 10
 
@@ -156,7 +156,7 @@ def test_not_leader_says_in_words_who_is_missing() -> None:
     room.nodes.pop(leader)
     room.nodes.pop(other)
     room.run(6 * SECOND)
-    for kind, payload in ((COMMAND, repeatable(c.pack(submit()))), (QUERY, queries.ask(queries.ListJobs()))):
+    for kind, payload in ((COMMAND, repeatable(c.pack(submit()))), (QUERY, c.pack(queries.ListJobs()))):
         room.send(one, kind, payload)
         room.run()
         (reply,) = room.take("client", TrackerReply)
@@ -182,8 +182,8 @@ def test_not_leader_of_who_is_no_member_yet_says_so() -> None:
 
 def test_clients_hear_of_a_new_leader_at_once() -> None:
     room, leader, followers = led()
-    room.ask(followers[0], QUERY, queries.ask(queries.ListJobs()))
-    room.ask(followers[1], QUERY, queries.ask(queries.ListJobs()))
+    room.ask(followers[0], QUERY, c.pack(queries.ListJobs()))
+    room.ask(followers[1], QUERY, c.pack(queries.ListJobs()))
     room.nodes.pop(leader)
     room.elect()
     told = [message.leader for message in room.take("client", TrackerReply)]
@@ -194,7 +194,7 @@ def test_replies_that_are_too_long_together_travel_apart() -> None:
     room, leader, _ = led()
     big = c.Submit("big", "", "", "k", bytes(150 * 1024), ((0, 1),), c.StopRule.ALL, 0)
     room.command(leader, big)
-    asked = queries.ask(queries.DescribeJob("big"))
+    asked = c.pack(queries.DescribeJob("big"))
     room.send(leader, QUERY, asked, asked, asked)
     room.run(300 * MS)
     messages = room.take("client", TrackerReply)

@@ -40,8 +40,8 @@ def test_it_is_known_how_long_a_peer_has_been_a_member_though_nothing_happens_me
         room.elect()
         follower = room.followers[0]
         live(room, follower, "p", ns=10 * SECOND)
-    reply = room.ask(follower, AskKind.QUERY, queries.ask(queries.ListPeers()))
-    lines = queries.read(reply.payload, list[queries.PeerLine])
+    reply = room.ask(follower, AskKind.QUERY, c.pack(queries.ListPeers()))
+    lines = queries.ListPeers.read(reply.payload)
     assert isinstance(lines, list)
     least = 9 if restarted else 29
     assert [least * SECOND < line.member_ns < (least + 3) * SECOND for line in lines] == [True]

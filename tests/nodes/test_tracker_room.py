@@ -192,14 +192,14 @@ class Room:
         return c.unpack_result(reply.payload)[1]
 
     def jobs(self, to: str) -> list[str]:
-        reply = self.ask(to, AskKind.QUERY, queries.ask(queries.ListJobs()))
+        reply = self.ask(to, AskKind.QUERY, c.pack(queries.ListJobs()))
         assert reply.outcome == AskOutcome.DONE, AskOutcome(reply.outcome)
-        lines = queries.read(reply.payload, list[queries.JobLine])
+        lines = queries.ListJobs.read(reply.payload)
         assert isinstance(lines, list)
         return [line.job for line in lines]
 
     def steer(self, to: str, what: admin.AdminRequest) -> Reply:
-        return self.ask(to, AskKind.STEERING, admin.pack(what), 0)
+        return self.ask(to, AskKind.STEERING, c.pack(what), 0)
 
     def tell(self, to: str) -> admin.TrackerState:
         return admin.unpack_state(self.steer(to, admin.Tell()).payload)

@@ -73,7 +73,7 @@ def test_no_command_and_no_query_is_answered_before_the_cluster_has_its_id(
     monkeypatch.setattr(Registry, "_on_establish", lambda self, establish: "")
     room, leader, _ = led()
     for kind, payload in (
-        (AskKind.QUERY, queries.ask(queries.ListJobs())),
+        (AskKind.QUERY, pack(queries.ListJobs())),
         (AskKind.COMMAND, repeatable(pack(submit()))),
     ):
         assert room.ask(leader, kind, payload).outcome == AskOutcome.NOT_LEADER

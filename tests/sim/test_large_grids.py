@@ -20,9 +20,10 @@ from zlb.core.replica import Configuration, Saved, fold
 from zlb.core.work import Record, StopRule
 from zlb.nodes.client import Client
 from zlb.nodes.peer import Peer
-from zlb.nodes.tracker import ROSTER_NS, ROSTERS_PER_PERIOD, Tracker
+from zlb.nodes.tracker import Tracker
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
+from zlb.protocols.tracker.roster import ROSTER_NS, ROSTERS_PER_PERIOD
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits

@@ -120,7 +120,7 @@ class TrackerUser:
 
     def _poll(self, job: WatchedJob) -> Step:
         def step(client: Client, now: int) -> list[Effect]:
-            query = queries.ask(queries.WatchJob(job.drawn.spec.job, len(job.hits)))
+            query = commands.pack(queries.WatchJob(job.drawn.spec.job, len(job.hits)))
             number = client.tracker_client.ask(now, AskKind.QUERY, query)
             self.waiting[number] = lambda result: self._on_view(job, result)
             return []
@@ -138,6 +138,6 @@ class TrackerUser:
 
     def _on_view(self, job: WatchedJob, result: bytes) -> None:
         job.polling = False
-        view = queries.read(result, queries.JobView)
+        view = queries.WatchJob.read(result)
         assert not isinstance(view, Denied), f"{job.drawn.spec.job}: {view}"
         job.on_view(view)

@@ -101,11 +101,11 @@ class _User:
     def _on_submitted(self, client: Client, now: int, job: str, answer: Answered) -> None:
         assert commands.unpack_result(answer.payload) == (True, job), f"{job} was not taken"
         self.known.append(job)
-        number = client.tracker_client.ask(now, AskKind.QUERY, queries.ask(queries.ListJobs()))
+        number = client.tracker_client.ask(now, AskKind.QUERY, commands.pack(queries.ListJobs()))
         self.asked[number] = self._on_listed
 
     def _on_listed(self, answer: Answered) -> None:
-        lines = queries.read(answer.payload, list[queries.JobLine])
+        lines = queries.ListJobs.read(answer.payload)
         assert isinstance(lines, list)
         there = [line.job for line in lines]
         missing = [job for job in self.known if job not in there]
@@ -195,7 +195,7 @@ class _ClustersScenario:
         self.world.counts[type(asked).__name__] += 1
 
         def step(client: Client, now: int) -> list[Effect]:
-            client.tracker_client.ask(now, AskKind.STEERING, admin.pack(asked))
+            client.tracker_client.ask(now, AskKind.STEERING, commands.pack(asked))
             return []
 
         self.world.call(self.world.now, user.name, step)

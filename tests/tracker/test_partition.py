@@ -27,7 +27,7 @@ from zlb.membership.grid_owner import create_grid, invite
 from zlb.membership.member_list import admit
 from zlb.protocols.membership.admission import GridRole
 from zlb.protocols.membership.invitation_text import read_invitation
-from zlb.protocols.tracker.queries import JobLine, ListJobs, ListPeers, PeerLine
+from zlb.protocols.tracker.queries import JobLine, ListJobs, ListPeers
 from zlb.tracker.tracker_client import Trackers
 from zlb.wire.membership_messages import JoinReply, JoinRequest
 
@@ -76,7 +76,7 @@ class Grid:
     def until(self, job: str, reached: Callable[[JobLine], bool]) -> JobLine:
         """Look at a job until that is so."""
         with self.trackers() as trackers:
-            for line in deadline(lambda: trackers.ask(ListJobs(), list[JobLine])):
+            for line in deadline(lambda: trackers.ask(ListJobs())):
                 found: JobLine = next(one for one in line if one.job == job)
                 if reached(found):
                     return found
@@ -115,7 +115,7 @@ def grid(net: Network, spawn: Callable[..., Any], tmp_path: Path, monkeypatch: p
     monkeypatch.setenv("ZLB_STATE_DIR", str(owner.state_dir))
     made = Grid(net, spawn, tmp_path, owner)
     with made.trackers() as trackers:
-        for peers in deadline(lambda: trackers.ask(ListPeers(), list[PeerLine])):
+        for peers in deadline(lambda: trackers.ask(ListPeers())):
             if len(peers) == len(made.peers):
                 return made
     raise AssertionError

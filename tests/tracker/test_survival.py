@@ -17,7 +17,7 @@ from tests.support.processes import ENOUGH_S, Answer, Peer, Process, free_endpoi
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.kernels.dummy import digest
-from zlb.protocols.tracker.queries import JobLine, ListJobs, ListPeers, PeerLine
+from zlb.protocols.tracker.queries import JobLine, ListJobs, ListPeers
 from zlb.tracker.tracker_client import Trackers
 
 pytestmark = pytest.mark.slow
@@ -60,10 +60,10 @@ class Grid:
         peer.wait_for("enrolled")
         self.peers[peer.node] = peer
 
-    def ask(self, query: Any, kind: Any) -> Any:
+    def ask(self, query: Any) -> Any:
         """What the trackers say."""
         with Trackers(tuple(map(Endpoint, self.endpoints))) as trackers:
-            return trackers.ask(query, kind)
+            return trackers.ask(query)
 
     def leader(self) -> str:
         """Who leads, as soon as somebody does."""
@@ -77,7 +77,7 @@ class Grid:
 
     def line(self, job: str) -> JobLine:
         """A job in short."""
-        return next(line for line in self.ask(ListJobs(), list[JobLine]) if line.job == job)
+        return next(line for line in self.ask(ListJobs()) if line.job == job)
 
     def until(self, job: str, reached: Callable[[JobLine], bool]) -> JobLine:
         """Look at a job until that is so."""
@@ -101,7 +101,7 @@ def start_grid(spawn: Callable[..., Any], tmp_path: Path) -> Grid:
     for _ in range(3):
         made.volunteer()
     by = time.monotonic() + ENOUGH_S
-    while len(made.ask(ListPeers(), list[PeerLine])) < 3:
+    while len(made.ask(ListPeers())) < 3:
         assert time.monotonic() < by, "the peers are not on the roster"
         pause()
     return made

@@ -39,7 +39,7 @@ class FeedLog:
         self._trackers = Trackers(trackers)
         self._trackers.unwanted = lambda: self._is_closing
         try:
-            self._trackers.ask(ListSinks(feed), Rows)
+            self._trackers.ask(ListSinks(feed))
         except ZlbError:
             self._trackers.close()
             raise
@@ -73,7 +73,7 @@ class FeedLog:
             try:
                 self._write(unwritten)
                 if wants_all:
-                    self._on_rows(self._trackers.ask(ListSinks(self._feed), Rows), True)
+                    self._on_rows(self._trackers.ask(ListSinks(self._feed)), True)
                 wants_all, why = False, ""
             except ZlbError as error:
                 if why != str(error) and not self._is_closing:

@@ -75,7 +75,7 @@ class GatewayDirectory:
 
     def _look(self) -> None:
         """Report the other gateways, newest first. Enter ourselves, unless the log has us."""
-        rows = self._trackers.ask(ListSinks(TABLE), tuple[Subscription, ...])
+        rows = self._trackers.ask(ListSinks(TABLE))
         found = [read_row(row) for row in reversed(rows) if row.server]
         if self._listen is not None and self._listen not in found:
             self._put(make_row(self._listen))

@@ -44,8 +44,6 @@ from zlb.protocols.tracker.founding import Founders, Founding
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
-from zlb.protocols.tracker.roster import ROSTER_NS as ROSTER_NS
-from zlb.protocols.tracker.roster import ROSTERS_PER_PERIOD as ROSTERS_PER_PERIOD
 from zlb.protocols.tracker.roster import RosterService
 from zlb.wire.messages import ErrorReply, Hello, LoadUpdate, Welcome
 from zlb.wire.raft_messages import RaftMessage

@@ -42,9 +42,7 @@ from zlb.protocols.tracker.commands import (
 from zlb.protocols.tracker.queries import (
     CreditLine,
     DescribeJob,
-    Evidenced,
     JobLine,
-    JobView,
     ListCredit,
     ReadEvidence,
     WatchJob,
@@ -70,7 +68,7 @@ MISS_TRIES = 64
 
 def fetch_request(trackers: Trackers, job: JobId, state_dir: Path | None = None) -> SearchRequest:
     """Return a job as it was submitted. Raise `TrackersRefuse` if there is no such job."""
-    spec = trackers.ask(DescribeJob(job), Submit)
+    spec = trackers.ask(DescribeJob(job))
     target = GridTarget(state_dir or default_state_dir(), 0, trackers=trackers.endpoints)
     search = SearchJob(job, spec.kernel, spec.params, read_spans(spec.spans), spec.rule, spec.hits_wanted)
     return SearchRequest.recall(target, search)._replace(options=spec, name=humanize.text(spec.name) or None)
@@ -158,7 +156,7 @@ class TrackedSearch(SearchRun):
         """Emit what is new since the last poll. Return None while the job is open."""
         on_event = self._collect_hits(on_event)
         while True:
-            view = self.trackers.ask(WatchJob(self._job, self._hits), JobView)
+            view = self.trackers.ask(WatchJob(self._job, self._hits))
             line = self.line = view.line
             if line.coordinator and self._coordinator != (line.coordinator, line.epoch):
                 self._coordinator = line.coordinator, line.epoch
@@ -177,7 +175,7 @@ class TrackedSearch(SearchRun):
         )
         if line.status in OPEN:
             return None
-        return _describe_end(line, self.trackers.ask(ListCredit((self._job,)), list[CreditLine]))
+        return _describe_end(line, self.trackers.ask(ListCredit((self._job,))))
 
     def count_peers(self, state: State | None = None) -> int | None:
         """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""
@@ -200,7 +198,7 @@ class TrackedSearch(SearchRun):
         self.trackers.unwanted = lambda: False  # the timeout applied only while the job was open
         rows = list[Row]()
         while True:
-            page = self.trackers.ask(ReadEvidence(ended.job, len(rows)), Evidenced)
+            page = self.trackers.ask(ReadEvidence(ended.job, len(rows)))
             rows += map(row_of, page.rows)
             if len(rows) >= page.count:
                 break

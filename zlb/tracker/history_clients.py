@@ -14,7 +14,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import ENDED_JOBS_MAX, MS, PRIORITY_MAX, SECOND
 from zlb.core.work import StopRule
 from zlb.protocols.tracker.commands import Prioritise, Status, Steer, Submit
-from zlb.protocols.tracker.queries import JobLine, JobView, WatchJob
+from zlb.protocols.tracker.queries import JobLine, WatchJob
 from zlb.sim.history.operations import Operation
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
 
@@ -113,7 +113,7 @@ class HistoryClients:
             client,
             "read",
             (f"{REGISTER}{job}",),
-            lambda: trackers.ask(WatchJob(job, 0), JobView).line.priority,
+            lambda: trackers.ask(WatchJob(job, 0)).line.priority,
         )
 
     def _see(self, client: str, operation: str, arguments: tuple[Any, ...], ask: Callable[[], Any]) -> bool:

@@ -105,24 +105,23 @@ class Trackers:
             raise TrackersRefuse(value, name_subject(command))
         return value
 
-    def ask(self, query: queries.Query, kind: type[T]) -> T:
-        """Return the answer to a query, which is of that `kind`."""
-        answer = queries.read(self._ask(AskKind.QUERY, queries.ask(query)), kind)
+    def ask(self, query: queries.Query[T]) -> T:
+        answer = query.read(self._ask(AskKind.QUERY, commands.pack(query)))
         if isinstance(answer, Denied):
             raise TrackersRefuse(answer, name_subject(query))
         return answer
 
     def list_jobs(self) -> list[queries.JobLine]:
         """Return all jobs, the newest last."""
-        return self.ask(queries.ListJobs(), list[queries.JobLine])
+        return self.ask(queries.ListJobs())
 
     def list_peers(self) -> list[queries.PeerLine]:
         """Return the peers on the roster."""
-        return self.ask(queries.ListPeers(), list[queries.PeerLine])
+        return self.ask(queries.ListPeers())
 
     def steer(self, asked: admin.AdminRequest) -> bytes:
         """Have the leader do something with the cluster."""
-        return self._ask(AskKind.STEERING, admin.pack(asked))
+        return self._ask(AskKind.STEERING, commands.pack(asked))
 
     def state(self) -> admin.TrackerState:
         """How the leader is, or without one some tracker that answers."""
@@ -213,7 +212,7 @@ def require_fit(command: commands.Command) -> None:
         raise ZlbError(f"{TOO_LARGE}, these {humanize.number(size / 1024)}", ExitCode.FAILED)
 
 
-def name_subject(asked: commands.Command | queries.Query) -> str:
+def name_subject(asked: commands.TrackerCall) -> str:
     """Return which job or jobs a question is about."""
     return getattr(asked, "job", "") or " or ".join(getattr(asked, "jobs", ()))
 

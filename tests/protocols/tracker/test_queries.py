@@ -33,15 +33,15 @@ def registry(spec: commands.Submit, hits: tuple[int, ...]) -> Registry:
     return state
 
 
-def ask(state: Registry, query: queries.Query, kind: type) -> object:
-    return queries.read(queries.answer(state, queries.ask(query)), kind)
+def ask(state: Registry, query: queries.Query) -> object:
+    return query.read(queries.answer(state, commands.pack(query)))
 
 
 def test_a_job_is_described_as_it_was_submitted() -> None:
     state = registry(SPEC, ())
     state.apply(9, commands.pack(commands.Prioritise("j-1", 1)))
-    assert ask(state, queries.DescribeJob("j-1"), commands.Submit) == SPEC
-    missing = ask(state, queries.DescribeJob("j-2"), commands.Submit)
+    assert ask(state, queries.DescribeJob("j-1")) == SPEC
+    missing = ask(state, queries.DescribeJob("j-2"))
     assert missing is commands.Denied.NO_SUCH_JOB
 
 
@@ -59,7 +59,7 @@ def test_a_job_is_described_as_it_was_submitted() -> None:
 def test_no_more_hits_are_shown_than_were_asked_for(rule: StopRule, wanted: int, shown: list[int]) -> None:
     state = registry(commands.Submit("j-1", "", "", "sha256", b"", ((0, 100),), rule, wanted), (5, 3, 9))
     for hits_from in range(4):
-        view = ask(state, queries.WatchJob("j-1", hits_from), queries.JobView)
+        view = ask(state, queries.WatchJob("j-1", hits_from))
         assert isinstance(view, queries.JobView)
         assert [n for n, _ in view.hits] == shown[hits_from:]
         assert view.line.hits == len(shown)
@@ -69,6 +69,6 @@ def test_the_lowest_is_shown_once_it_is_proven() -> None:
     spec = commands.Submit("j-1", "", "", "sha256", b"", ((0, 100),), StopRule.LOWEST, 1)
     state = registry(spec, (5, 3, 9))
     state.apply(9, commands.pack(commands.Finish("j-1", 1, commands.Status.FOUND, "")))
-    view = ask(state, queries.WatchJob("j-1", 0), queries.JobView)
+    view = ask(state, queries.WatchJob("j-1", 0))
     assert isinstance(view, queries.JobView)
     assert view.hits == ((3, b"digest"),)

@@ -39,19 +39,19 @@ def grown(*commands: c.Command, at: int = 10) -> Registry:
     return registry
 
 
-def told(registry: Registry, query: q.Query, kind: Any) -> Any:
-    return q.read(q.answer(registry, q.ask(query)), kind)
+def told(registry: Registry, query: q.Query) -> Any:
+    return query.read(q.answer(registry, c.pack(query)))
 
 
 def line(registry: Registry, job: str = "j") -> q.JobLine:
-    view = told(registry, q.WatchJob(job, 0), q.JobView)
+    view = told(registry, q.WatchJob(job, 0))
     assert isinstance(view, q.JobView)
     return view.line
 
 
 def test_jobs_are_listed_oldest_first_ended_ones_too() -> None:
     registry = grown(submit("b"), submit("a"), submit("c"), c.Steer("b", Status.CANCELLED))
-    lines = told(registry, q.ListJobs(), list[q.JobLine])
+    lines = told(registry, q.ListJobs())
     assert [one.job for one in lines] == ["b", "a", "c"]
     assert [one.status for one in lines] == [Status.CANCELLED, Status.RUNNING, Status.RUNNING]
 
@@ -80,15 +80,15 @@ def test_hits_are_told_from_a_position_on_as_they_came() -> None:
     second = c.Checkpoint("j", 1, (), ((1, b"1"), (9, b"9")), 1, 0)
     registry = grown(submit(), c.Assign("j", "p1", 1), first, second)
     for position, ns in ((0, [9, 4, 1]), (1, [4, 1]), (3, []), (99, [])):
-        view = told(registry, q.WatchJob("j", position), q.JobView)
+        view = told(registry, q.WatchJob("j", position))
         assert [n for n, _ in view.hits] == ns and view.line.hits == 3
 
 
 def test_hits_of_one_answer_are_bounded() -> None:
     registry = grown(submit(), c.Assign("j", "p1", 1))
     registry.jobs["j"].hits = dict.fromkeys(range(HITS_PER_REPORT_MAX + 5), b"")  # type: ignore[index]
-    assert len(told(registry, q.WatchJob("j", 0), q.JobView).hits) == HITS_PER_REPORT_MAX
-    assert len(told(registry, q.WatchJob("j", HITS_PER_REPORT_MAX), q.JobView).hits) == 5
+    assert len(told(registry, q.WatchJob("j", 0)).hits) == HITS_PER_REPORT_MAX
+    assert len(told(registry, q.WatchJob("j", HITS_PER_REPORT_MAX)).hits) == 5
 
 
 def test_the_lowest_hit_is_no_result_until_it_is_proven() -> None:
@@ -97,9 +97,9 @@ def test_the_lowest_hit_is_no_result_until_it_is_proven() -> None:
         c.Assign("j", "p1", 1),
         c.Checkpoint("j", 1, ((40, 20),), ((50, b"a"), (41, b"b")), 20, 0),
     )
-    assert told(registry, q.WatchJob("j", 0), q.JobView).hits == () and line(registry).hits == 0
+    assert told(registry, q.WatchJob("j", 0)).hits == () and line(registry).hits == 0
     registry.apply(20, c.pack(c.Finish("j", 1, Status.FOUND, "")))
-    assert told(registry, q.WatchJob("j", 0), q.JobView).hits == ((41, b"b"),) and line(registry).hits == 1
+    assert told(registry, q.WatchJob("j", 0)).hits == ((41, b"b"),) and line(registry).hits == 1
 
 
 def test_the_lowest_hit_of_a_cancelled_job_is_no_result() -> None:
@@ -117,7 +117,7 @@ def test_peers_are_told_with_the_open_jobs_they_coordinate() -> None:
     assigned = (c.Assign("a", "p1", 1), c.Assign("b", "p1", 1), c.Assign("c", "p2", 1))
     registry = grown(*jobs, *assigned, c.Steer("a", Status.CANCELLED))
     now = registry.time_ns
-    assert told(registry, q.ListPeers(), list[q.PeerLine]) == [
+    assert told(registry, q.ListPeers()) == [
         q.PeerLine("p1", AT, 2, now - 10, ("b",)),
         q.PeerLine("p2", "", 4, now - 11, ("c",)),
     ]
@@ -132,7 +132,7 @@ def test_a_coordinator_is_told_all_it_needs_to_go_on() -> None:
         c.Steer("j", Status.PAUSED),
         c.Prioritise("j", 8),
     )
-    resumption = told(registry, q.ResumeJob("j", 1), q.Resumption)
+    resumption = told(registry, q.ResumeJob("j", 1))
     done = ((0, 30), (220, 5))
     assert resumption == q.Resumption(spec, 8, Status.PAUSED, done, 2, (3, b"c"), 40, 5)
 
@@ -140,12 +140,12 @@ def test_a_coordinator_is_told_all_it_needs_to_go_on() -> None:
 @pytest.mark.parametrize("epoch", [0, 1, 3])
 def test_a_coordinator_of_another_epoch_is_told_nothing(epoch: int) -> None:
     registry = grown(submit(), c.Assign("j", "p1", 1), c.Assign("j", "p2", 2))
-    assert told(registry, q.ResumeJob("j", epoch), q.Resumption) is Denied.STALE
+    assert told(registry, q.ResumeJob("j", epoch)) is Denied.STALE
 
 
 @pytest.mark.parametrize("query", [q.WatchJob("x", 0), q.ResumeJob("x", 1), q.DescribeJob("x")])
 def test_of_a_job_that_is_not_there_nothing_is_told(query: q.Query) -> None:
-    assert told(grown(submit()), query, q.JobView) is Denied.NO_SUCH_JOB
+    assert told(grown(submit()), query) is Denied.NO_SUCH_JOB
 
 
 @given(st.binary(max_size=60))
@@ -180,7 +180,7 @@ def test_a_job_over_integers_that_nobody_can_search_or_tell_is_not_taken(
 ) -> None:
     registry = grown()
     _, why = c.unpack_result(registry.apply(20, c.pack(submit(spans=spans))))
-    assert why is Denied.MALFORMED and told(registry, q.ListJobs(), list[q.JobLine]) == []
+    assert why is Denied.MALFORMED and told(registry, q.ListJobs()) == []
 
 
 def test_a_job_over_the_largest_range_can_be_told_of() -> None:
@@ -214,27 +214,27 @@ def test_evidence_comes_in_pages_of_which_each_fits_a_message(monkeypatch: pytes
     monkeypatch.setattr(q, "ROWS_BYTES_MAX", 3 * 128)
     registry, got = evidenced(*map(row, range(8))), list[c.WireRow]()
     while len(got) < 8:
-        found = told(registry, q.ReadEvidence("j", len(got)), q.Evidenced)
+        found = told(registry, q.ReadEvidence("j", len(got)))
         assert found.count == 8 and found.coordinator == "p1" and 0 < len(found.rows) <= 3
         got += found.rows
     assert [(one.start, one.count) for one in got] == [(10 * n, 5) for n in range(8)]
-    assert told(registry, q.ReadEvidence("j", 8), q.Evidenced).rows == ()
+    assert told(registry, q.ReadEvidence("j", 8)).rows == ()
 
 
 def test_one_row_comes_though_it_is_longer_than_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(q, "ROWS_BYTES_MAX", 100)
-    assert len(told(evidenced(row(0, 5), row(1)), q.ReadEvidence("j", 0), q.Evidenced).rows) == 1
+    assert len(told(evidenced(row(0, 5), row(1)), q.ReadEvidence("j", 0)).rows) == 1
 
 
 def test_there_is_no_evidence_of_other_jobs_or_if_there_was_too_much() -> None:
-    assert told(grown(submit()), q.ReadEvidence("j", 0), q.Evidenced) is Denied.NO_EVIDENCE
-    assert told(grown(submit()), q.ReadEvidence("x", 0), q.Evidenced) is Denied.NO_SUCH_JOB
+    assert told(grown(submit()), q.ReadEvidence("j", 0)) is Denied.NO_EVIDENCE
+    assert told(grown(submit()), q.ReadEvidence("x", 0)) is Denied.NO_SUCH_JOB
     registry = evidenced(row(0))
     registry.evidence.clear()
-    assert told(registry, q.ReadEvidence("j", 0), q.Evidenced) is Denied.TOO_MUCH_EVIDENCE
+    assert told(registry, q.ReadEvidence("j", 0)) is Denied.TOO_MUCH_EVIDENCE
 
 
 def test_who_coordinated_last_is_told_though_it_has_left() -> None:
     registry = evidenced(row(0))
     registry.apply(50, c.pack(c.Leave(("p1",))))
-    assert told(registry, q.ReadEvidence("j", 0), q.Evidenced).coordinator == "p1"
+    assert told(registry, q.ReadEvidence("j", 0)).coordinator == "p1"

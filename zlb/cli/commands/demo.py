@@ -129,7 +129,7 @@ class DemoGrid:
 
     def look(self) -> None:
         """Learn how things are after a moment. Raises `ZlbError`, UNREACHABLE while no tracker leads."""
-        from zlb.protocols.tracker.queries import JobView, WatchJob
+        from zlb.protocols.tracker.queries import WatchJob
 
         with suppress(Empty):
             self._left.get(timeout=LOOK_S)
@@ -143,7 +143,7 @@ class DemoGrid:
         self._names |= here
         self.peers = set(here.values())
         if self._is_submitted:
-            view = self._trackers.ask(WatchJob(JOB, 0), JobView)
+            view = self._trackers.ask(WatchJob(JOB, 0))
             self.job, self.found = view.line, [n for n, _ in view.hits]
             self.coordinator = self._names.get(view.line.coordinator, "")
 

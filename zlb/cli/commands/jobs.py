@@ -216,7 +216,7 @@ def credit(jobs: tuple[JobId, ...], reward: int | None, tracker: Endpoints, json
     from zlb.protocols.tracker import queries
 
     with open_trackers(tracker) as trackers:
-        lines = trackers.ask(queries.ListCredit(jobs), list[queries.CreditLine])
+        lines = trackers.ask(queries.ListCredit(jobs))
     if json:
         _echo(tables.credit_json(lines, reward))
     elif lines:
@@ -266,7 +266,7 @@ def _find_job(trackers: Trackers, open_only: bool = False) -> JobId:
 def _look_at(trackers: Trackers, job: JobId) -> JobLine:
     from zlb.protocols.tracker import queries
 
-    return trackers.ask(queries.WatchJob(job, 0), queries.JobView).line
+    return trackers.ask(queries.WatchJob(job, 0)).line
 
 
 def _print_table(lines: list[str]) -> None:

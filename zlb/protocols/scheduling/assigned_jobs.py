@@ -135,7 +135,7 @@ class AssignedJobs(Core):
                 continue
             if known is None:
                 number = self.tracker_client.ask(
-                    now, AskKind.QUERY, queries.ask(queries.ResumeJob(job, told.epoch))
+                    now, AskKind.QUERY, commands.pack(queries.ResumeJob(job, told.epoch))
                 )
                 self._assigned[job] = _AssignedJob(told.epoch, told.status, told.priority, number)
                 continue
@@ -214,7 +214,7 @@ class AssignedJobs(Core):
             del self._assigned[job]
             return
         if assigned.coordinator is None and not assigned.finishing:
-            resumed = queries.read(answer.payload, queries.Resumption)
+            resumed = queries.ResumeJob.read(answer.payload)
             if isinstance(resumed, Denied) or resumed.status not in commands.OPEN:
                 del self._assigned[job]
             else:

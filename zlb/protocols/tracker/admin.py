@@ -6,12 +6,13 @@ import msgspec
 from msgspec import Struct
 
 from zlb.core.message import Name, Where
+from zlb.protocols.tracker.commands import TrackerCall
 
 NOT_REACHED = "the tracker that is to be added does not answer there"
 """Why `Add` had no effect yet; the leader goes on calling it for a while."""
 
 
-class AdminRequest(Struct, frozen=True, array_like=True, tag=True):
+class AdminRequest(TrackerCall, frozen=True):
     """Base of all these requests."""
 
 
@@ -42,7 +43,7 @@ class Cut(AdminRequest, frozen=True):
     """Replace the log by a snapshot now."""
 
 
-AdminRequests = Tell | Add | Remove | Transfer | Cut
+DECODER = msgspec.msgpack.Decoder(Tell | Add | Remove | Transfer | Cut)
 
 
 class TrackerMember(Struct, frozen=True, array_like=True):
@@ -78,17 +79,6 @@ class TrackerState(Struct, frozen=True, array_like=True):
     """Asks it has not answered yet."""
     cluster_id: str = ""
     """Empty while it has no log."""
-
-
-def pack(steering: AdminRequest) -> bytes:
-    """Encode a request."""
-    return msgspec.msgpack.encode(steering)
-
-
-def unpack(payload: bytes) -> AdminRequests:
-    """Decode a request. Raises `msgspec.MsgspecError` for anything else."""
-    known: AdminRequests = msgspec.msgpack.decode(payload, type=AdminRequests)
-    return known
 
 
 def unpack_state(payload: bytes) -> TrackerState:

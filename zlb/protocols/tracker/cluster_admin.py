@@ -14,6 +14,7 @@ from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.protocols.tracker import admin
+from zlb.protocols.tracker.commands import unpack
 from zlb.protocols.tracker.founding import Founding
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
@@ -45,9 +46,7 @@ class ClusterAdmin(Core):
         self, now: int, ask: Ask, duties: LeaderDuties | None, waiting: int
     ) -> tuple[AskOutcome, bytes] | Refusal:
         """Return the reply. `waiting` counts unanswered requests. Effects are left for `flush`."""
-        try:
-            request = admin.unpack(ask.payload)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        if (request := unpack(admin.DECODER, ask.payload)) is None:
             return AskOutcome.MALFORMED, b""
         refusal: object = None
         payload = b""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,6 +16,8 @@ from zlb.core.message import Count, Name, Text, Where, Word
 from zlb.core.work import Pattern, Row, StopRule
 from zlb.protocols.verification.credit import CHANGE_MAX
 from zlb.wire.feed_messages import Subscription
+
+T = TypeVar("T")
 
 WireSpan = tuple[Count, Annotated[int, Meta(ge=1)]]
 """Start and count: an end of 2^64 would not fit."""
@@ -55,8 +57,12 @@ class Denied(StrEnum):
     TOO_MUCH_EVIDENCE = "the job has more evidence than trackers keep"
 
 
-class Command(Struct, frozen=True, array_like=True, tag=True):
-    """Base of all commands."""
+class TrackerCall(Struct, frozen=True, array_like=True, tag=True):
+    """A command, query or admin request. The class name is part of the encoding, on the wire and on disk."""
+
+
+class Command(TrackerCall, frozen=True):
+    """A change of the registry, which goes through the log."""
 
 
 class Join(Command, frozen=True):
@@ -223,9 +229,16 @@ _decode_result = msgspec.msgpack.Decoder(tuple[bool, Any]).decode
 """Made once: that costs as much as some dozen results."""
 
 
-def pack(command: Command) -> bytes:
-    """Encode a command."""
-    return msgspec.msgpack.encode(command)
+def pack(call: TrackerCall) -> bytes:
+    return msgspec.msgpack.encode(call)
+
+
+def unpack(decoder: msgspec.msgpack.Decoder[T], payload: bytes) -> T | None:
+    """Return None if `payload` is malformed, or not one of the decoder's calls."""
+    try:
+        return decoder.decode(payload)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return None
 
 
 def pack_result(result: object) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import TypeVar
+from typing import Generic, TypeVar, get_args
 
 import msgspec
 from msgspec import Struct
@@ -19,71 +19,20 @@ from zlb.protocols.tracker.commands import (
     HitPair,
     Status,
     Submit,
+    TrackerCall,
     WireRow,
     WireSpan,
     pack_result,
     read_spans,
+    unpack,
     wire_row,
 )
 from zlb.protocols.tracker.registry import JobEntry, Registry
 from zlb.protocols.verification.coverage_rows import take_page
 from zlb.protocols.verification.credit import OTHERS, add_changes
+from zlb.wire.feed_messages import Subscription
 
 T = TypeVar("T")
-
-
-class Query(Struct, frozen=True, array_like=True, tag=True):
-    """Base of all queries."""
-
-
-class ListJobs(Query, frozen=True):
-    """Return every job as `JobLine`, oldest first."""
-
-
-class ListPeers(Query, frozen=True):
-    """Return every peer as `PeerLine`."""
-
-
-class WatchJob(Query, frozen=True):
-    """Return a job as `JobView`, with its hits from position `hits_from` on, as many as fit."""
-
-    job: Name
-    hits_from: Count
-
-
-class DescribeJob(Query, frozen=True):
-    """Return the `commands.Submit` of a job."""
-
-    job: Name
-
-
-class ResumeJob(Query, frozen=True):
-    """Return the `Resumption` for the coordinator of that epoch."""
-
-    job: Name
-    epoch: Count
-
-
-class ReadEvidence(Query, frozen=True):
-    """Return rows of a certificate as `Evidenced`, from position `rows_from` on, ascending."""
-
-    job: Name
-    rows_from: Count
-
-
-class ListCredit(Query, frozen=True):
-    """Return as `CreditLine`s what peers have contributed to these jobs, or to all if none are named, most first."""
-
-    jobs: tuple[Name, ...] = ()
-
-
-class ListSinks(Query, frozen=True):
-    """Return the `Subscription`s of a pushed feed. Sinks without a server have left."""
-
-    feed: Name
-
-
-Queries = ListSinks | ListJobs | ListPeers | WatchJob | DescribeJob | ResumeJob | ReadEvidence | ListCredit
 
 
 class JobLine(Struct, frozen=True, array_like=True):
@@ -160,22 +109,78 @@ class Evidenced(Struct, frozen=True, array_like=True):
     coordinator: str
 
 
-def ask(query: Query) -> bytes:
-    """Encode a query."""
-    return msgspec.msgpack.encode(query)
+class Query(TrackerCall, Generic[T], frozen=True):
+    """A read of the registry whose answer has the type `T`."""
+
+    @classmethod
+    def read(cls, result: bytes) -> T | Denied:
+        """Decode the answer, or why there is none."""
+        ok, value = msgspec.msgpack.decode(result, type=tuple[bool, msgspec.Raw])
+        (answer_type,) = get_args(vars(cls)["__orig_bases__"][0])
+        decoded: T | Denied = msgspec.msgpack.decode(value, type=answer_type if ok else Denied)
+        return decoded
+
+
+class ListJobs(Query[list[JobLine]], frozen=True):
+    """Return every job as `JobLine`, oldest first."""
+
+
+class ListPeers(Query[list[PeerLine]], frozen=True):
+    """Return every peer as `PeerLine`."""
+
+
+class WatchJob(Query[JobView], frozen=True):
+    """Return a job as `JobView`, with its hits from position `hits_from` on, as many as fit."""
+
+    job: Name
+    hits_from: Count
+
+
+class DescribeJob(Query[Submit], frozen=True):
+    """Return the `commands.Submit` of a job."""
+
+    job: Name
+
+
+class ResumeJob(Query[Resumption], frozen=True):
+    """Return the `Resumption` for the coordinator of that epoch."""
+
+    job: Name
+    epoch: Count
+
+
+class ReadEvidence(Query[Evidenced], frozen=True):
+    """Return rows of a certificate as `Evidenced`, from position `rows_from` on, ascending."""
+
+    job: Name
+    rows_from: Count
+
+
+class ListCredit(Query[list[CreditLine]], frozen=True):
+    """Return as `CreditLine`s what peers have contributed to these jobs, or to all if none are named, most first."""
+
+    jobs: tuple[Name, ...] = ()
+
+
+class ListSinks(Query[tuple[Subscription, ...]], frozen=True):
+    """Return the `Subscription`s of a pushed feed. Sinks without a server have left."""
+
+    feed: Name
+
+
+Queries = ListSinks | ListJobs | ListPeers | WatchJob | DescribeJob | ResumeJob | ReadEvidence | ListCredit
+_DECODER = msgspec.msgpack.Decoder(Queries)
 
 
 def answer(registry: Registry, query: bytes, time_ns: int = 0) -> bytes:
     """Return the encoded answer. `time_ns` is the present log time, if known."""
     time_ns = max(time_ns, registry.time_ns)
-    try:
-        known = msgspec.msgpack.decode(query, type=Queries)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    if (known := unpack(_DECODER, query)) is None:
         return pack_result(Denied.MALFORMED)
     return pack_result(_find_answer(registry, known, time_ns))
 
 
-def _find_answer(registry: Registry, query: Query, time_ns: int) -> object:
+def _find_answer(registry: Registry, query: Queries, time_ns: int) -> object:
     match query:
         case ListJobs():
             return [_line(registry, job, time_ns) for job in registry.jobs]
@@ -197,14 +202,6 @@ def _find_answer(registry: Registry, query: Query, time_ns: int) -> object:
         case ListCredit(jobs) if all(JobId(job) in registry.jobs for job in jobs):
             return _credit(registry, dict.fromkeys(map(JobId, jobs)))
     return Denied.NO_SUCH_JOB
-
-
-def read(result: bytes, kind: type[T]) -> T | Denied:
-    """Decode the answer to a query, or why there is none."""
-    ok, value = msgspec.msgpack.decode(result, type=tuple[bool, msgspec.Raw])
-    if ok:
-        return msgspec.msgpack.decode(value, type=kind)
-    return Denied(msgspec.msgpack.decode(value, type=str))
 
 
 def _line(registry: Registry, job: JobId, time_ns: int) -> JobLine:

@@ -40,6 +40,7 @@ from zlb.protocols.tracker.commands import (
     pack_result,
     read_spans,
     row_of,
+    unpack,
     wire_row,
     write_spans,
 )
@@ -51,7 +52,7 @@ SNAPSHOT_FORMAT = StoredFormat("tracker snapshot", 1)
 """Version 1 is the array `_RegistryState`. It cannot grow: trackers of zlb 0.1, which receive our snapshots during a
 rolling upgrade, refuse a longer one. Later versions are maps with the field `format`."""
 
-_decode = msgspec.msgpack.Decoder(Commands).decode
+_DECODER = msgspec.msgpack.Decoder(Commands)
 """Made once: that costs as much as some dozen commands."""
 
 
@@ -148,9 +149,7 @@ class Registry:
     # -- StateMachine
 
     def apply(self, time_ns: int, command: bytes) -> bytes:
-        try:
-            known = _decode(command)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        if (known := unpack(_DECODER, command)) is None:
             return pack_result(Denied.MALFORMED)
         self.time_ns = time_ns
         self._expire()
