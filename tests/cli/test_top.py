@@ -14,7 +14,7 @@ from click.testing import Result
 from rich.console import Console
 
 from zlb.cli.commands import top
-from zlb.cli.output import grid_view
+from zlb.cli.commands.top import draw
 from zlb.core.errors import ExitCode
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
@@ -87,7 +87,7 @@ def test_without_any_peer_it_says_how_to_start_one(call: Call, there: list[PeerW
 def test_what_does_not_fit_on_the_screen_is_counted() -> None:
     out = io.StringIO()
     peers = [PeerWatched(NodeId(f"p-{n}"), "", Load(n * SECOND, 1.0, n, 1)) for n in range(50)]
-    Console(file=out, width=90, height=20).print(grid_view.draw(peers, [], 20))
+    Console(file=out, width=90, height=20).print(draw(peers, [], 20))
     lines = out.getvalue().splitlines()
     assert len(lines) <= 20 and "p-49" in lines[3]
     assert lines[-1] == f"… and {50 - (len(lines) - 4)} less busy ones"
@@ -96,7 +96,7 @@ def test_what_does_not_fit_on_the_screen_is_counted() -> None:
 def test_on_a_narrow_terminal_bars_give_way_and_figures_stay() -> None:
     out = io.StringIO()
     peer = PeerWatched(NodeId(f"brave-otter.{'a' * 16}.p-123456"), "", Load(3 * SECOND, 1e6, 30, 2))
-    Console(file=out, width=64).print(grid_view.draw([peer], [], 20))
+    Console(file=out, width=64).print(draw([peer], [], 20))
     *_, row = out.getvalue().splitlines()
     assert row.split()[:4] == ["brave-otter", "2", "2", "M/s"] and row.split()[-3:] == ["3.00", "s", "30"]
 

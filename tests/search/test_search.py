@@ -152,3 +152,9 @@ def test_map_reads_a_range_too_long_for_len(grid):
     results = grid.map(abs, range(2**64))
     assert [next(results), next(results)] == [0, 1]
     results.close()
+
+
+def test_a_search_without_any_answer_raises_unreachable(state_dir, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZLB_TRACKERS", f"ipc://{tmp_path}/t")
+    with zlb.Grid(state_dir=state_dir) as grid, pytest.raises(zlb.Unreachable, match="no tracker answers"):
+        grid.search("sha256", range(9), difficulty=1)

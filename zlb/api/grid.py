@@ -305,9 +305,8 @@ class Grid(Executor):
             try:
                 return PeerRunner(target.endpoints, target.state_dir, feed, on_output, patience_s)
             except (Refused, Unreachable) as error:
-                if (
-                    target.trackers and isinstance(error, Unreachable) and target.is_named
-                ):  # they have answered
+                # Named trackers have answered already, or they would not be known as trackers.
+                if target.trackers and isinstance(error, Unreachable) and target.is_named:
                     raise Unreachable(
                         "the trackers know no peer: start one with zlb-peer --tracker"
                     ) from None

@@ -25,6 +25,8 @@ def open_search(request: SearchRequest) -> SearchRun:
     Raise `ValueError` if the target cannot do what is requested, and `ZlbError` for an unusable checkpoint or
     certificate file.
     """
+    if request.checkpoint is not None and request.certificate is not None:
+        raise ValueError("a checkpoint and a certificate cannot be combined: a certificate covers one run")
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()
     )

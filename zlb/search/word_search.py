@@ -35,7 +35,6 @@ class WordHit(Hit):
     word: str
 
     def __new__(cls, n: int, digest: bytes, word: str = "") -> WordHit:
-        """Make a hit."""
         hit = super().__new__(cls, n, digest)
         hit.word = word
         return hit

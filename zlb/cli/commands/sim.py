@@ -52,7 +52,7 @@ QUESTIONS = "\b\nQuestions:\n" + "\n".join(f"  {name:10}  {text}" for name, text
 PATIENCE = 3
 """A job ends unfinished after this many times the time that it should take."""
 RATE_MIN = 1e-3
-"""Of an integer that takes longer than a quarter of an hour, a second one is not waited for."""
+"""Slower machines would need over 15 minutes for one integer."""
 HOURS_MIN = 1e-6
 """Some milliseconds: less than a message takes."""
 FILE_COLUMNS = 120

@@ -85,7 +85,6 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
 
 
 def main() -> None:
-    """The command `zlb-submit`."""
     if os.environ.get("_ZLB_SUBMIT_COMPLETE") == "zsh_source":
         from zlb.cli.options.completion import add_noglob_alias
 

@@ -6,7 +6,8 @@ import json
 import secrets
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
@@ -19,18 +20,19 @@ from zlb.cli.options.command import option
 from zlb.cli.options.ranges import parse_range
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
-from zlb.core.errors import ExitCode
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import EndpointSilent, Event, LoadHeard, TaskEnded
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND, TASK_FILE_BYTES_MAX
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import name_input, read_chunks
 
 if TYPE_CHECKING:
-    from zlb.core.events import Event, TaskEnded
     from zlb.core.work import Task
     from zlb.kernels import Kernel
 
 Endpoints = tuple[Endpoint, ...]
+
 KEYS = "kernel", "params", "range", "cost", "hits"
 BYTE_PARAMS = "prefix", "suffix", "target", "at_least"
 TASKS_MAX = 1_000_000
@@ -67,8 +69,6 @@ def tasks(
     Each result is a JSON object on stdout, as soon as it is there: the line it belongs to, its hits, who found them.
     Whatever peers die meanwhile, each task has one result. If all have succeeded, the exit code is 0, else 6.
     """
-    from zlb.cli.output.run_recorder import record_run
-    from zlb.core.events import EndpointSilent, TaskEnded
     from zlb.tasks.submit import run_tasks
 
     wanted = list(read_tasks(file))
@@ -172,3 +172,55 @@ def _read_task(name: str, given: object) -> Task:
         raise ValueError(f"cost is a duration like 250ms, not {given['cost']!r}")
     params = _decode_byte_params(load_kernel(given["kernel"]), params)
     return make_task(name, given["kernel"], params, span=(start, stop), hits=hits, cost_ns=cost_ns)
+
+
+@contextmanager
+def record_run(path: Path | None, tasks: Sequence[Task]) -> Iterator[Callable[[Event], None]]:
+    """Yield a function that writes an event to the file `path`; without one, it does nothing.
+
+    A task is known by the number at the end of its id. Raise `ZlbError` if the file cannot be written: USAGE at the
+    start, FAILED at the end, as results matter more than their record.
+    """
+    if path is None:
+        yield lambda _event: None
+        return
+    from msgspec.json import encode
+
+    from zlb.sim.scenarios.recorded_run import PeerHeard, TaskDone, TaskGiven
+
+    began, problem = time.monotonic(), ""
+    lines = {task.id: int(task.id.rpartition("/")[2]) for task in tasks}
+    try:
+        file = path.open("wb")
+    except OSError as error:
+        raise ZlbError(f"file {path}: {error.strerror}", ExitCode.USAGE) from None
+
+    def write(*records: object) -> None:
+        nonlocal problem
+        try:
+            file.writelines(encode(record) + b"\n" for record in records if not problem)
+        except OSError as error:
+            problem = f"file {path}: {error.strerror}"
+
+    def write_down(event: Event) -> None:
+        at_s = time.monotonic() - began
+        match event:
+            case LoadHeard(node, load):
+                write(
+                    PeerHeard(
+                        at_s, node, load.slots, load.left_ns / SECOND, load.tasks_ns / SECOND, load.queue
+                    )
+                )
+            case TaskEnded():
+                write(TaskDone(at_s, lines[event.task], event.worker, event.busy_ns / SECOND, event.error))
+
+    write(*(TaskGiven(0.0, lines[task.id], task.cost_ns / SECOND) for task in tasks))
+    try:
+        yield write_down
+    finally:
+        try:
+            file.close()
+        except OSError as error:
+            problem = problem or f"file {path}: {error.strerror}"
+    if problem:
+        raise ZlbError(problem, ExitCode.FAILED)

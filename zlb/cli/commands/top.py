@@ -5,10 +5,10 @@ from __future__ import annotations
 import signal
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import click
 
@@ -16,15 +16,26 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
+from zlb.core import humanize
 from zlb.core.errors import NobodyAnswers
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
+    from rich.console import RenderableType
+    from rich.table import Table
+
+    from zlb.core.ids import NodeId
     from zlb.membership.watch_grid import GridWatch
     from zlb.nodes.observer import PeerWatched
     from zlb.protocols.tracker.queries import JobLine
 
+HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "QUEUE", "ENDPOINT")
+NUMBERS = "SLOTS", "RATE", "QUEUE"
+BAR_COLUMNS = 24
+HIDDEN_SHOWN_MAX = 5
+OTHER_LINES = 8
+"""What is on the screen beside peers and jobs: the summary, and headings."""
 EVERY_S = 1.0
 Jobs = Callable[[], "list[JobLine]"]
 
@@ -67,7 +78,7 @@ def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...]) -> Jobs:
 
 def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
     """Print what is known now, and again every second unless `once`."""
-    from zlb.cli.output import grid_view, tables
+    from zlb.cli.output import tables
 
     while not is_over.is_set():
         peers, open_jobs = watch.list_peers(), jobs()
@@ -76,9 +87,7 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
                 tables.job_json(line) for line in open_jobs
             ]
         else:
-            lines = grid_view.as_lines(peers, watch.list_hidden()) + (
-                tables.jobs_lines(open_jobs) if open_jobs else []
-            )
+            lines = as_lines(peers, watch.list_hidden()) + (tables.jobs_lines(open_jobs) if open_jobs else [])
         click.echo("\n".join(lines))
         if once or is_over.wait(EVERY_S):
             return
@@ -104,7 +113,6 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
     """Fill the terminal, and put it back at the end."""
     from rich.live import Live
 
-    from zlb.cli.output import grid_view
     from zlb.cli.output.console import SafeConsole
 
     def pause(_number: int, _frame: FrameType | None) -> None:
@@ -117,6 +125,79 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
     with Live(console=console, screen=True, auto_refresh=False) as live:
         signal.signal(signal.SIGTSTP, pause)
         while not is_over.is_set():
-            drawing = grid_view.draw(watch.list_peers(), jobs(), console.height, watch.list_hidden())
+            drawing = draw(watch.list_peers(), jobs(), console.height, watch.list_hidden())
             live.update(drawing, refresh=True)
             is_over.wait(EVERY_S)
+
+
+def as_lines(peers: Sequence[PeerWatched], hidden: Sequence[NodeId] = ()) -> list[str]:
+    """Return a summary and a table, and who else is there."""
+    table = humanize.table(HEAD, [_as_row(peer) for peer in peers])
+    return [summarize(peers), *table, *_name_hidden(hidden)]
+
+
+def _name_hidden(nodes: Sequence[NodeId]) -> list[str]:
+    """Name the peers that cannot be dialled from here, in a line if there are any."""
+    more = f" and {len(nodes) - HIDDEN_SHOWN_MAX} more" if len(nodes) > HIDDEN_SHOWN_MAX else ""
+    names = ", ".join(humanize.shorten(node) for node in nodes[:HIDDEN_SHOWN_MAX])
+    return [f"peers that only dial out: {names}{more}"] if nodes else []
+
+
+def summarize(peers: Sequence[PeerWatched]) -> str:
+    """Say in one line what all peers come to."""
+    slots = sum(peer.load.slots for peer in peers)
+    rate = sum(peer.load.rate * peer.load.slots for peer in peers)
+    busy = sum(peer.load.left_ns > 0 for peer in peers)
+    counts = humanize.count(len(peers), "peer"), humanize.count(slots, "slot")
+    return f"{', '.join(counts)}, {humanize.rate(rate)}; {busy} busy"
+
+
+def _as_row(peer: PeerWatched) -> tuple[str, ...]:
+    load = peer.load
+    busy = humanize.seconds(load.left_ns / SECOND) if load.left_ns else "idle" if load.slots else "rests"
+    rate = humanize.rate(load.rate * load.slots)
+    name, where = humanize.shorten(peer.node), humanize.shorten(humanize.text(peer.endpoint))
+    return name, str(load.slots), rate, busy, str(load.queue), where or "-"
+
+
+def _make_table(*names: str) -> Table:
+    """Return a table with these columns. That without a name is for bars, and narrow if the terminal is."""
+    from rich.table import Table
+
+    table = Table(box=None, pad_edge=False)
+    for name in names:
+        justify: Literal["left", "right"] = "right" if name in NUMBERS else "left"
+        table.add_column(name, justify=justify, no_wrap=bool(name), max_width=None if name else BAR_COLUMNS)
+    return table
+
+
+def draw(
+    peers: Sequence[PeerWatched], jobs: Sequence[JobLine], height: int, hidden: Sequence[NodeId] = ()
+) -> RenderableType:
+    """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
+    from rich.console import Group
+    from rich.progress_bar import ProgressBar
+    from rich.text import Text
+
+    jobs = jobs[-max(1, height // 3) :]
+    room = max(1, height - OTHER_LINES - len(jobs) - 2 * bool(jobs))
+    table = _make_table("PEER", "SLOTS", "RATE", "", "LOAD", "QUEUE", "COORDINATES")
+    most = max((peer.load.left_ns for peer in peers), default=0) or 1
+    shown = peers if len(peers) <= room else sorted(peers, key=lambda peer: -peer.load.left_ns)[:room]
+    for peer in shown:
+        name, slots, rate, busy, queue, _ = _as_row(peer)
+        bar = ProgressBar(total=most, completed=peer.load.left_ns, finished_style="bar.complete")
+        table.add_row(name, slots, rate, bar, busy, queue, " ".join(peer.coordinates))
+    parts: list[RenderableType] = [Text(f"zlb: {summarize(peers)}", style="bold"), "", table]
+    if len(shown) < len(peers):
+        parts.append(f"… and {len(peers) - len(shown)} less busy ones")
+    parts += [Text(line, no_wrap=True, overflow="ellipsis") for line in _name_hidden(hidden)]
+    if jobs:
+        work = _make_table("JOB", "", "DONE", "HITS", "COORDINATOR", "NAME")
+        for line in jobs:
+            bar = ProgressBar(total=max(1, line.size), completed=line.done)
+            done = humanize.share(line.done, line.size)
+            hits, name = humanize.number(line.hits), humanize.text(line.name)
+            work.add_row(line.job, bar, done, hits, humanize.shorten(line.coordinator) or "-", Text(name))
+        parts += ["", work]
+    return Group(*parts)

@@ -60,7 +60,7 @@ class Option(click.Option):
         """Return what a bad value was given by, as people have to mend it there: the option, or a variable."""
         if ctx is not None and ctx.get_parameter_source(self.name or "") is ParameterSource.ENVIRONMENT:
             return str(self.envvar or f"{ctx.auto_envvar_prefix}_{self.name}".upper())
-        return " / ".join(f"'{one}'" for one in self.opts)
+        return " / ".join(f"'{name}'" for name in self.opts)
 
 
 class CliCommand(click.Command):
@@ -110,7 +110,6 @@ class CliCommand(click.Command):
             return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run it."""
         _open_standard_streams()
         if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # as `zlb.cli.start` leaves it
             signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -349,8 +348,7 @@ def silence(stream: Any) -> None:
 
 
 def _open_standard_streams() -> None:
-    """Started with a closed stdout or stderr (`>&-`), have something in its place: of results it is then said that they
-    cannot be written, words go nowhere, and no socket gets their number."""
+    """Reopen standard streams that the shell has closed (`>&-`). Otherwise a socket could get file descriptor 1."""
     for name, number, mode in (
         ("stdin", 0, os.O_RDONLY),
         ("stdout", 1, os.O_RDONLY),

@@ -43,8 +43,8 @@ class JobType(types.TextType[JobId]):
             from zlb.protocols.tracker.commands import OPEN
             from zlb.tracker import tracker_client
 
-            with tracker_client.Trackers(endpoints, COMPLETION_NS) as asking:
-                lines = asking.list_jobs()
+            with tracker_client.Trackers(endpoints, COMPLETION_NS) as trackers:
+                lines = trackers.list_jobs()
             wanted = [line for line in lines if not self.open_only or line.status in OPEN]
             return [
                 CompletionItem(line.job, help=humanize.text(f"{line.status.value} {line.name}".rstrip()))
@@ -65,8 +65,10 @@ class MemberType(types.NodeNameType):
         def ask(endpoints: tuple[Endpoint, ...]) -> list[CompletionItem]:
             from zlb.tracker import tracker_client
 
-            with tracker_client.Trackers(endpoints, COMPLETION_NS) as asking:
-                return [CompletionItem(one.node, help=one.endpoint) for one in asking.state().members]
+            with tracker_client.Trackers(endpoints, COMPLETION_NS) as trackers:
+                return [
+                    CompletionItem(member.node, help=member.endpoint) for member in trackers.state().members
+                ]
 
         return _offer(ctx, incomplete, ask)
 

@@ -34,7 +34,6 @@ class HexType(TextType[bytes]):
         self.length = length
 
     def parse(self, text: str) -> bytes:
-        """The bytes."""
         found = hex_bytes(_HEX_MARK.sub("", text))
         if self.length is not None and len(found) != self.length:
             wanted = f"{2 * self.length} hex digits ({self.length} bytes)"
@@ -46,7 +45,6 @@ class BoundType(HexType):
     """The first digits of a bound. There may be an odd number of them."""
 
     def parse(self, text: str) -> bytes:
-        """The bytes."""
         return super().parse(text + "0" * (len(text) % 2))
 
 
@@ -135,7 +133,6 @@ class EncodingType(TextType[str]):
     name = "name"
 
     def parse(self, text: str) -> str:
-        """Its name."""
         return read_encoding(text).name
 
     def shell_complete(
@@ -151,7 +148,6 @@ class VersionsType(TextType[int]):
     name = "n"
 
     def parse(self, text: str) -> int:
-        """The number."""
         count = parse_integer(text)
         if not 1 <= count <= VERSIONS_MAX or count & (count - 1):
             raise ValueError(f"{text!r} is not a power of two from 1 to {VERSIONS_MAX}")

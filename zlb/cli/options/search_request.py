@@ -39,8 +39,8 @@ _FUNCTION_OF_LENGTH = {
     32: ("SHA-256", "sha256"),
     64: ("SHA-512", "sha512"),
 }
-_OF_HASHES = ("difficulty", "target", "nbits", "at_least", "digest", "match", "encoding", "prefix", "suffix")
-_OF_TRACKERS = ("detach", "priority", "deadline")
+_HASH_FLAGS = ("difficulty", "target", "nbits", "at_least", "digest", "match", "encoding", "prefix", "suffix")
+_TRACKER_FLAGS = ("detach", "priority", "deadline")
 
 
 def choose_target(flags: SubmitFlags) -> GridTarget:
@@ -66,13 +66,13 @@ def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
             "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
         )
     ignored: dict[str, str] = {}
-    for name in () if target.trackers else _OF_TRACKERS:
+    for name in () if target.trackers else _TRACKER_FLAGS:
         if name in flags.typed:
             raise click.UsageError(f"--{name} needs --tracker")
         if name in flags.from_environment and (name != "detach" or flags.detach):
             ignored[name] = f"--{name} needs --tracker"
     if flags.algo is not None and not _hashes(flags.algo):
-        of_hashes = [name for name in _OF_HASHES if name in flags.from_environment]
+        of_hashes = [name for name in _HASH_FLAGS if name in flags.from_environment]
         ignored |= dict.fromkeys(of_hashes, f"kernel {flags.algo} does not hash")
     for name in ignored:
         setattr(flags, name, False if name == "detach" else None)

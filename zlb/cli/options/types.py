@@ -49,7 +49,6 @@ class FiniteRange(click.FloatRange):
     """A number with bounds, neither infinite nor NaN."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the number."""
         number = super().convert(value, param, ctx)
         if not math.isfinite(number):
             self.fail(f"{value!r} is not a finite number", param, ctx)
@@ -60,7 +59,6 @@ class TextType(click.ParamType[T]):
     """Takes text. `parse` makes a value of it, or raises `ValueError` with one clear line."""
 
     def parse(self, text: str) -> T:
-        """Return the value."""
         raise NotImplementedError
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> T:
@@ -81,7 +79,6 @@ class RangeType(TextType[Span]):
     name = "spec"
 
     def parse(self, text: str) -> Span:
-        """The half-open range."""
         return parse_range(text)
 
 
@@ -108,7 +105,6 @@ class NumberType(TextType[int]):
         self.least, self.most = least, most
 
     def parse(self, text: str) -> int:
-        """The number."""
         text = text.strip()
         if not re.fullmatch(r"[0-9]{1,20}", text) or not self.least <= int(text) <= self.most:
             raise ValueError(f"{text!r} is not a number from {self.least} to {self.most}")
@@ -190,7 +186,6 @@ class NodeNameType(TextType[NodeId]):
     name = "id"
 
     def parse(self, text: str) -> NodeId:
-        """The name."""
         if not re.fullmatch(r"[!-~]{1,64}", text) or re.search(r"://|[=,]", text):
             raise ValueError(
                 f"{text!r} is not a valid name: 1 to 64 letters, digits and signs, none of them = or ,"
@@ -218,7 +213,6 @@ class CountType(TextType[int]):
     name = "n"
 
     def parse(self, text: str) -> int:
-        """The number."""
         count = parse_integer(text)
         if count == 0:
             raise ValueError("at least 1")
@@ -231,7 +225,6 @@ class KernelType(TextType[str]):
     name = "name"
 
     def parse(self, text: str) -> str:
-        """The name."""
         return text
 
     def shell_complete(
@@ -266,7 +259,6 @@ class PercentType(NumberType):
         super().__init__(1, 100)
 
     def parse(self, text: str) -> int:
-        """The number."""
         return super().parse(text.strip().removesuffix("%"))
 
 

@@ -102,7 +102,6 @@ def seconds_needed(request: SearchRequest, per_s: float | None) -> tuple[float, 
 
 
 def plan_lines(request: SearchRequest, resources: Resources) -> list[str]:
-    """The plan for people."""
     options = request.options
     rows = [
         ("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)),

@@ -112,13 +112,13 @@ class TextResults:
         self.screen.write("\t".join(columns))
 
     def progress(self, event: JobProgress) -> None:
-        """The job moves on."""
+        pass
 
     def on_accused(self, event: WorkerAccused) -> None:
-        """A peer was found out."""
+        pass
 
     def on_ended(self, event: JobEnded) -> None:
-        """The last word."""
+        pass
 
 
 class JsonResults(TextResults):

@@ -34,7 +34,7 @@ BAR_COLUMNS = 32
 
 Row = tuple[str, ...]
 SPEED_KNOWN_NS = 10 * SECOND
-"""Earlier, kernels are still being compiled and peers are still joining, unless that much of a job is done."""
+"""Until then, or until `DONE_KNOWN` of the job is done, compiling and joining peers distort the rate."""
 DONE_KNOWN = 0.01
 
 PLAIN_EVERY_NS = 5 * SECOND
@@ -207,7 +207,6 @@ class LiveScreen(Screen):
         self._notes.append(line)
 
     def update(self, progress: JobProgress) -> None:
-        """Redraw."""
         per_s = self._speed.after(progress.elapsed_ns, progress.done)
         rows = [self._row(worker, progress.elapsed_ns) for worker in progress.workers]
         if self._over.is_set() or progress.elapsed_ns < QUIET_NS or self._writer.waiting:

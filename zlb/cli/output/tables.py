@@ -24,7 +24,6 @@ NOTHING = "-"
 
 
 def jobs_lines(lines: list[JobLine]) -> list[str]:
-    """A table."""
     now_ns = time.time_ns()
     rows = [
         (
