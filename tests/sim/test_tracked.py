@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -80,10 +81,7 @@ def results_are_dropped_on_a_hand_over(patch: pytest.MonkeyPatch) -> None:
 
 def nothing_is_adopted(patch: pytest.MonkeyPatch) -> None:
     """A coordinator that takes over leases at once, without hearing what workers have finished."""
-    config = coordinators_module._config
-    patch.setattr(
-        coordinators_module, "_config", lambda spec: coordinators_module.replace(config(spec), adopt_ns=0)
-    )
+    patch.setattr(coordinators_module, "replace", partial(coordinators_module.replace, adopt_ns=0))
 
 
 def stale_checkpoints_are_taken(patch: pytest.MonkeyPatch) -> None:
