@@ -32,7 +32,7 @@ def example(root: Path, containing: str) -> dict[str, Any]:
 
 
 def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    example(root, "from zlb.kernels.hashes.numba_functions import")
+    example(root, "def first_hit(")
     found = int(capsys.readouterr().out)
 
     def is_hit(n: int) -> bool:
