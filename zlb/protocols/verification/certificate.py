@@ -10,10 +10,13 @@ Nothing here knows about keys: the encoder is given a function that signs, and t
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+from msgspec import Meta, Struct
 
 from zlb.core import limits
 from zlb.core.config import Method
@@ -31,8 +34,6 @@ HIT_DIGEST_BYTES_MAX = 4 * limits.DIGEST_BYTES
 """Twice the longest hash in use: digests of other packages' kernels are theirs to choose."""
 TIME_NS_MAX = 253_402_300_800 * SECOND
 """The end of the year 9999, which has the last date that is written with four digits."""
-WORD_HEX_DIGITS = 8
-"""For the 32 bits of a pattern, as `--json` writes the version of a block header, too."""
 
 STATUSES = ("found", "complete", "exhausted", "timeout", "cancelled", "failed")
 """The status of jobs that have ended (docs/reference/json.md)."""
@@ -44,10 +45,11 @@ CHECKS = (
 
 _FIRST = b'{"certificate":'
 _CUT_OFF = "cut off: a certificate ends with the line of its signature"
-_NAME = re.compile(rf"[!-~]{{1,{limits.NODE_ID_BYTES_MAX}}}")
-_DECIMAL = re.compile(r"0|[1-9][0-9]{0,19}")
-_HEX = re.compile(r"(?:[0-9a-f]{2})*")
-_TIME = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{9}Z")
+
+_Name = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=limits.NODE_ID_BYTES_MAX)]
+_Decimal = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]*)\Z", max_length=20)]
+_Word = Annotated[str, Meta(pattern=r"^[0-9a-f]{8}\Z")]
+_HEX = r"^([0-9a-f]{2})*\Z"
 
 
 class CertificateError(ValueError):
@@ -81,8 +83,9 @@ class SignedCertificate(NamedTuple):
 
 def encode(certificate: Certificate, sign: Callable[[bytes], bytes]) -> bytes:
     """Return the certificate as signed text. `sign` gets all lines but the last."""
-    body = b"".join(_lines(certificate))
-    return body + _signature_line(sign(body))
+    rows = (_row_line(row, certificate) for row in certificate.rows)
+    body = b"".join([_header_line(certificate), *rows, *map(_hit_line, certificate.hits)])
+    return body + _line(_SignatureLine(sign(body).hex()))
 
 
 def decode(data: bytes) -> SignedCertificate:
@@ -101,8 +104,10 @@ def decode(data: bytes) -> SignedCertificate:
     for number, line in enumerate(lines, 1):
         try:
             read(line, is_last=number == len(lines))
-        except _Wrong as wrong:
+        except (_Wrong, msgspec.ValidationError) as wrong:
             raise CertificateError(f"line {number}: {wrong}") from None
+        except UnicodeError:  # msgspec met an escaped lone surrogate
+            raise CertificateError(f"line {number}: is not ASCII") from None
     return SignedCertificate(read.certificate(), data[: len(data) - len(lines[-1])], read.signature)
 
 
@@ -116,64 +121,75 @@ def time_text(unix_ns: int) -> str:
 # -- the lines, as they are written
 
 
-def _lines(certificate: Certificate) -> Iterator[bytes]:
-    yield _header_line(certificate)
-    for row in certificate.rows:
-        yield _row_line(row, certificate.job.kernel, certificate.started_unix_ns)
-    for hit in certificate.hits:
-        yield _hit_line(hit)
+class _HeaderLine(Struct):
+    certificate: int
+    job: _Name
+    kernel: _Name
+    params: Annotated[str, Meta(pattern=_HEX, max_length=2 * limits.PARAMS_BYTES_MAX)]
+    spans: Annotated[list[tuple[_Decimal, _Decimal]], Meta(min_length=1)]
+    rule: str
+    hits_wanted: _Decimal
+    status: str
+    verify: str
+    started: str
+    coordinator: _Name
+    key: Annotated[str, Meta(pattern=_HEX, min_length=2 * KEY_BYTES, max_length=2 * KEY_BYTES)]
+
+
+class _RowLine(Struct):
+    start: _Decimal
+    stop: _Decimal
+    peer: _Name
+    kernel: _Name
+    mask: _Word | None
+    value: _Word | None
+    shares: list[_Decimal]
+    time: str
+
+
+class _HitLine(Struct):
+    hit: _Decimal
+    digest: Annotated[str, Meta(pattern=_HEX, max_length=2 * HIT_DIGEST_BYTES_MAX)]
+
+
+class _SignatureLine(Struct):
+    signature: Annotated[str, Meta(pattern=rf"^[0-9a-f]{{{2 * SIGNATURE_BYTES}}}\Z")]
 
 
 def _header_line(certificate: Certificate) -> bytes:
     job = certificate.job
     return _line(
-        {
-            "certificate": VERSION,
-            "job": job.id,
-            "kernel": job.kernel,
-            "params": job.params.hex(),
-            "spans": [[str(start), str(stop)] for start, stop in job.spans],
-            "rule": job.rule.value,
-            "hits_wanted": str(job.hits_wanted),
-            "status": certificate.status,
-            "verify": certificate.verify,
-            "started": time_text(certificate.started_unix_ns),
-            "coordinator": certificate.coordinator,
-            "key": certificate.key.hex(),
-        }
+        _HeaderLine(
+            certificate=VERSION,
+            job=job.id,
+            kernel=job.kernel,
+            params=job.params.hex(),
+            spans=[(str(start), str(stop)) for start, stop in job.spans],
+            rule=job.rule.value,
+            hits_wanted=str(job.hits_wanted),
+            status=certificate.status,
+            verify=certificate.verify,
+            started=time_text(certificate.started_unix_ns),
+            coordinator=certificate.coordinator,
+            key=certificate.key.hex(),
+        )
     )
 
 
-def _row_line(row: Row, kernel: str, started_unix_ns: int) -> bytes:
-    mask, value = (None, None) if row.pattern is None else map(_word_text, row.pattern)
+def _row_line(row: Row, head: Certificate) -> bytes:
+    mask, value = (None, None) if row.pattern is None else (f"{word:08x}" for word in row.pattern)
+    shares, time = list(map(str, row.shares)), time_text(head.started_unix_ns + row.at_ns)
     return _line(
-        {
-            "start": str(row.start),
-            "stop": str(row.stop),
-            "peer": row.worker,
-            "kernel": kernel,
-            "mask": mask,
-            "value": value,
-            "shares": [str(n) for n in row.shares],
-            "time": time_text(started_unix_ns + row.at_ns),
-        }
+        _RowLine(str(row.start), str(row.stop), row.worker, head.job.kernel, mask, value, shares, time)
     )
 
 
 def _hit_line(hit: Hit) -> bytes:
-    return _line({"hit": str(hit.n), "digest": hit.digest.hex()})
+    return _line(_HitLine(str(hit.n), hit.digest.hex()))
 
 
-def _signature_line(signature: bytes) -> bytes:
-    return _line({"signature": signature.hex()})
-
-
-def _word_text(word: int) -> str:
-    return f"{word:0{WORD_HEX_DIGITS}x}"
-
-
-def _line(fields: dict[str, object]) -> bytes:
-    return json.dumps(fields, separators=(",", ":"), allow_nan=False).encode() + b"\n"
+def _line(line: Struct) -> bytes:
+    return json.dumps(msgspec.structs.asdict(line), separators=(",", ":")).encode() + b"\n"
 
 
 # -- the lines, as they are read
@@ -200,19 +216,19 @@ class _Reader:
         elif is_last:
             if "signature" not in fields:
                 raise _Wrong(_CUT_OFF)
-            self.signature = _bytes(fields, "signature", SIGNATURE_BYTES)
-            written = _signature_line(self.signature)
+            signed = msgspec.convert(fields, _SignatureLine)
+            self.signature, written = bytes.fromhex(signed.signature), _line(signed)
         elif "signature" in fields:
             raise _Wrong("more comes after the signature")
         elif "hit" in fields:
-            self._hits.append(_hit(fields))
+            hit = msgspec.convert(fields, _HitLine)
+            self._hits.append(Hit(_integer(hit.hit), bytes.fromhex(hit.digest)))
             written = _hit_line(self._hits[-1])
         elif self._hits:
             raise _Wrong("hits come last, before the signature")
         else:
-            started = self._head.started_unix_ns
-            self._rows.append(_row(fields, self._head.job.kernel, started))
-            written = _row_line(self._rows[-1], self._head.job.kernel, started)
+            self._rows.append(_row(msgspec.convert(fields, _RowLine), self._head))
+            written = _row_line(self._rows[-1], self._head)
         if written != line:
             raise _Wrong(
                 "is not written as certificates are: other fields, order, blanks or forms of numbers"
@@ -236,142 +252,53 @@ def _fields(line: bytes) -> dict[str, Any]:
 
 
 def _header(fields: dict[str, Any]) -> Certificate:
-    version = _get(fields, "certificate")
+    version = fields.get("certificate", VERSION)
     if version != VERSION:
         shown = str(version) if isinstance(version, int) and abs(version) < limits.INTEGERS_MAX else "?"
         advice = ": upgrade zlb on this machine" if isinstance(version, int) and version > VERSION else ""
         raise _Wrong(f"certificates of version {shown} are not known here, only of version {VERSION}{advice}")
-    params = _bytes(fields, "params")
-    if len(params) > limits.PARAMS_BYTES_MAX:
-        raise _Wrong(f"params take more than {limits.PARAMS_BYTES_MAX} bytes")
-    job = SearchJob(
-        id=JobId(_name(fields, "job")),
-        kernel=_name(fields, "kernel"),
-        params=params,
-        spans=_spans(fields),
-        rule=StopRule(_choice(fields, "rule", tuple(StopRule))),
-        hits_wanted=_integer(fields, "hits_wanted"),
-    )
-    return Certificate(
-        job=job,
-        status=_choice(fields, "status", STATUSES),
-        verify=_choice(fields, "verify", CHECKS),
-        hits=(),
-        rows=(),
-        started_unix_ns=_time(fields, "started"),
-        coordinator=NodeId(_name(fields, "coordinator")),
-        key=_bytes(fields, "key", KEY_BYTES),
-    )
-
-
-def _row(fields: dict[str, Any], kernel: str, started_unix_ns: int) -> Row:
-    start, stop = _integer(fields, "start"), _integer(fields, "stop")
-    if start >= stop:
-        raise _Wrong(f"the row ends, at {stop}, before it starts, at {start}")
-    if _name(fields, "kernel") != kernel:
-        raise _Wrong(f"kernel is not {kernel}, as the job's is")
-    at_ns = _time(fields, "time") - started_unix_ns
-    if at_ns < 0:
-        raise _Wrong("time is before the job began")
-    pattern = None
-    if _get(fields, "mask") is not None:
-        pattern = Pattern(_word(fields, "mask"), _word(fields, "value"))
-    shares = tuple(_decimal(text, "shares") for text in _list(fields, "shares"))
-    if shares and pattern is None:
-        raise _Wrong("shares without a mask and a value")
-    return Row(start, stop, NodeId(_name(fields, "peer")), pattern, shares, at_ns)
-
-
-def _hit(fields: dict[str, Any]) -> Hit:
-    digest = _bytes(fields, "digest")
-    if len(digest) > HIT_DIGEST_BYTES_MAX:
-        raise _Wrong(f"digest takes more than {HIT_DIGEST_BYTES_MAX} bytes")
-    return Hit(_integer(fields, "hit"), digest)
-
-
-def _spans(fields: dict[str, Any]) -> tuple[Span, ...]:
+    line = msgspec.convert(fields, _HeaderLine)
+    for key, choices in (("rule", tuple(StopRule)), ("status", STATUSES), ("verify", CHECKS)):
+        if fields[key] not in choices:
+            raise _Wrong(f"{key} is none of {', '.join(choices)}")
     spans: list[Span] = []
-    for pair in _list(fields, "spans"):
-        if not isinstance(pair, list) or len(pair) != 2:
-            raise _Wrong("spans are pairs of a start and a stop")
-        start, stop = (_decimal(text, "spans") for text in pair)
+    for pair in line.spans:
+        start, stop = map(_integer, pair)
         if start >= stop or (spans and start < spans[-1][1]):
             raise _Wrong("spans are not ascending")
         spans.append((start, stop))
-    if not spans:
-        raise _Wrong("spans are missing")
-    return tuple(spans)
+    params, rule = bytes.fromhex(line.params), StopRule(line.rule)
+    job = SearchJob(JobId(line.job), line.kernel, params, tuple(spans), rule, _integer(line.hits_wanted))
+    started, public_key = _time(line.started, "started"), bytes.fromhex(line.key)
+    return Certificate(job, line.status, line.verify, (), (), started, NodeId(line.coordinator), public_key)
 
 
-def _get(fields: dict[str, Any], key: str) -> object:
-    if key not in fields:
-        raise _Wrong(f"{key} is missing")
-    return fields[key]
+def _row(line: _RowLine, head: Certificate) -> Row:
+    start, stop = _integer(line.start), _integer(line.stop)
+    if start >= stop:
+        raise _Wrong(f"the row ends, at {stop}, before it starts, at {start}")
+    if line.kernel != head.job.kernel:
+        raise _Wrong(f"kernel is not {head.job.kernel}, as the job's is")
+    at_ns = _time(line.time, "time") - head.started_unix_ns
+    if at_ns < 0:
+        raise _Wrong("time is before the job began")
+    pattern = Pattern(int(line.mask, 16), int(line.value, 16)) if line.mask and line.value else None
+    if line.shares and pattern is None:
+        raise _Wrong("shares without a mask and a value")
+    return Row(start, stop, NodeId(line.peer), pattern, tuple(map(_integer, line.shares)), at_ns)
 
 
-def _text(fields: dict[str, Any], key: str) -> str:
-    value = _get(fields, key)
-    if not isinstance(value, str):
-        raise _Wrong(f"{key} is not text")
-    return value
+def _integer(text: str) -> int:
+    if (number := int(text)) > limits.INTEGERS_MAX:
+        raise _Wrong(f"{text} is larger than 2^64")
+    return number
 
 
-def _list(fields: dict[str, Any], key: str) -> list[Any]:
-    value = _get(fields, key)
-    if not isinstance(value, list):
-        raise _Wrong(f"{key} is not a list")
-    return value
-
-
-def _name(fields: dict[str, Any], key: str) -> str:
-    name = _text(fields, key)
-    if not _NAME.fullmatch(name):
-        raise _Wrong(f"{key} is not a valid name")
-    return name
-
-
-def _choice(fields: dict[str, Any], key: str, choices: tuple[str, ...]) -> str:
-    value = _text(fields, key)
-    if value not in choices:
-        raise _Wrong(f"{key} is none of {', '.join(choices)}")
-    return value
-
-
-def _integer(fields: dict[str, Any], key: str) -> int:
-    return _decimal(_get(fields, key), key)
-
-
-def _decimal(text: object, what: str) -> int:
-    if not isinstance(text, str) or not _DECIMAL.fullmatch(text) or int(text) > limits.INTEGERS_MAX:
-        raise _Wrong(f"{what}: integers are written as texts of digits, from 0 to 2^64")
-    return int(text)
-
-
-def _bytes(fields: dict[str, Any], key: str, length: int | None = None) -> bytes:
-    text = _text(fields, key)
-    if not _HEX.fullmatch(text):
-        raise _Wrong(f"{key} is not in hex digits, small ones, two a byte")
-    if length is not None and len(text) != 2 * length:
-        raise _Wrong(f"{key} has {2 * length} hex digits, not {len(text)}")
-    return bytes.fromhex(text)
-
-
-def _word(fields: dict[str, Any], key: str) -> int:
-    return int.from_bytes(_bytes(fields, key, WORD_HEX_DIGITS // 2), "big")
-
-
-def _time(fields: dict[str, Any], key: str) -> int:
-    text = _text(fields, key)
-    try:
-        if not _TIME.fullmatch(text):
-            raise ValueError(text)
-        second = datetime.fromisoformat(f"{text[:19]}+00:00")
-        ns = (second - _EPOCH).days * 86_400 * SECOND + (second - _EPOCH).seconds * SECOND + int(text[20:29])
-    except ValueError:
-        raise _Wrong(f"{key} is not a time like 2026-11-21T18:21:11.000000000Z") from None
-    if ns < 0:
-        raise _Wrong(f"{key} is before 1970")
-    return ns
-
-
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+def _time(text: str, key: str) -> int:
+    with suppress(ValueError):
+        ns = int(datetime.fromisoformat(f"{text[:19]}+00:00").timestamp()) * SECOND + int(text[20:29])
+        if ns < 0:
+            raise _Wrong(f"{key} is before 1970")
+        if time_text(ns) == text:
+            return ns
+    raise _Wrong(f"{key} is not a time like 2026-11-21T18:21:11.000000000Z")
