@@ -92,14 +92,19 @@ def find_leaks(before: dict[str, Figures], now: dict[str, Figures], jobs: int) -
     return leaks
 
 
+class Site(NamedTuple):
+    """Where a process runs: its environment, and the words that put it into a network namespace."""
+
+    environment: Mapping[str, str]
+    prefix: tuple[str, ...] = ()
+
+
 class Daemon:
     """A tracker or peer that is started again whenever it ends. `command` returns the words of each start."""
 
-    def __init__(
-        self, name: str, command: Callable[[], list[str]], environment: Mapping[str, str], logbook: Logbook
-    ) -> None:
+    def __init__(self, name: str, command: Callable[[], list[str]], site: Site, logbook: Logbook) -> None:
         self.name = name
-        self._command, self._environment, self._logbook = command, environment, logbook
+        self._command, self._site, self._logbook = command, site, logbook
         self._process: Process | None = None
         self._codes: set[int] = set()
         """The exit codes that are right now: none unless it was asked to end."""
@@ -160,7 +165,7 @@ class Daemon:
             log.write(f"--- {self._logbook.elapsed_s():.1f} s: {' '.join(words)}\n")
             log.flush()
             began = log.tell()
-            async with _running(words, self._environment, log, log) as self._process:
+            async with _running(words, self._site, log, log) as self._process:
                 self._codes, self._is_paused = set(), False
                 code = await self._process.wait()
             log.seek(began)
@@ -191,16 +196,16 @@ class Daemon:
 class Shell:
     """Runs zlb commands one after another, and logs what they print on stderr."""
 
-    def __init__(self, name: str, environment: Mapping[str, str], logbook: Logbook) -> None:
+    def __init__(self, name: str, site: Site, logbook: Logbook, module: str = "zlb.cli.main") -> None:
         self.name = name
-        self._environment, self._logbook = environment, logbook
+        self._site, self._logbook, self._module = site, logbook, module
 
     async def run(self, *words: str, kill_after_s: float | None = None) -> list[dict[str, Any]]:
         """Run `zlb WORDS` and return its JSON lines: all, or those until it was killed or found nobody to answer.
 
         Raises `Fault` for any other exit code than 0, and for signs of a bug.
         """
-        async with _running(["zlb.cli.main", *words], self._environment, PIPE, PIPE) as process:
+        async with _running([self._module, *words], self._site, PIPE, PIPE) as process:
             if kill_after_s is not None:
                 asyncio.get_running_loop().call_later(kill_after_s, _send_signal, process, signal.SIGKILL)
             out, err = (text.decode(errors="replace") for text in await process.communicate())
@@ -216,16 +221,16 @@ class Shell:
 
 @asynccontextmanager
 async def _running(
-    words: list[str], environment: Mapping[str, str], out: IO[str] | int, err: IO[str] | int
+    words: list[str], site: Site, out: IO[str] | int, err: IO[str] | int
 ) -> AsyncIterator[Process]:
     """Run `python -m WORDS` in a session of its own. Kill it if it still runs in the end."""
     # -P: the zlb of PYTHONPATH, as in this process, not that of the working directory
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", *words),
+        *(*site.prefix, sys.executable, "-P", "-m", *words),
         stdin=DEVNULL,
         stdout=out,
         stderr=err,
-        env=environment,
+        env=site.environment,
         start_new_session=True,
     )
     try:

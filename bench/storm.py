@@ -1,9 +1,10 @@
 """Does every job end with the exact answer while processes die? A storm over real trackers, peers and clients.
 
-Three trackers and four peers run on this machine. Users submit jobs to the trackers, or directly to peers. Meanwhile
+Three trackers and four peers each get a network namespace. Two peers and the users are behind NAT on slow links, and
+one of those peers loses its network for a minute. Where namespaces are not permitted, everything runs on loopback.
+Users submit searches to the trackers or directly to peers, and Python calls to the peers behind NAT. Meanwhile
 processes are killed, paused, stopped and started again: any of them, the leader, a coordinator, a client, all at once.
-Hosts are written as names and as addresses, mixed. After the first power cut one tracker and one peer are only paused,
-so that leaks have time to show.
+After the first power cut one tracker and one peer are only paused, so that leaks have time to show.
 
 Each job must bring exactly the known hits, test all of its range, and have a certificate that verifies. No process may
 end by itself, ignore SIGTERM, or print a traceback or a failed assertion. In the calm after the storm no process may
@@ -16,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import os
 import random
 import secrets
 import shutil
@@ -24,6 +24,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Coroutine
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -31,16 +32,20 @@ from typing import Any
 import click
 import common
 from daemons import Daemon, Fault, Figures, Logbook, Shell, find_leaks
-from rivals import free_ports
+from storm_networks import USER, HomeNetworks, Loopback
+
+from tests.support.internet import Internet, explain_unavailable
 
 SIZE, BITS = 1 << 24, 15
 """Integers whose hits are known beforehand, some 512. Each job searches a part of them."""
 HASHED = 1 << 19
 """The first integers, which `hashlib` searches as well, in half a second."""
-TRACKERS, PEERS = "abc", 4
+TRACKERS = "tracker-a", "tracker-b", "tracker-c"
+PEERS = "peer-0", "peer-1", "peer-2", "peer-3"
+FUNCTION_PEERS = PEERS[2:]
+OUTAGE_S = 60
 LANES = "tracker", "tracker", "peer"
 """Where each user submits jobs, one after another."""
-HOSTS = "localhost", "127.0.0.1"
 ACTS = {"kill": 30, "pause": 30, "stop": 14, "kill leader": 8, "kill coordinator": 14, "power cut": 4}
 """What happens to processes, and how many times in a hundred."""
 CALM_S = 20
@@ -56,19 +61,16 @@ Events = list[dict[str, Any]]
 class Storm:
     """The trackers and peers, and what happens to them."""
 
-    def __init__(self, seed: str, logbook: Logbook) -> None:
-        self.seed, self.logbook = seed, logbook
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
-        state = str(logbook.folder / "state")
-        self.environment = kept | {"ZLB_STATE_DIR": state, "PYTHONFAULTHANDLER": "1", "PYTHONUNBUFFERED": "1"}
-        names = [f"tracker-{name}" for name in TRACKERS] + [f"peer-{number}" for number in range(PEERS)]
-        self.ports = dict(zip(names, free_ports(len(names)), strict=True))
+    def __init__(self, seed: str, logbook: Logbook, network: Loopback | HomeNetworks) -> None:
+        self.seed, self.logbook, self.network = seed, logbook, network
+        self.user_site = network.sites[USER]
+        names = *TRACKERS, *PEERS
         self.daemons = {
-            name: Daemon(name, partial(self._command, name), self.environment, logbook) for name in names
+            name: Daemon(name, partial(self._command, name), network.sites[name], logbook) for name in names
         }
         self.spared = "tracker-a", "peer-0"
         self.is_raging = False
-        self._shell = Shell("asks", self.environment, logbook)
+        self._shell = Shell("asks", self.user_site, logbook)
         self._dice = {name: self.dice(name) for name in ("rage", "asks", *names)}
 
     def dice(self, name: str) -> random.Random:
@@ -76,11 +78,13 @@ class Storm:
         return random.Random(f"{self.seed} {name}")
 
     def options(self, kind: str, dice: random.Random) -> list[str]:
-        """Return `--tracker` or `--peer` options for all of that kind, the first under both of its hosts."""
-        first, *others = (port for name, port in self.ports.items() if name.startswith(kind))
-        places = [(host, first) for host in HOSTS] + [(dice.choice(HOSTS), port) for port in others]
-        dice.shuffle(places)
-        return [word for host, port in places for word in (f"--{kind}", f"tcp://{host}:{port}")]
+        """Return `--tracker` or `--peer` options for all of that kind, the first in all of its spellings."""
+        first, *others = (
+            spellings for name, spellings in self.network.endpoints.items() if name.startswith(kind)
+        )
+        endpoints = first + [dice.choice(spellings) for spellings in others]
+        dice.shuffle(endpoints)
+        return [word for endpoint in endpoints for word in (f"--{kind}", endpoint)]
 
     async def ask(self, *words: str) -> Events:
         """Return what `zlb WORDS --json` prints; nothing if no tracker answers."""
@@ -103,6 +107,18 @@ class Storm:
             else:
                 await self._strike(act, name, seconds)
         self.is_raging = False
+
+    async def cut_network(self, until_s: float) -> None:
+        """Take one peer offline for a minute, or for all of a shorter storm."""
+        if not isinstance(self.network, HomeNetworks):
+            return
+        name, left_s = self.dice("outage").choice(FUNCTION_PEERS), until_s - self.logbook.elapsed_s()
+        seconds = min(OUTAGE_S, left_s)
+        await asyncio.sleep((left_s - seconds) / 2)
+        self.logbook.counts["outage"] += 1
+        self.logbook.say(f"outage: {name}, for {seconds:.0f} s")
+        with self.network.machines[name].host.outage():
+            await asyncio.sleep(seconds)
 
     async def wait_until_healed(self) -> None:
         """Wait until a leader is linked with all trackers, all peers have joined, and no job is open."""
@@ -128,24 +144,26 @@ class Storm:
 
     def _command(self, name: str) -> list[str]:
         """Return the command line of that process, with other hosts each time."""
-        kind, port = name.partition("-")[0], self.ports[name]
-        if kind == "tracker":
-            cluster = ",".join(f"{one}=tcp://127.0.0.1:{self.ports[f'tracker-{one}']}" for one in TRACKERS)
-            where = "--listen", f"tcp://127.0.0.1:{port}", "--cluster", cluster
+        endpoints = self.network.endpoints
+        if name in TRACKERS:
+            cluster = ",".join(f"{tracker}={endpoints[tracker][0]}" for tracker in TRACKERS)
+            where = "--listen", endpoints[name][0], "--cluster", cluster
             return ["zlb.cli.commands.tracker", "-v", "--data", str(self.logbook.folder / name), *where]
         dice = self._dice[name]
-        lent = "--slots", "1", "--max-cpu", "30", "--nice", "0"  # so that jobs take as long on any host
-        listen = "--listen", f"tcp://{dice.choice(HOSTS)}:{port}"
+        # A CPU limit makes jobs take as long on any host, but rules out functions.
+        share = self.network.function_options if name in FUNCTION_PEERS else ("--max-cpu", "30")
+        lent = "--slots", "1", "--nice", "0", *share
+        listen = "--listen", dice.choice(endpoints[name])
         return ["zlb.cli.commands.peer", "-v", *lent, *listen, *self.options("tracker", dice)]
 
     async def _strike(self, act: str, name: str, seconds: float) -> None:
         """Do `act` to the process, or to the leader or coordinator it names, for `seconds`. Only pause those spared."""
         if act == "kill leader":
-            leaders = [f"tracker-{status['leader']}" for status in await self.ask("tracker", "status")]
+            leaders = [status["leader"] for status in await self.ask("tracker", "status")]
             name = next((one for one in leaders if one in self.daemons), "")
         elif act == "kill coordinator":
             ports = [peer["endpoint"].rpartition(":")[2] for peer in await self.ask("peers") if peer["jobs"]]
-            busy = [one for one, port in self.ports.items() if str(port) in ports]
+            busy = [peer for peer in PEERS if self.network.endpoints[peer][0].rpartition(":")[2] in ports]
             name = busy[-1] if busy else ""  # the first peer is spared
         if not name or not self.daemons[name].is_up():
             return
@@ -176,7 +194,7 @@ class User:
         self.name = name
         self._kind, self._storm, self._hits = kind, storm, hits
         self._dice = storm.dice(name)
-        self._shell = Shell(name, storm.environment, storm.logbook)
+        self._shell = Shell(name, storm.user_site, storm.logbook)
 
     async def submit_jobs(self, until_s: float) -> None:
         """Submit one job after another until `until_s` after the start."""
@@ -233,6 +251,27 @@ class User:
             raise Fault(f"{self.name}: [{start}, {stop}): {hits}; {untested} integers untested; {done}")
 
 
+async def run_calls(storm: Storm, until_s: float) -> None:
+    """Run a Python program again and again, until it has succeeded after `until_s`."""
+    logbook, dice = storm.logbook, storm.dice("calls")
+    shell = Shell("calls", storm.user_site, logbook, module="storm_calls")
+    while True:
+        began, events = logbook.elapsed_s(), Events()
+        try:
+            async with asyncio.timeout(STUCK_S):
+                while not is_done(events):
+                    events = await shell.run(str(dice.random()), *storm.options("tracker", dice)[1::2])
+        except TimeoutError:
+            logbook.add_fault(Fault(f"calls: no end after {STUCK_S} s"))
+        except Fault as fault:
+            logbook.add_fault(fault)
+        else:
+            logbook.counts["exact Python programs"] += 1
+            logbook.say(f"calls: exact, {logbook.elapsed_s() - began:.1f} s")
+        if logbook.elapsed_s() >= until_s:
+            return
+
+
 def is_done(events: Events) -> bool:
     """Has the job ended?"""
     return bool(events) and events[-1]["event"] == "done"
@@ -241,13 +280,13 @@ def is_done(events: Events) -> bool:
 def is_healthy(status: dict[str, Any]) -> bool:
     """Are all trackers linked and all peers enrolled, and has every job ended?"""
     all_linked = status["leader"] and all(member["linked"] for member in status["members"])
-    return bool(all_linked) and status["peers"] == PEERS and status["open_jobs"] == 0
+    return bool(all_linked) and status["peers"] == len(PEERS) and status["open_jobs"] == 0
 
 
 async def find_hits(storm: Storm) -> dict[int, str]:
     """Search the whole range in one process, and check the hits with `hashlib`."""
     words = "-r", f"0:{SIZE}", "-d", str(BITS), "--all", "--json", "--local", "1"
-    events = await Shell("reference", storm.environment, storm.logbook).run("submit", *words)
+    events = await Shell("reference", storm.user_site, storm.logbook).run("submit", *words)
     hits = {int(event["n"]): event["digest"] for event in events if event["event"] == "hit"}
     wrong = [n for n, digest in hits.items() if digest != digest_of(n) or not is_hit(digest)]
     if wrong or {n for n in hits if n < HASHED} != {n for n in range(HASHED) if is_hit(digest_of(n))}:
@@ -265,21 +304,26 @@ def is_hit(digest: str) -> bool:
     return int(digest[-16:], 16) % (1 << BITS) == 0
 
 
-async def run_storm(seed: str, seconds: float, logbook: Logbook) -> None:
+async def run_storm(storm: Storm, seconds: float) -> None:
     """Run calm, storm and calm. Whatever goes wrong is in the logbook."""
-    storm = Storm(seed, logbook)
+    logbook = storm.logbook
     hits = await find_hits(storm)
     users = [User(f"user-{number}", kind, storm, hits) for number, kind in enumerate(LANES)]
     async with asyncio.TaskGroup() as group:
         keepers = [group.create_task(daemon.keep_running()) for daemon in storm.daemons.values()]
         await storm.wait_until_healed()
         logbook.say("the grid is up")
-        await asyncio.gather(*(user.submit_job(0, SIZE // 2) for user in users))
+        await asyncio.gather(run_calls(storm, 0), *(user.submit_job(0, SIZE // 2) for user in users))
         await storm.wait_until_healed()
         before = storm.figures()
         until_s = max(seconds - CALM_S, logbook.elapsed_s() + seconds / 2)
         logbook.say(f"the storm begins, until {until_s:.0f} s")
-        await asyncio.gather(storm.rage(until_s), *(user.submit_jobs(until_s) for user in users))
+        await asyncio.gather(
+            storm.rage(until_s),
+            storm.cut_network(until_s),
+            run_calls(storm, until_s),
+            *(user.submit_jobs(until_s) for user in users),
+        )
         logbook.say("the storm is over")
         await storm.wait_until_healed()
         logbook.say("the grid has healed")
@@ -310,7 +354,8 @@ def print_summary(logbook: Logbook, before: dict[str, Figures], now: dict[str, F
 @click.option("--seconds", default=120.0, help="For all of it, the calm before and after included.")
 @click.option("--seed", default=lambda: secrets.token_hex(3), show_default="another one each time")
 @click.option("--keep", type=click.Path(path_type=Path), help="Keep all logs, in a new folder there.")
-def main(seconds: float, seed: str, keep: Path | None) -> None:
+@click.option("--loopback", is_flag=True, help="Use no network namespaces.")
+def main(seconds: float, seed: str, keep: Path | None, loopback: bool) -> None:
     if keep:
         keep.mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"storm-{seed}-", dir=keep and keep.resolve()))
@@ -318,7 +363,16 @@ def main(seconds: float, seed: str, keep: Path | None) -> None:
     logbook.say(f"seed {seed}, logs in {folder}")
     code = 0
     try:
-        asyncio.run(run_until_interrupted(run_storm(seed, seconds, logbook)))
+        with ExitStack() as stack:
+            if why := "--loopback" if loopback else explain_unavailable():
+                logbook.say(f"running on loopback: {why}")
+            names = *TRACKERS, *PEERS
+            network = (
+                Loopback(names, folder)
+                if why
+                else HomeNetworks(names, folder, stack.enter_context(Internet()))
+            )
+            asyncio.run(run_until_interrupted(run_storm(Storm(seed, logbook, network), seconds)))
     except asyncio.CancelledError:
         logbook.say("interrupted")
         code = 130

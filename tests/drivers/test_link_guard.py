@@ -17,7 +17,7 @@ from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.core.message import Message
 from zlb.drivers import link_guard
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus import ABOUT_LANES, Bus
 from zlb.drivers.curve import CurveKey, new_curve_key
 from zlb.drivers.link_guard import Keys
 from zlb.membership import keyed_call
@@ -187,7 +187,7 @@ def test_no_message_gets_through_that_the_role_may_not_say(
         for _ in range(2):
             for message in forbidden.values():
                 dialler.send(to, message)
-        left = 2 * len(forbidden)
+        left = 2 * len(forbidden.keys() - ABOUT_LANES)  # Those are dropped without an answer.
         while left:
             hear(ErrorReply, dialler, listener)
             left -= 1

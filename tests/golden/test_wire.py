@@ -37,6 +37,7 @@ from zlb.wire import membership_messages as g
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as raft
 from zlb.wire import tracker_messages as t
+from zlb.wire import transport_messages as transport
 from zlb.wire.capabilities import Software
 from zlb.wire.codec import KEYED_VERSION, KINDS, SIGNATURE, VERSION, decode, encode, encode_keyed
 
@@ -201,6 +202,14 @@ SAMPLES: list[Message] = [
     calls.DataAsk(b"\x02" * 32),
     calls.DataHeld(b"\x02" * 32, (0, 2)),
     calls.DataHeld(b"\x02" * 32, (), b"\x03" * 64, ("p-1",)),
+    m.Hello("p1", 1, "tcp://127.0.0.1:7001", "", "", accepts_circuits=True, wants_circuits=True),
+    m.Welcome("p2", 2, "", "", "", (), relayed=(f"relay://{'A' * 43}@p2/p3",)),
+    m.TaskReport("j", 1, 2, (Lease(3, True, (Span(0, 9),), (), 5, "", subworkers=(m.SubworkerInterval(2, 4, "p3"),)),)),
+    transport.Fragment(7, 65, 7, 20_000, 0, b"head", b"data"),
+    transport.FragmentAck(7, True),
+    transport.CircuitOpen(9, "p3"),
+    transport.CircuitData(9, 64, b"data"),
+    transport.CircuitAck(9, 68),
 ]  # fmt: skip
 
 
@@ -259,8 +268,8 @@ def test_the_table_of_roles_has_every_kind() -> None:
 
 
 SHORTER = {
-    m.Hello: "cluster, history, software, founders",
-    m.Welcome: "cluster, history, software, founders",
+    m.Hello: "cluster, history, software, founders, accepts_circuits, wants_circuits",
+    m.Welcome: "cluster, history, software, founders, relayed",
     m.JobAdvert: "epoch, priority, ancestors",
     m.TaskRequest: "epoch, slots, rtt_ns",
     m.TaskReport: "epoch",

@@ -133,7 +133,13 @@ def test_in_a_chain_everybody_works_and_nothing_is_searched_twice(length: int) -
     assert (ended.status, ended.hits, ended.done) == ("complete", 2, room.size)
     assert room.hashed == ended.tested == room.size and not ended.recomputed
     assert all(room.peer(i).worker.tested > 0 for i in range(length))
-    assert [view.node for view in ended.workers] == ["p0"], "it is one fast worker to the submitter"
+    hashed = {
+        name: machine.cpu.count_hashed(room.world.now)
+        for name, machine in room.world.machines.items()
+        if name != S
+    }
+    assert {view.node: view.credit for view in ended.workers} == hashed
+    assert {view.node: view.tested for view in ended.workers} == hashed
 
 
 def test_a_tree_is_nearly_as_fast_as_if_all_were_reached() -> None:

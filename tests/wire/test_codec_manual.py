@@ -70,7 +70,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
 @pytest.mark.parametrize(
     ("inner", "fields"),
     [
-        (LeaseReport, "[lease, ended, done, hits, busy_ns, error, samples, returned]"),
+        (LeaseReport, "[lease, ended, done, hits, busy_ns, error, samples, returned, subworkers]"),
         (JobSpec, "[kernel, params, hits_max]"),
         (LeaseGrant, "[start, count, lease, patterns]"),
         (WirePattern, "[mask, value]"),

@@ -137,8 +137,13 @@ class PeerRunner:
 
     def _wait_for_peer(self, patience_s: float) -> None:
         deadline = time.monotonic() + patience_s
+        relayed_by = deadline + 2 * CONNECT_S
         with self._answered:
             while not self._slots:
+                if self._node.neighbours.awaits_relayed and time.monotonic() < relayed_by:
+                    self._answered.wait(REFUSED_S)
+                    deadline = max(deadline, time.monotonic() + REFUSED_S)
+                    continue
                 left = deadline - time.monotonic()
                 if left <= 0 or self._thread.failure is not None:
                     break

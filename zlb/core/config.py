@@ -43,11 +43,13 @@ class NeighboursConfig(Struct, frozen=True):
     """Endpoints that are dialled because neighbours mentioned them. More: more of the grid is reached directly."""
     is_quiet: bool = False
     """Whether neighbours may have nothing to say for long: then HELLO is repeated several times within a silence."""
+    uses_relays: bool = False
+    """Whether to link through relays with all peers that cannot be dialled directly."""
 
 
 QUIET_LINKS = NeighboursConfig(is_quiet=True)
 """Send HELLO more often: nodes that only ask questions may be silent for long."""
-WIDE_LINKS = NeighboursConfig(is_quiet=True, explored_max=PEERS_KNOWN_MAX)
+WIDE_LINKS = NeighboursConfig(is_quiet=True, explored_max=PEERS_KNOWN_MAX, uses_relays=True)
 """For nodes that list all peers of a grid, or give each of them work themselves."""
 
 

@@ -8,7 +8,7 @@ import re
 from functools import lru_cache
 from typing import NamedTuple
 
-from zlb.core.ids import Endpoint
+from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ENDPOINT_BYTES_MAX
 
 KEY_BYTES = 32
@@ -19,6 +19,15 @@ _TCP = re.compile(
 )
 
 _ADDRESS = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.%\w]+)\]|(?P<host>[\w.*-]+)):(?P<port>[0-9]{1,5})")
+_RELAYED = re.compile(r"relay://([A-Za-z0-9_-]{43})@([!-.0-~]{1,64})/([!-.0-~]{1,64})")
+
+
+class Relayed(NamedTuple):
+    """`relay://KEY@RELAY/TARGET`: the node `target`, which owns `key`, through our neighbour `relay`."""
+
+    key: bytes
+    relay: NodeId
+    target: NodeId
 
 
 class Parts(NamedTuple):
@@ -63,6 +72,23 @@ def read(text: str) -> Endpoint:
     return Endpoint(text)
 
 
+def is_relayed(endpoint: str) -> bool:
+    """Return whether it is a valid relayed endpoint. Nodes learn these from relays; `parse` refuses them."""
+    return _RELAYED.fullmatch(endpoint) is not None
+
+
+def join_relayed(parts: Relayed) -> Endpoint:
+    key = base64.urlsafe_b64encode(parts.key).decode().rstrip("=")
+    return Endpoint(f"relay://{key}@{parts.relay}/{parts.target}")
+
+
+def split_relayed(endpoint: str) -> Relayed:
+    found = _RELAYED.fullmatch(endpoint)
+    if found is None:
+        raise ValueError(f"{endpoint!r} is not relay://KEY@RELAY/TARGET")
+    return Relayed(base64.urlsafe_b64decode(found[1] + "="), NodeId(found[2]), NodeId(found[3]))
+
+
 def split(text: str) -> list[str]:
     """Return the endpoints in the value of a variable such as ZLB_PEERS, separated by blanks or commas."""
     return [one for one in re.split(r"[\s,]+", text) if one]
@@ -77,6 +103,8 @@ def with_key(endpoint: str, key: bytes) -> Endpoint:
 
 def shown(endpoint: str) -> str:
     """Return the endpoint without its key, for people."""
+    if is_relayed(endpoint):
+        return f"via {split_relayed(endpoint).relay.partition('.')[0]}"
     return with_key(endpoint, b"") if endpoint.startswith("tcp://") else endpoint
 
 

@@ -320,6 +320,51 @@ STATE_LAST_NS = 2 * SECOND
 """How long a process waits at its end for its state to be saved. That takes milliseconds, unless another process is
 suspended while it holds the lock."""
 
+# The bulk lane.
+BULK_BYTES_MIN = 8 * 1024
+"""Larger messages take the bulk lane. A smaller one blocks a link of 256 kbit/s for at most a quarter of a second."""
+BULK_DATA_BYTES_MAX = MESSAGE_BYTES_MAX
+"""The data frame of one message. Protocols cut larger buffers into pieces, at which a broken transfer resumes."""
+BULK_WINDOW_BYTES_MIN = 2 * 1024
+"""Sixteen such windows on one uplink of 256 kbit/s queue for a second."""
+BULK_WINDOW_BYTES_FIRST = 16 * 1024
+"""The window before anything is measured, about that of TCP."""
+BULK_WINDOW_BYTES_MAX = 32 << 20
+"""Fills 2.5 Gbit/s at a round trip of 100 ms."""
+BULK_QUEUE_NS = 100 * MS
+"""The queueing delay that a window aims at. Much less cannot be told from scheduling jitter."""
+BULK_QUEUE_BYTES_MAX = 256 << 20
+"""Messages that wait for one connection; more are lost. Most are views of buffers that the sender holds anyway."""
+BULK_STREAMS_MAX = 4
+"""Kinds of messages that one connection interleaves. The receiver holds an incomplete message of each."""
+BULK_PARTIAL_BYTES_MAX = 256 << 20
+"""Incomplete messages of all connections together."""
+BULK_PROGRESS_NS = 100 * MS
+"""How often a node hears that a transfer is moving: half of the shortest retry timer."""
+BULK_STALL_NS = 2 * SECOND
+"""Protocols wait this long after the last progress before they retry: TCP needs about a second to recover from loss."""
+BULK_PROBE_NS = SECOND
+"""A sender that has had no acknowledgement for this long asks for one."""
+BULK_IDLE_NS = 60 * SECOND
+"""A lane is freed after this silence. TCP has given up by then."""
+
+# Relays.
+CIRCUIT_WINDOW_BYTES = 8 << 20
+"""Unacknowledged bytes in one direction of a circuit: 80 MB/s at a round trip of 100 ms."""
+CIRCUITS_MAX = 256
+"""Circuits that end at one node. Each takes up to four descriptors."""
+RELAYED_DIALLED_MAX = 224
+"""Relayed endpoints that a node dials. With `PEERS_KNOWN_MAX` direct ones, they stay below `SOCKETS_MAX`."""
+RELAY_CIRCUITS_MAX = 1_024
+RELAY_BYTES_MAX = 256 << 20
+"""Circuits through one relay, and their unacknowledged bytes together."""
+CIRCUIT_IDLE_NS = 60 * SECOND
+"""A live link carries a HELLO every few seconds, so a circuit that is silent for this long has been abandoned."""
+SUBWORKERS_CREDITED_MAX = 4_096
+"""Subworkers that one coordinator credits by name. The work of further ones counts for the peer that reported it."""
+SUBWORKER_SPANS_MAX = 1_024
+"""Intervals that one report attributes to subworkers: at most 90 KB."""
+
 # The driver.
 DRAIN_MAX = 1_000
 DRAIN_BYTES_MAX = 8 << 20

@@ -2,7 +2,8 @@
 
 Messages flow both ways over a link. Which connection belongs to which node, and which are closed, the node decides
 (`link`, `hang_up`). Nothing here blocks: what cannot be sent is a lost message, counted. What strangers
-send is decoded or counted, never raised. See docs/protocol.md, "Links".
+send is decoded or counted, never raised. Large messages take the bulk lane (`wire.bulk_lane`), and `relay://`
+endpoints a tunnel (`drivers.tunnels`). See docs/protocol.md, "Links".
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import logging
 import socket as posix
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 
@@ -26,12 +27,22 @@ from zlb.core.routes import Routes
 from zlb.core.timers import NEVER
 from zlb.drivers.dns import Resolver, resolve_now
 from zlb.drivers.frames import DONTWAIT, send_message, take_content, view_frame
-from zlb.drivers.link_guard import Guard, Keys, Route, Socket, find_key
+from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
+from zlb.drivers.tcp_buffers import choose_buffer_bytes
+from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
+from zlb.wire.bulk_lane import BulkLanes, Reassembled
 from zlb.wire.capabilities import FIRST_RELEASE
-from zlb.wire.file_messages import FileReply
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, JobAdvert, LoadUpdate, Welcome
+from zlb.wire.transport_messages import (
+    CircuitAck,
+    CircuitData,
+    CircuitMessage,
+    CircuitOpen,
+    Fragment,
+    FragmentAck,
+)
 
 RECONNECT_MS = 100
 RECONNECT_MS_MAX = 2_000
@@ -50,10 +61,15 @@ GREETINGS = frozenset((Hello, Welcome))
 ABOUT_KEYS = frozenset((Credential, JoinRequest, JoinReply, ReachRequest, ReachReply, Revoked))
 """Messages that the bus handles itself."""
 ABOUT_CONNECTIONS = GREETINGS | ABOUT_KEYS
+ABOUT_LANES = frozenset((Fragment, FragmentAck))
+NOT_FOR_NODES = ABOUT_KEYS | ABOUT_LANES | {CircuitOpen, CircuitData, CircuitAck}
+NEED_PREPARING = GREETINGS | {Goodbye}
 SAMPLED = 16
 """The source of one of this many messages is counted, to tell a flood from many senders."""
 IN = "from "
 """The prefix of names of connections that were made to us. The routing id of the ROUTER follows."""
+TUNNELLED = "relayed "
+"""The same for connections through a relay."""
 
 Arrival = tuple[Address, Message]
 
@@ -103,10 +119,26 @@ class Bus:
         self._guard = Guard(keys, context) if keys is not None else None
         if self._guard is not None:
             self.poller.register(self._guard.socket, zmq.POLLIN)
-        self._router = self._xpub = None
+        self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced)
+        self._tunnels = Tunnels(me, self.poller, self.send, self._listen_for_tunnels)
+        self._accepts_circuits = False
+        """Whether our node has offered that in a HELLO."""
+        self._tunnel_router: Socket | None = None
+        """Apart from `_router`, which may be a loopback listener that trusts everyone."""
+        self._greeting: tuple[Route, Hello] | None = None
+        """The HELLO that the node is answering."""
+        self._router: Socket | None = None
+        self._xpub: Socket | None = None
         self._sub = self._socket(zmq.SUB)
         for kind in (LoadUpdate, JobAdvert):
             self._sub.subscribe(codec.topic(kind))
+        self.listen, self.publish_endpoint = self._bind_all(listen, publish)
+        if self._insecure and listen is not None:
+            _warn_insecure()
+
+    def _bind_all(
+        self, listen: Endpoint | None, publish: Endpoint | None
+    ) -> tuple[Endpoint | None, Endpoint | None]:
         try:
             if listen is not None:
                 self._router = self._socket(zmq.ROUTER)
@@ -122,32 +154,33 @@ class Bus:
         except ZlbError:
             self.close()
             raise
-        self.listen, self.publish_endpoint = listen, publish
-        if self._insecure and listen is not None:
-            _warn_insecure()
+        return listen, publish
 
     # -- sending
 
     def send(self, to: Address, message: Message) -> None:
         """Send to a linked node, to one that is not linked yet, or to an endpoint, which is dialled first if needed."""
         route = self._to.get(to) or self._find_route(to)
-        content: codec.Frame = b""
-        if type(message) is FileReply:
-            message, content = codec.detach_content(message)
         if route is None:
             self.counts["lost"] += 1
-        elif self._guard is None or not self._guard.is_keyed(route):
-            self._send_frame(route, codec.encode(message), content)
+            return
+        content: codec.Frame = b""
+        if type(message) in codec.WITH_DATA:
+            message, content = codec.detach_content(message)
+        elif type(message) in NEED_PREPARING:
+            message = self._prepare(route, message)
+        if self._guard is None or not self._guard.is_keyed(route):
+            self._send_frame(route, message, codec.encode(message), content)
         else:
             is_introduced = to in self._to and type(message) not in GREETINGS
             if not is_introduced and self._guard.keys.rules.certificate is not None:
                 credential = Credential(self._guard.keys.rules.certificate)
-                self._send_frame(route, codec.encode_keyed(credential))
-            self._send_frame(route, codec.encode_keyed(message), content)
+                self._transmit(route, codec.encode_keyed(credential))
+            self._send_frame(route, message, codec.encode_keyed(message), content)
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
-        frames: dict[Callable[[Message], codec.Frame], zmq.Frame] = {}
+        frames: dict[Callable[[Message], codec.Frame], tuple[codec.Frame, zmq.Frame]] = {}
         for node in to:
             route = self._to.get(node)
             if route is None:
@@ -155,8 +188,13 @@ class Bus:
                 continue
             encode = codec.encode_keyed if self._guard and self._guard.is_keyed(route) else codec.encode
             if encode not in frames:
-                frames[encode] = zmq.Frame(encode(message))
-            self._send_frame(route, frames[encode])
+                frame = encode(message)
+                frames[encode] = frame, zmq.Frame(frame)
+            frame, shared = frames[encode]
+            if self._lanes.takes(route, frame, b""):
+                self._send_frame(route, message, frame)
+            else:
+                self._transmit(route, shared)
 
     def publish(self, message: Advert) -> None:
         """Send to all subscribers. If nobody can subscribe to us, send to all linked nodes instead.
@@ -172,6 +210,34 @@ class Bus:
             self.sent += 1
         else:
             self.multicast([node for node in self._to if node not in keyed], message)
+
+    def _prepare(self, route: Route, message: Message) -> Message:
+        """Act on a message that begins or ends a link, and return it as it is to be sent."""
+        if isinstance(message, Goodbye):
+            self._lanes.flush(time.monotonic_ns(), route)
+        elif isinstance(message, Hello):
+            self._accepts_circuits |= message.accepts_circuits
+        elif (
+            self._greeting is not None and self._greeting[0] == route and (key := self._find_relay_key(route))
+        ):
+            hello = self._greeting[1]
+            if hello.accepts_circuits:
+                self._tunnels.relay.add_target(self._nodes[route], key)
+            if hello.wants_circuits:
+                return msgspec.structs.replace(message, relayed=self._tunnels.relay.mention_targets())
+        return message
+
+    def _find_relay_key(self, route: Route) -> bytes:
+        """Return the key at the other end of a link that may carry circuits: a direct one with a member. Else empty."""
+        if self._guard is None or route not in self._nodes or self._is_tunnel(route):
+            return b""
+        linked = self._guard.linked.get(self._nodes[route])
+        return linked.key if linked is not None and CircuitOpen in linked.allowed else b""
+
+    def _is_tunnel(self, route: Route) -> bool:
+        if isinstance(route, bytes | Tunnelled):
+            return isinstance(route, Tunnelled)
+        return endpoints.is_relayed(self._dialled[route])
 
     # -- links
 
@@ -193,6 +259,9 @@ class Bus:
         dealer = self._dealers.pop(Endpoint(who), None)
         if dealer is not None:
             self._routes.close(dealer)
+            self._lanes.forget(dealer)
+            if endpoints.is_relayed(who):
+                self._tunnels.close_entrance(endpoints.split_relayed(who))
             del self._dialled[dealer]
             if self._resting.pop(dealer, None) is None:
                 self.poller.unregister(dealer)
@@ -200,8 +269,10 @@ class Bus:
             if self._guard is not None:
                 self._guard.forget(dealer)
             dealer.close(LINGER_MS)
+        self._tunnels.on_lost(NodeId(who))
         for route in self._routes.forget(who):
-            if not isinstance(route, bytes):
+            self._lanes.forget(route)
+            if not isinstance(route, bytes | Tunnelled):
                 self.hang_up(self._dialled[route])
         if self._guard is not None:
             self._guard.forget(NodeId(who))
@@ -211,6 +282,12 @@ class Bus:
 
     def close(self) -> None:
         """Close all sockets. Messages in their queues may still be sent for `LINGER_MS`."""
+        for socket in (self._tunnel_router, *filter(self._is_tunnel, self._dealers.values())):
+            if socket is not None:
+                socket.close(LINGER_MS)
+        self._tunnels.close(LINGER_MS / 1000)
+        for route in list(self._lanes.backlogged):
+            self._lanes.flush(time.monotonic_ns(), route)
         for socket in (self._router, self._xpub, self._sub, *self._dealers.values()):
             if socket is not None:
                 socket.close(LINGER_MS)
@@ -220,17 +297,22 @@ class Bus:
 
     # -- receiving
 
-    def receive(self, socket: Socket) -> Iterator[Arrival]:
+    def receive(self, socket: Socket | int) -> Iterator[Arrival]:
         """Yield the messages of a readable socket, up to a bound. Invalid ones are counted and left out.
 
         The source is the node that was linked with that connection, else the connection. That of a HELLO or WELCOME is
         always the connection: it says anew who is there.
         """
+        if isinstance(socket, int):
+            self._tunnels.on_ready(time.monotonic_ns(), socket)
+            return
         if self._guard is not None and socket is self._guard.socket:
             self._guard.answer()
             return
-        routed, nodes = socket is self._router, self._nodes
-        began_ns, size, samples = time.monotonic_ns(), 0, []
+        is_tunnel = socket is self._tunnel_router
+        routed = is_tunnel or socket is self._router
+        began_ns, size, paced, samples = time.monotonic_ns(), 0, 0, []
+        route: Route = socket
         most, most_bytes = limits.DRAIN_MAX, limits.DRAIN_BYTES_MAX
         if socket in self._busy_ns:  # it was flooded
             most, most_bytes = limits.FLOOD_DRAIN_MAX, limits.FLOOD_BYTES_MAX
@@ -238,7 +320,8 @@ class Bus:
             if size > most_bytes:
                 break
             try:
-                routing_id = socket.recv(DONTWAIT) if routed else None
+                if routed:
+                    route = Tunnelled(socket.recv(DONTWAIT)) if is_tunnel else socket.recv(DONTWAIT)
                 part = socket.recv(DONTWAIT, copy=False)  # a frame knows, for nothing, whether more follow
             except zmq.ZMQError as error:
                 if error.errno not in (zmq.EAGAIN, zmq.ENOTSOCK):  # closed by what an earlier message led to
@@ -250,37 +333,86 @@ class Bus:
             frame = view_frame(part)
             size += len(frame)
             if not count % SAMPLED:
-                samples.append(routing_id)
+                samples.append(route)
             if socket is self._xpub:
                 self._on_subscription(part.bytes)
                 continue
             try:
                 content = take_content(socket) if part.more else b""
-                message = codec.decode(frame)
-                if content:
-                    message = codec.attach_content(message, content)
-                    size += len(content)
-                src: Address | None = nodes.get(routing_id or socket)
-                if src is None or type(message) in ABOUT_CONNECTIONS:
-                    src, message = self._identify(socket, routing_id, part, message)
-                    if type(message) in ABOUT_KEYS:
-                        yield from self._on_keys(routing_id or socket, message)
-                        continue
-                elif self._guard is not None:
-                    self._guard.check(NodeId(src), message, len(frame))
+                size += len(content)
+                src, message = self._admit(route, part, frame, content)
+                if type(message) in NOT_FOR_NODES:
+                    paced += yield from self._on_own(route, part, src, message)
+                    continue
             except RemoteProtocolError as error:
-                self._refuse(socket, routing_id, frame, error)
+                self._refuse(route, frame, error)
                 continue
             self.received += 1
             yield src, message
-        self._limit_flood(socket, began_ns, samples)
+        if 2 * paced > size:  # a transfer, not a flood
+            self._busy_ns.pop(socket, None)
+        else:
+            self._limit_flood(socket, began_ns, samples)
+
+    def _admit(self, route: Route, part: zmq.Frame, frame: codec.Frame, content: codec.Frame) -> Arrival:
+        """Decode a message and find its source. Raises `RemoteProtocolError` if it is invalid or not allowed."""
+        message = codec.decode(frame)
+        if content:
+            message = codec.attach_content(message, content)
+        src = self._nodes.get(route)
+        if src is None or type(message) in ABOUT_CONNECTIONS:
+            return self._identify(route, part, message)
+        if self._guard is not None:
+            self._guard.check(src, message, len(frame))
+        return src, message
+
+    def _on_own(
+        self, route: Route, part: zmq.Frame, src: Address, message: Message
+    ) -> Generator[Arrival, None, int]:
+        """Handle a message for the bus itself. Return how many of its bytes were data, which needs no decoding."""
+        now, size = time.monotonic_ns(), 0
+        result: Reassembled | Message | None = None
+        if isinstance(message, Fragment):
+            result, size = self._lanes.on_fragment(now, route, message), len(message.data)
+        elif isinstance(message, FragmentAck):
+            result = self._lanes.on_ack(now, route, message)
+        elif not isinstance(message, CircuitMessage):
+            yield from self._on_keys(route, message)
+        elif self._find_relay_key(route):
+            self._tunnels.on_message(now, NodeId(src), message)
+            result = self._lanes.note_progress(now, route, codec.topic(CircuitData)[-1])
+        if isinstance(result, Reassembled):
+            size -= len(result.frame)
+            yield from self._on_reassembled(route, part, result)
+        elif result is not None:
+            yield src, result
+        return size
+
+    def _on_reassembled(self, route: Route, part: zmq.Frame, frames: Reassembled) -> Iterator[Arrival]:
+        """Put a message from the bulk lane through the same checks as any other."""
+        try:
+            src, message = self._admit(route, part, *frames)
+            if type(message) in ABOUT_LANES:
+                raise RemoteProtocolError(ErrorCode.MALFORMED, "fragments cannot be nested")
+        except RemoteProtocolError as error:
+            self._refuse(route, frames.frame, error)
+            return
+        if type(message) in NOT_FOR_NODES:
+            yield from self._on_own(route, part, src, message)
+        else:
+            self.received += 1
+            yield src, message
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `resume`."""
-        return min(self._cut_at, *self._resting.values()) if self._resting else self._cut_at
+        return min(self._cut_at, self._lanes.tick_at, self._tunnels.tick_at, *self._resting.values())
 
     def resume(self, now: int) -> None:
-        """Read sockets again that were left alone for long enough; close connections of revoked machines."""
+        """Run the timers of lanes and tunnels, disconnect revoked machines, and resume reading flooded sockets."""
+        if now >= self._lanes.tick_at:
+            self._lanes.on_tick(now)
+        if now >= self._tunnels.tick_at:
+            self._tunnels.on_tick(now)
         if now >= self._cut_at and self._guard is not None:
             self._cut_at = NEVER
             self._guard.cut_revoked()
@@ -290,46 +422,56 @@ class Bus:
             del self._resting[socket]
             self.poller.register(socket, zmq.POLLIN)
 
-    def _limit_flood(self, socket: Socket, began_ns: int, samples: list[bytes | None]) -> None:
+    def _limit_flood(self, socket: Socket, began_ns: int, samples: list[Route]) -> None:
         """Leave a socket alone for a while if most of its messages come from one of several links, and go on and on."""
         source, times = Counter(samples).most_common(1)[0]
-        if not self.yields or 2 * times <= len(samples) or not self._nodes.keys() - {source or socket}:
+        if not self.yields or 2 * times <= len(samples) or not self._nodes.keys() - {source}:
             return
         now = time.monotonic_ns()
         busy_ns = self._busy_ns[socket] = self._busy_ns.get(socket, 0) + now - began_ns
         if busy_ns > limits.FLOOD_NS and not socket.closed:
             self._resting[socket] = now + min(limits.FLOOD_REST * (now - began_ns), limits.FLOOD_REST_NS_MAX)
             self.poller.unregister(socket)
-            self.counts[f"flood of {self._nodes.get(source or socket, 'strangers')}"] += 1
+            self.counts[f"flood of {self._nodes.get(source, 'strangers')}"] += 1
 
-    def _identify(
-        self, socket: Socket, routing_id: bytes | None, part: zmq.Frame, message: Message
-    ) -> Arrival:
+    def _identify(self, route: Route, part: zmq.Frame, message: Message) -> Arrival:
         """Return the source of a publication, or of a message over a connection that is no link yet."""
-        if socket is self._sub:
+        if route is self._sub:
             if not isinstance(message, Advert) or message.node not in self._publishers:
                 raise RemoteProtocolError(
                     ErrorCode.MALFORMED, "published, but no advert of a node we listen to"
                 )
             return NodeId(message.node), message
         if isinstance(message, Hello | Welcome):
+            if self._is_tunnel(route):  # Its address here is ours, and says nothing about the sender.
+                message = msgspec.structs.replace(message, listen="", publish="")
             message = _name_hosts(message, part)
-            if _is_first_release(message, routing_id, part):
+            if _is_first_release(message, route, part):
                 message = msgspec.structs.replace(message, software=FIRST_RELEASE)
-        if self._guard is not None and self._guard.is_keyed(routing_id or socket):
-            message = self._guard.greet(routing_id or socket, part, message)
+        if self._guard is not None and self._guard.is_keyed(route):
+            message = self._guard.greet(route, part, message)
+            self._check_dialled(route, message)
         elif type(message) in ABOUT_KEYS:
             raise RemoteProtocolError(ErrorCode.DENIED, "this connection has no keys")
-        if routing_id is None:
-            return self._dialled[socket], message
-        return Connection(IN + routing_id.hex()), message
+        self._lanes.on_unlinked(route, message)
+        if isinstance(message, Hello):
+            self._greeting = route, message
+        if isinstance(route, Tunnelled):
+            return Connection(TUNNELLED + route.routing_id.hex()), message
+        return Connection(IN + route.hex()) if isinstance(route, bytes) else self._dialled[route], message
+
+    def _check_dialled(self, route: Route, message: Message) -> None:
+        """Refuse a WELCOME that names another connection: its sender would get the role of the key at that one."""
+        names_endpoint = isinstance(message, Welcome) and is_endpoint(dialled := Endpoint(message.dialled))
+        if names_endpoint and self._dealers.get(dialled) is not route:
+            raise RemoteProtocolError(ErrorCode.DENIED, "this WELCOME answers a HELLO of another connection")
 
     def _on_keys(self, route: Route, message: Message) -> Iterator[Arrival]:
         """Answer questions about membership. Pass revocations on, and report a GOODBYE for each revoked neighbour."""
         guard = self._guard
         assert guard is not None, "else there is no such message"
         if answer := guard.answer_question(route, message):
-            self._send_frame(route, codec.encode_keyed(answer))
+            self._transmit(route, codec.encode_keyed(answer))
         elif isinstance(message, Revoked) and guard.keys.rules.on_revoked(message.revocation):
             guard.keys.on_revoked(message.revocation)
             for node in list(guard.linked):
@@ -338,13 +480,13 @@ class Bus:
             for node in guard.silence_revoked():
                 yield node, Goodbye("was removed from the grid")
 
-    def _refuse(
-        self, socket: Socket, routing_id: bytes | None, frame: codec.Frame, error: RemoteProtocolError
-    ) -> None:
+    def _refuse(self, route: Route, frame: codec.Frame, error: RemoteProtocolError) -> None:
         self.counts[error.code.name] += 1
-        if socket is not self._sub and codec.is_ours(frame) and not codec.is_refused(frame):
+        if error.code == ErrorCode.DENIED and codec.KINDS.get(frame[codec.HEADER_BYTES - 1]) in ABOUT_LANES:
+            return  # After our restart, a member's fragments arrive before it shows its certificate again.
+        if route is not self._sub and codec.is_ours(frame) and not codec.is_refused(frame):
             answer = ErrorReply(error.code, error.detail[: limits.TEXT_BYTES_MAX // 4])
-            self._send_frame(routing_id or socket, codec.encode(answer))
+            self._transmit(route, codec.encode(answer))
 
     def _on_subscription(self, frame: bytes) -> None:
         """Send a new subscriber what was published last: a last-value cache."""
@@ -358,6 +500,7 @@ class Bus:
         socket.linger = LINGER_MS
         socket.sndhwm, socket.rcvhwm = self._queue_max, limits.RECEIVE_QUEUE_MAX
         socket.maxmsgsize = limits.FRAME_BYTES_MAX
+        socket.sndbuf, socket.rcvbuf = choose_buffer_bytes("wmem"), choose_buffer_bytes("rmem")
         socket.backlog = limits.BACKLOG
         socket.tcp_keepalive, socket.tcp_keepalive_cnt = 1, 3
         socket.tcp_keepalive_idle = socket.tcp_keepalive_intvl = KEEP_ALIVE_S
@@ -397,6 +540,18 @@ class Bus:
         at = Endpoint(bound.rstrip(b"\0").decode())
         return self.add_key(at) if is_keyed else at
 
+    def _listen_for_tunnels(self) -> Endpoint | None:
+        """Return the local endpoint at which incoming circuits end; None if our node accepts none."""
+        if self._guard is None or not self._accepts_circuits:
+            return None
+        if self._tunnel_router is None:
+            self._tunnel_router = self._socket(zmq.ROUTER)
+            self._tunnel_router.router_mandatory = 1
+            self._guard.protect_listener(self._tunnel_router, is_tunnel=True)
+        if not self._tunnel_router.last_endpoint:
+            self._tunnel_router.bind(choose_local_endpoint())
+        return Endpoint(self._tunnel_router.getsockopt_string(zmq.LAST_ENDPOINT))
+
     def _waives_key(self, endpoint: Endpoint) -> bool:
         """Return whether to use plain text at `endpoint`, wherever it is. One that names a key is never downgraded."""
         return self._insecure and not endpoints.parse(endpoint).key
@@ -405,16 +560,17 @@ class Bus:
         """Return the connection of that name; an endpoint is dialled first if needed."""
         if is_endpoint(address):
             return self._dealers.get(Endpoint(address)) or self._dial(Endpoint(address))
+        if address.startswith(TUNNELLED):
+            return Tunnelled(bytes.fromhex(address.removeprefix(TUNNELLED)))
         return bytes.fromhex(address.removeprefix(IN)) if address.startswith(IN) else None
 
     def _dial(self, endpoint: Endpoint) -> Socket | None:
         try:
             if len(self._dealers) >= limits.SOCKETS_MAX:
                 raise ValueError("too many endpoints")
-            where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
+            where, key = self._locate(endpoint)
             if where is None:  # not known yet; HELLO is repeated
                 return None
-            key = b"" if self._waives_key(endpoint) else find_key(self._guard, endpoint, where)
             dealer = self._socket(zmq.DEALER)
         except (ValueError, zmq.ZMQError):  # no endpoint; or as many sockets as there can be
             self.counts["undialled"] += 1
@@ -423,13 +579,25 @@ class Bus:
         try:
             if key and self._guard is not None:
                 self._guard.protect_dialler(dealer, key)
+            if endpoints.is_relayed(where):
+                where = self._tunnels.open_entrance(endpoints.split_relayed(where))
             dealer.ipv6 = "[" in where
             dealer.connect(where)
-        except zmq.ZMQError:
+        except (OSError, zmq.ZMQError):
             self.counts["undialled"] += 1
             self.hang_up(endpoint)
             return None
         return dealer
+
+    def _locate(self, endpoint: Endpoint) -> tuple[Endpoint | None, bytes]:
+        """Return the resolved endpoint, or None if it cannot be dialled yet, and its key. Raises `ValueError`."""
+        if endpoints.is_relayed(endpoint):
+            key, relay, _ = endpoints.split_relayed(endpoint)
+            return endpoint if relay in self._to and self._find_relay_key(self._to[relay]) else None, key
+        where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
+        if where is None or self._waives_key(endpoint):
+            return where, b""
+        return where, find_key(self._guard, endpoint, where)
 
     def add_key(self, endpoint: Endpoint) -> Endpoint:
         """Return `endpoint`, at which others reach us, with our public key if we have one."""
@@ -462,16 +630,35 @@ class Bus:
         with suppress(zmq.ZMQError):  # an inproc endpoint ends with its socket: nothing is left to disconnect
             self._sub.disconnect(endpoint)
 
-    def _send_frame(self, route: Route, frame: codec.Frame | zmq.Frame, content: codec.Frame = b"") -> None:
+    def _send_frame(
+        self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame = b""
+    ) -> None:
+        may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
+        if not (may_wait and self._lanes.takes(route, frame, content)):
+            self._transmit(route, frame, content)
+        elif not self._lanes.send(time.monotonic_ns(), route, message, frame, content):
+            self.counts["lost"] += 1
+
+    def _send_unpaced(self, route: Route, message: Message) -> bool:
+        encode = codec.encode_keyed if self._guard and self._guard.is_keyed(route) else codec.encode
+        message, content = codec.detach_content(message)
+        return self._transmit(route, encode(message), content)
+
+    def _transmit(self, route: Route, frame: codec.Frame | zmq.Frame, content: codec.Frame = b"") -> bool:
         try:
             if isinstance(route, bytes):
                 assert self._router is not None, "only a ROUTER gives routing ids"
                 send_message(self._router, frame, content, route)
+            elif isinstance(route, Tunnelled):
+                assert self._tunnel_router is not None
+                send_message(self._tunnel_router, frame, content, route.routing_id)
             else:
                 send_message(route, frame, content)
-            self.sent += 1
         except zmq.ZMQError:  # queue full, or the dialler is gone
             self.counts["lost"] += 1
+            return False
+        self.sent += 1
+        return True
 
 
 @cache  # once per process
@@ -490,9 +677,9 @@ def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:
     return msgspec.structs.replace(message, listen=listen, publish=publish)
 
 
-def _is_first_release(message: Hello | Welcome, routing_id: bytes | None, part: zmq.Frame) -> bool:
+def _is_first_release(message: Hello | Welcome, route: Route, part: zmq.Frame) -> bool:
     """Recognise a dialler of release 1415f22: its node id is its routing id, and its HELLO is an array of six."""
-    return routing_id == message.node.encode() and part.buffer[codec.HEADER_BYTES] == 0x96
+    return route == message.node.encode() and part.buffer[codec.HEADER_BYTES] == 0x96
 
 
 def _is_served(path: str) -> bool:

@@ -44,4 +44,4 @@ def take_content(socket: zmq.Socket[bytes]) -> Frame:
         return view_frame(part)
     while socket.getsockopt(zmq.RCVMORE):
         socket.recv(DONTWAIT)
-    raise RemoteProtocolError(ErrorCode.MALFORMED, "a message has one frame, or two with contents of a file")
+    raise RemoteProtocolError(ErrorCode.MALFORMED, "a message has one frame, or two with bulk data")

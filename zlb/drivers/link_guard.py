@@ -52,8 +52,16 @@ HANDSHAKE_MS = 10_000
 """A connection that has not proved its key by then is closed."""
 
 Socket = zmq.Socket[bytes]
-Route = Socket | bytes
-"""A connection: a DEALER of ours, or a routing id of the ROUTER."""
+
+
+class Tunnelled(NamedTuple):
+    """A connection that was made to us through a relay. It always has keys, and never an address."""
+
+    routing_id: bytes
+
+
+Route = Socket | bytes | Tunnelled
+"""A connection: a DEALER of ours, or a routing id of one of the two ROUTERs."""
 
 
 class Rules(Protocol):
@@ -125,6 +133,7 @@ class Guard:
         self.socket = context.socket(zmq.ROUTER)
         self.socket.linger = 0
         self._listens = False
+        """Whether the ROUTER for direct connections has keys."""
         self._probe = PortProbe()
         self._visitors: dict[Route, _Visitor] = {}
         """By connection, in the order of the last greetings."""
@@ -133,11 +142,11 @@ class Guard:
 
     # -- sockets
 
-    def protect_listener(self, socket: Socket) -> None:
+    def protect_listener(self, socket: Socket, is_tunnel: bool = False) -> None:
         """Have `socket` accept connections with keys only. Call this before binding it."""
-        if not self._listens:
+        if not self.socket.last_endpoint:
             self.socket.bind(ZAP_ENDPOINT)  # before there is a connection to ask about
-            self._listens = True
+        self._listens |= not is_tunnel
         socket.curve_server = 1
         socket.curve_secretkey = self.keys.own.secret
         socket.zap_domain = b"zlb"
@@ -179,7 +188,7 @@ class Guard:
 
     def is_keyed(self, route: Route) -> bool:
         """Return whether the connection has keys."""
-        return self._listens if type(route) is bytes else route in self._visitors
+        return self._listens if type(route) is bytes else route in self._visitors or type(route) is Tunnelled
 
     def greet(self, route: Route, part: zmq.Frame, message: Message) -> Message:
         """Check a message that says who is there, or that comes over a connection that is no link yet.
@@ -188,11 +197,13 @@ class Guard:
         """
         visitor = self._visitors.pop(route, None)
         if visitor is None:
-            descriptor = int(part.get(zmq.SRCFD))
-            visitor = _Visitor(bytes.fromhex(str(part.get("User-Id"))), descriptor, _find_peer(descriptor))
+            visitor = _Visitor(bytes.fromhex(str(part.get("User-Id"))))
+            if type(route) is not Tunnelled:
+                descriptor = int(part.get(zmq.SRCFD))
+                visitor = _Visitor(visitor.key, descriptor, _find_peer(descriptor))
         self._visitors[route] = visitor
         if len(self._visitors) > CONNECTIONS_KNOWN_MAX:
-            del self._visitors[next(one for one in self._visitors if type(one) is bytes)]
+            del self._visitors[next(one for one in self._visitors if isinstance(one, bytes | Tunnelled))]
         if isinstance(message, Credential):
             self.keys.rules.on_credential(visitor.key, message.certificate)
         if isinstance(message, Hello | Welcome):

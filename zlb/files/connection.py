@@ -24,6 +24,7 @@ from zlb.membership.grid_membership import open_bus
 from zlb.protocols.files.calls import FileCalls, limit_in_flight
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import ErrorReply
+from zlb.wire.transport_messages import TransferProgress
 
 T = TypeVar("T")
 CONNECT_NS = 5 * SECOND
@@ -144,7 +145,9 @@ class FileConnection:
         calls = self._calls[endpoint]
         while (answer := self._answers.pop((endpoint, sequence), None)) is None:
             now = time.monotonic_ns()
-            if now - began >= (self.patience_ns if calls.is_answered else min(CONNECT_NS, self.patience_ns)):
+            if now - max(began, calls.progress_at) >= (
+                self.patience_ns if calls.is_answered else min(CONNECT_NS, self.patience_ns)
+            ):
                 calls.forget(sequence)
                 why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
                 raise NoFileServer(errno.EHOSTUNREACH, why)
@@ -166,12 +169,15 @@ class FileConnection:
                 calls = self._calls.get(Endpoint(src))
                 if isinstance(message, FileReply) and calls is not None:
                     self._perform(calls.server, calls.on_reply(time.monotonic_ns(), message))
+                elif isinstance(message, TransferProgress) and calls is not None:
+                    calls.on_progress(time.monotonic_ns())
                 elif isinstance(message, ErrorReply):
                     # a peer or a tracker, which wants a HELLO first
                     is_other = message.code == ErrorCode.NOT_LINKED
                     why = "is not a file server" if is_other else f"refused: {message.detail}"
                     raise NoFileServer(errno.EPROTO, f"{src} {why}")
         now = time.monotonic_ns()
+        self._bus.resume(now)
         for calls in self._calls.values():
             if now >= calls.deadline():
                 self._perform(calls.server, calls.on_tick(now))

@@ -13,6 +13,7 @@ from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.wire.tracker_messages import TrackerReply
+from zlb.wire.transport_messages import TransferProgress
 
 
 class Client(LinkedNode):
@@ -32,6 +33,8 @@ class Client(LinkedNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
+            case TransferProgress():
+                self.tracker_client.on_progress(now, src, message)
             case TrackerReply(_, where) if src in self.tracker_client.trackers:
                 if where:
                     self._absorb(now, self.neighbours.try_dialling(now, Endpoint(where)))

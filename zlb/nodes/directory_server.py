@@ -17,6 +17,7 @@ from zlb.nodes.file_server import FileServer
 from zlb.protocols.files.calls import FileCalls
 from zlb.protocols.files.directories import Directories, Steps
 from zlb.wire.file_messages import FileReply
+from zlb.wire.transport_messages import TransferProgress
 
 START, CLEANING = RunId(0), RunId(-1)
 """Operations of the server itself. Those of clients are numbered from 1."""
@@ -59,6 +60,8 @@ class DirectoryServer:
         """Begin the request of a client, or continue with an answer of the file server."""
         if src != self._calls.server:
             return self._perform(now, self._server.on_message(now, src, message))
+        if isinstance(message, TransferProgress):
+            self._calls.on_progress(now)
         return (
             self._perform(now, self._calls.on_reply(now, message)) if isinstance(message, FileReply) else []
         )

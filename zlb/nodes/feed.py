@@ -18,6 +18,7 @@ from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.feed_messages import FeedFind, FeedPoll, FeedReferral, FeedServer, FeedUnchanged, FeedValue
+from zlb.wire.transport_messages import TransferProgress
 
 FEED_LINKS = NeighboursConfig(silence_ns=9 * SECOND, unused_ns=SECOND, is_quiet=True)
 """Polls may be rare. A sink that was referred elsewhere soon frees its connection."""
@@ -94,6 +95,8 @@ class FeedNode(LinkedNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         tree = self.tree
+        if isinstance(message, TransferProgress):
+            tree.on_progress(now, src, message)
         if getattr(message, "feed", None) != tree.feed:
             return
         match message:

@@ -18,6 +18,7 @@ from zlb.core.work import Outcome
 from zlb.protocols.files.replies import RecentReplies
 from zlb.wire.file_messages import RESTARTED, FileReply, FileRequest
 from zlb.wire.messages import ErrorReply
+from zlb.wire.transport_messages import TransferProgress
 
 NOWHERE = Endpoint("")
 
@@ -61,7 +62,7 @@ class FileServer(Core):
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
         """Begin a request, or repeat its answer."""
         if not isinstance(message, FileRequest):
-            if not isinstance(message, ErrorReply):
+            if not isinstance(message, ErrorReply | TransferProgress):
                 self._send(src, ErrorReply(ErrorCode.KIND, "this is a file server: see zlb files --help"))
         elif not isinstance(message.operation, Mutation):
             self._begin(src, message)

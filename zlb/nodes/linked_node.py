@@ -15,6 +15,7 @@ from zlb.core.work import Outcome
 from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
+from zlb.wire.transport_messages import TransferProgress
 
 
 class TimedCore(Protocol):
@@ -80,7 +81,8 @@ class LinkedNode(Core):
             case ErrorReply():
                 self._on_refused(now, src, message)
             case _ if not self.neighbours.is_linked(node):
-                self._send(src, ErrorReply(ErrorCode.NOT_LINKED, "say HELLO first"))
+                if not isinstance(message, TransferProgress):
+                    self._send(src, ErrorReply(ErrorCode.NOT_LINKED, "say HELLO first"))
             case Goodbye():
                 self._on_goodbye(now, node)
                 self._absorb(now, self.neighbours.on_goodbye(now, node, message))

@@ -23,7 +23,7 @@ from zlb.core.events import (
     Stopped,
 )
 from zlb.core.ids import Endpoint, JobId, NodeId, RunId
-from zlb.core.limits import LOAD_NS_MAX, MS, NEIGHBOURS_MAX, SECOND
+from zlb.core.limits import COORDINATORS_DIALLED_MAX, LOAD_NS_MAX, MS, NEIGHBOURS_MAX, SECOND
 from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
@@ -86,6 +86,7 @@ from zlb.wire.messages import (
     Welcome,
 )
 from zlb.wire.tracker_messages import AskKind, HeartbeatAck, Roster, TrackerReply
+from zlb.wire.transport_messages import TransferProgress
 
 NO_HIT = values.pack({"difficulty": 256})
 """Parameters of a search that finds nothing: its rate is the kernel's."""
@@ -126,6 +127,7 @@ class Peer(LinkedNode):
         self.neighbours = Links(
             me, incarnation, listen, publish, endpoints, config.neighbours, rng, hints=hints
         )
+        self.neighbours.accepts_circuits = True
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng)
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
@@ -295,6 +297,9 @@ class Peer(LinkedNode):
                     self._send(src, ErrorReply(ErrorCode.NOT_A_COORDINATOR, f"of job {message.job}"))
                 else:
                     self._absorb(now, effects)
+            case TransferProgress():
+                for part in (self.coordinators, self.worker.subleasing, self.tasks, self.tracker_client):
+                    part.on_progress(now, src, message)
             case _:
                 self._on_tracker(now, src, message)
 
@@ -347,6 +352,10 @@ class Peer(LinkedNode):
         self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, map(Endpoint, roster.trackers)))
         held = self.worker.jobs  # whose results we may have: their coordinators come first
         first = sorted(roster.jobs, key=lambda job: (job.job not in held, -job.priority))
+        self.neighbours.sought = frozenset(job.node for job in first[:COORDINATORS_DIALLED_MAX]) - {
+            "",
+            self.me,
+        }
         coordinators = [Endpoint(job.listen) for job in first if job.node != self.me]
         self._absorb(now, self.neighbours.keep(now, Reason.COORDINATOR, coordinators))
 

@@ -25,6 +25,7 @@ from zlb.wire.feed_messages import (
     FeedTable,
     Subscription,
 )
+from zlb.wire.transport_messages import TransferProgress
 
 MISSING_NS = 3 * SECOND
 """A feed that no server pushes to us by then is reported as missing."""
@@ -54,6 +55,8 @@ class PushServerNode(LinkedNode):
         match message:
             case FeedSubscribe() if message.feed == self.server.feed:
                 self._absorb(now, self.server.on_subscribe(now, src, message))
+            case TransferProgress():
+                self.server.on_progress(now, src, message)
             case FeedTable() if message.feed == self.server.feed and self.neighbours.listen_of(src):
                 self._absorb(now, self.server.on_table(now, src, self.neighbours.listen_of(src), message))
 
@@ -96,6 +99,8 @@ class PushSinkNode(LinkedNode):
                 self._absorb(now, sink.on_push(src, message))
             case FeedSubscribed() if message.feed == sink.feed:
                 self._absorb(now, sink.on_subscribed(src, message))
+            case TransferProgress():
+                sink.on_progress(now, src, message)
             case FeedReferral() if message.feed == sink.feed:
                 self._absorb(now, sink.on_referral(now, src, message))
 

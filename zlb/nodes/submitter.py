@@ -29,6 +29,7 @@ from zlb.protocols.scheduling.checkpoints import ResumedState
 from zlb.protocols.scheduling.coordinator import NOTHING_DONE, Coordinator
 from zlb.protocols.verification.trust import Trust
 from zlb.wire.messages import ErrorReply, TaskReport, TaskRequest
+from zlb.wire.transport_messages import TransferProgress
 
 
 class Submitter(LinkedNode):
@@ -88,6 +89,8 @@ class Submitter(LinkedNode):
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, TaskRequest | TaskReport):
             self._absorb(now, self.coordinator.on_message(now, src, message))
+        elif isinstance(message, TransferProgress):
+            self.coordinator.supervisor.on_progress(now, src, message)
 
     def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
         super()._on_refused(now, src, message)

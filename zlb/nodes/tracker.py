@@ -53,6 +53,7 @@ from zlb.wire.tracker_messages import (
     Heartbeats,
     TrackerRequest,
 )
+from zlb.wire.transport_messages import TransferProgress
 
 PATIENCE_NS = 5 * SECOND
 """A query that could not be answered by then is forgotten: its asker has asked again, or somebody else."""
@@ -170,6 +171,8 @@ class Tracker(LinkedNode):
                 if self.duties is not None:
                     for beat in message.beats:
                         self.duties.on_beat(now, beat)
+            case TransferProgress():
+                self.replica.on_progress(now, src, message)
             case RaftMessage():
                 self._absorb(now, self.replica.on_message(now, src, message))
 

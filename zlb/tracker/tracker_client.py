@@ -149,6 +149,8 @@ class Trackers:
         except Empty:
             raise self._failure() from None
         while (now := time.monotonic_ns()) < by and not self._pointless(now):
+            progress_at = self._client.tracker_client.progress_at
+            by, delayed_at = max(by, progress_at + self.patience_ns), max(delayed_at, progress_at + DELAY_NS)
             if now >= delayed_at and self.linked and not self._delayed:
                 self._delayed = True
                 self.on_delay(f"waiting for the trackers: {self._failure()}")

@@ -22,6 +22,8 @@ from zlb.version import __version__
 class Capability(StrEnum):
     """Protocol extensions since release 0.1.0. A node announces all of them. Never rename or reuse a value."""
 
+    BULK_LANE = "bulk-lane"
+
 
 class Software(Struct, array_like=True, frozen=True, gc=False):
     """The zlb that a node runs. It speaks the protocol versions from `protocol_min` to `protocol_max`."""

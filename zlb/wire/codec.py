@@ -9,7 +9,7 @@ import msgspec
 
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.files import Content
-from zlb.core.limits import FILE_READ_BYTES_MAX, MESSAGE_BYTES_MAX
+from zlb.core.limits import BULK_DATA_BYTES_MAX, MESSAGE_BYTES_MAX
 from zlb.core.message import Message
 from zlb.wire import (
     balancing_messages,
@@ -21,6 +21,7 @@ from zlb.wire import (
     messages,
     raft_messages,
     tracker_messages,
+    transport_messages,
 )
 from zlb.wire.file_messages import FileReply, FileRequest
 from zlb.wire.function_messages import DataPiece
@@ -37,6 +38,10 @@ LARGE_BYTES = 16 * 1024
 """From here on a view is made faster than a copy."""
 PIECES = (FileRequest, DataPiece)
 """Messages that may have half a megabyte: behind their header they are encoded in place, as copies cost most there."""
+WITH_DATA: frozenset[type[Message]] = frozenset(
+    (FileReply, transport_messages.Fragment, transport_messages.CircuitData)
+)
+"""Messages whose `data: memoryview` travels in a second frame, without a copy. A FILE_REPLY has it in its result."""
 
 KINDS: dict[int, type[Message]] = {
     1: messages.Hello,
@@ -99,6 +104,11 @@ KINDS: dict[int, type[Message]] = {
     85: balancing_messages.TasksCancel,
     88: feed_messages.FeedPush,
     89: feed_messages.FeedTable,
+    120: transport_messages.Fragment,
+    121: transport_messages.FragmentAck,
+    122: transport_messages.CircuitOpen,
+    123: transport_messages.CircuitData,
+    124: transport_messages.CircuitAck,
 }
 """The octet that names a message, and its class."""
 
@@ -131,28 +141,35 @@ def encode_keyed(message: Message) -> Frame:
     return encode(message, _KEYED_HEADERS)
 
 
-def detach_content(reply: FileReply) -> tuple[FileReply, Frame]:
-    """Remove the content of a file from an answer, if it is long. It is sent as a second frame, without a copy."""
-    result = reply.result
-    if type(result) is not Content or len(result.data) < LARGE_BYTES:
-        return reply, b""
-    return _replace_content(reply, memoryview(b"")), result.data
+def detach_content(message: Message) -> tuple[Message, Frame]:
+    """Split a message from its second frame, which is empty unless it has long data."""
+    data = _find_data(message)
+    if data is None or len(data) < LARGE_BYTES:
+        return message, b""
+    return _replace_data(message, transport_messages.NO_DATA), data
 
 
-def attach_content(message: Message, content: Frame) -> FileReply:
-    """Put the second frame back into an answer. Raise `RemoteProtocolError` for any other message."""
-    if type(message) is not FileReply or type(message.result) is not Content:
-        raise RemoteProtocolError(ErrorCode.MALFORMED, "only contents of a file have a second frame")
-    if len(content) > FILE_READ_BYTES_MAX:
-        raise RemoteProtocolError(ErrorCode.OVERSIZED, f"{len(content)} bytes of a file in one message")
-    return _replace_content(message, memoryview(content))
+def attach_content(message: Message, content: Frame) -> Message:
+    """Undo `detach_content`. Raises `RemoteProtocolError` if the message cannot have that second frame."""
+    if not content:
+        return message
+    if _find_data(message) is None:
+        raise RemoteProtocolError(ErrorCode.MALFORMED, "only messages with bulk data have a second frame")
+    if len(content) > BULK_DATA_BYTES_MAX:
+        raise RemoteProtocolError(ErrorCode.OVERSIZED, f"{len(content)} bytes of data in one message")
+    return _replace_data(message, memoryview(content))
 
 
-def _replace_content(reply: FileReply, data: memoryview) -> FileReply:
-    content = reply.result
-    assert type(content) is Content
-    changed = Content(data, content.version, content.size)
-    return FileReply(reply.sequence, reply.boot, reply.error, changed, reply.files)
+def _find_data(message: Message) -> Frame | None:
+    if type(message) is FileReply:
+        return message.result.data if type(message.result) is Content else None
+    return getattr(message, "data", None) if type(message) in WITH_DATA else None
+
+
+def _replace_data(message: Message, data: memoryview) -> Message:
+    if type(message) is FileReply and type(message.result) is Content:
+        return msgspec.structs.replace(message, result=msgspec.structs.replace(message.result, data=data))
+    return msgspec.structs.replace(message, data=data)
 
 
 def decode(frame: Frame) -> Message:

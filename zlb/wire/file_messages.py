@@ -20,6 +20,8 @@ class FileRequest(Message, frozen=True):
     sequence: Count
     boot: Count
     operation: Operation
+    has_bulk_lane: bool = False
+    """Stands in for the capability, because file clients send no HELLO."""
 
 
 class FileReply(Message, frozen=True):

@@ -32,6 +32,10 @@ class Hello(Message, frozen=True):
     history: NodeOrNone = ""
     software: Software = UNANNOUNCED
     founders: FounderList = ()
+    accepts_circuits: bool = False
+    """The receiver may relay circuits to the sender."""
+    wants_circuits: bool = False
+    """The WELCOME should name relayed endpoints."""
 
 
 class Welcome(Message, frozen=True):
@@ -47,6 +51,8 @@ class Welcome(Message, frozen=True):
     history: NodeOrNone = ""
     software: Software = UNANNOUNCED
     founders: FounderList = ()
+    relayed: Annotated[tuple[Where, ...], Meta(max_length=limits.NEIGHBOURS_TOLD_MAX)] = ()
+    """Neighbours that can be reached through the sender. The bus fills this in, because it knows their keys."""
 
 
 class Goodbye(Message, frozen=True):
@@ -185,6 +191,12 @@ class WireHit(Struct, array_like=True, frozen=True, gc=False):
     digest: Annotated[bytes, Meta(max_length=limits.TASK_RESULT_BYTES_MAX)]
 
 
+class SubworkerInterval(WireInterval, frozen=True):
+    """Integers that `node` searched under a sublease, at any depth below the sender."""
+
+    node: Name
+
+
 class LeaseReport(Struct, array_like=True, frozen=True, gc=False):
     """News of one lease: integers done since the last report, hits in them, and whether the lease has ended.
 
@@ -199,6 +211,7 @@ class LeaseReport(Struct, array_like=True, frozen=True, gc=False):
     error: Text
     samples: Annotated[tuple[Samples, ...], Meta(max_length=limits.PATTERNS_MAX)] = ()
     returned: Annotated[tuple[WireInterval, ...], Meta(max_length=limits.SPANS_PER_PART_MAX)] = ()
+    subworkers: Annotated[tuple[SubworkerInterval, ...], Meta(max_length=limits.SUBWORKER_SPANS_MAX)] = ()
 
     def list_hits(self) -> list[Hit]:
         return [Hit(hit.n, hit.digest) for hit in self.hits]

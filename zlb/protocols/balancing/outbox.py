@@ -62,6 +62,11 @@ class Outbox(Generic[Item]):
             self.forget(to)
         return item
 
+    def postpone(self, to: NodeId, until: int) -> None:
+        if lane := self._lanes.get(to):
+            lane.retry_at = max(lane.retry_at, until)
+            self._find_retry()
+
     def forget(self, to: NodeId) -> None:
         """Remove all items for `to`."""
         if self._lanes.pop(to, None) is not None:

@@ -43,6 +43,7 @@ from zlb.wire.balancing_messages import (
     TasksWanted,
 )
 from zlb.wire.messages import Hearsay
+from zlb.wire.transport_messages import TransferProgress
 
 JITTER = 0.1
 """A part of the period, so that neighbours do not look at each other's queues at the same time."""
@@ -206,6 +207,13 @@ class TaskQueue(Core):
                 self._move_waiting(now, self.policy.move)
         return self._end_step(now)
 
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Resend no tasks or results while earlier ones are in transit."""
+        if progress.kind is TasksMove:
+            self._tasks.moves.postpone(src, now + limits.BULK_STALL_NS)
+        elif progress.kind is TasksDone:
+            self._results.postpone(src, now + limits.BULK_STALL_NS)
+
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect] | None:
         """Handle a message of `wire.balancing_messages`. Return None for others."""
         match message:
@@ -225,6 +233,8 @@ class TaskQueue(Core):
                     if held is not None:  # the first result counts, also of a task that was taken back
                         self._finish(held, result)
                 self._view.note_load(now, src, load_ns)
+            case TransferProgress():
+                self.on_progress(now, src, message)
             case TasksDoneAck(acknowledged):
                 for task in acknowledged:
                     self._results.acknowledge(src, task)

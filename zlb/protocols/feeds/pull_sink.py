@@ -17,11 +17,12 @@ from zlb.core.config import FeedConfig, Polling
 from zlb.core.effects import Effect
 from zlb.core.events import FeedUpdated, Notice
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import FEED_DEPTH_MAX, FEED_PERIOD_NS_MIN, MS, SECOND
+from zlb.core.limits import BULK_STALL_NS, FEED_DEPTH_MAX, FEED_PERIOD_NS_MIN, MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.protocols.feeds.pace import Pace
 from zlb.protocols.feeds.pull_source import FeedSource, Update
 from zlb.wire.feed_messages import FeedPoll, FeedReferral, FeedUnchanged, FeedValue, Hop, TreePlace
+from zlb.wire.transport_messages import TransferProgress
 
 MISSED_MAX = 2
 """A sink gives its parent up after this number of polls without an answer."""
@@ -138,6 +139,14 @@ class FeedSink(FeedSource):
         if now >= self._show_at:
             self._show(now)
         return super().on_tick(now)
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Keep waiting for a parent or candidate whose answer is in transit."""
+        super().on_progress(now, src, progress)
+        if progress.kind is FeedValue and src == self._asked_node:
+            self._candidate_by = now + BULK_STALL_NS
+        elif progress.kind is FeedValue and self.parent is not None and src == self.parent.node:
+            self._answer_by, self._missed = max(self._answer_by, now + BULK_STALL_NS), 0
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Called when the link with `node` has ended. Look for another parent if it was ours."""

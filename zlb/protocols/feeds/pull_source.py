@@ -13,6 +13,7 @@ from zlb.core.limits import FEED_DEPTH_MAX, FEED_PERIOD_NS_MIN, FEED_VALUE_BYTES
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.wire.feed_messages import FeedPoll, FeedReferral, FeedUnchanged, FeedValue, TreePlace
+from zlb.wire.transport_messages import TransferProgress
 
 SILENT_PERIODS = 3
 """A child has left when it was silent for this number of its periods."""
@@ -174,6 +175,11 @@ class FeedSource(Core):
                 self._on_subtree_changed(now)
             self._answer_or_hold(now, src, child)
         return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Keep a child that does not poll because it is still receiving a value."""
+        if progress.kind is FeedValue and src in self.children.by_node:
+            self.children.by_node[src].heard_at = now
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Called when the link with `node` has ended."""

@@ -42,6 +42,7 @@ from zlb.wire.feed_messages import (
     FeedTable,
     Subscription,
 )
+from zlb.wire.transport_messages import TransferProgress
 
 UNSERVED_NS = 10 * SECOND
 """A sink that no server could take over for this long has left, or subscribes anew by itself."""
@@ -187,6 +188,11 @@ class PushServer(Core):
         if listen:
             self._send(node, self._describe(()))
         return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Count a table in transit as a heartbeat."""
+        if progress.kind is FeedTable and src in self._detector:
+            self._detector.hear(now, src)
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Called when the link with `node` has ended."""

@@ -13,6 +13,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.feeds.pull_source import Update
 from zlb.wire.feed_messages import FeedPush, FeedReferral, FeedSubscribe, FeedSubscribed
+from zlb.wire.transport_messages import TransferProgress
 
 ANSWER_NS = SECOND
 """How long a server may take to answer, before another one is asked."""
@@ -57,6 +58,9 @@ class PushSink(Core):
         if self.server is None and (self._ask_at == NEVER or endpoint == self._wanted):
             self._ask(now, node)
         return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        self._heard |= progress.kind is FeedPush and src == self.server
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Called when the link with a server has ended. Ask another one if it was ours."""

@@ -14,6 +14,7 @@ from zlb.core.limits import SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.files.replies import MUTATIONS_KEPT
+from zlb.wire import codec
 from zlb.wire.file_messages import RESTARTED, FileReply, FileRequest
 
 SILENCE_NS = SECOND
@@ -24,6 +25,7 @@ IN_FLIGHT_MAX = {
     Lookup: limits.FILE_QUESTIONS_PER_CLIENT_MAX,
     ReadFile: limits.FILE_READS_PER_CLIENT_MAX,
 }
+PROBE_SEQUENCE = 0
 PATIENCE = 4
 """The wait on a slow link, as a multiple of the longest gap between answers."""
 
@@ -56,7 +58,11 @@ class FileCalls(Core):
         """Whether the server has ever answered."""
         self.restarts = 0
         """How many restarts of the server were noticed."""
+        self.progress_at = 0
+        """When a large request or reply last moved."""
         self._boot = 0
+        self._is_probing = False
+        """Large requests wait until a small one has opened the bulk lane of a new connection."""
         self._next = 1
         self._waiting: deque[tuple[int, _Request]] = deque()
         self._sent: dict[int, _Request] = {}
@@ -86,6 +92,12 @@ class FileCalls(Core):
         if reply.boot > self._boot:
             self.restarts += self._boot != 0
             self._boot = reply.boot
+        if reply.sequence == PROBE_SEQUENCE and self._is_probing:
+            self._is_probing = False
+            for request in self._list_unanswered():
+                self._send(self.server, request)
+            self._send_waiting(now)
+            return self.flush()
         call = self._sent.get(reply.sequence)
         if call is None:  # answered before
             return []
@@ -102,20 +114,35 @@ class FileCalls(Core):
             self._send_waiting(now)
         return self.flush()
 
+    def on_progress(self, now: int) -> None:
+        """Keep waiting: a request or reply is in transit."""
+        self._heard_at = self.progress_at = now
+        self._wait_ns = max(self._wait_ns, limits.BULK_STALL_NS)
+
     def on_tick(self, now: int) -> list[Effect]:
         """Repeat requests to a silent server over a new connection, as they would queue up in the old one."""
         if now >= self.deadline():
             self._heard_at, self._wait_ns = now, min(2 * self._wait_ns, max(self._wait_ns, SILENCE_NS_MAX))
             self._out.append(HangUp(self.server))
-            for sequence, call in self._sent.items():
-                self._send(self.server, FileRequest(self.client, sequence, call.boot, call.operation))
+            requests = self._list_unanswered()
+            self._is_probing = any(len(codec.encode(request)) > limits.BULK_BYTES_MIN for request in requests)
+            if self._is_probing:
+                requests = [FileRequest(self.client, PROBE_SEQUENCE, 0, Lookup(b""), has_bulk_lane=True)]
+            for request in requests:
+                self._send(self.server, request)
         return self.flush()
+
+    def _list_unanswered(self) -> list[FileRequest]:
+        return [
+            FileRequest(self.client, sequence, call.boot, call.operation, has_bulk_lane=True)
+            for sequence, call in self._sent.items()
+        ]
 
     def _send_waiting(self, now: int) -> None:
         """Send waiting requests while few are in flight. Mutations wait if an older one is too far behind."""
         if not self._sent:
-            self._heard_at = now
-        while self._waiting:
+            self._heard_at, self._is_probing = now, False
+        while self._waiting and not self._is_probing:
             sequence, call = self._waiting[0]
             if len(self._sent) >= limit_in_flight(call.operation):
                 break
@@ -128,4 +155,6 @@ class FileCalls(Core):
 
     def _send_call(self, sequence: int, call: _Request) -> None:
         call.boot = self._boot if isinstance(call.operation, Mutation) else 0
-        self._send(self.server, FileRequest(self.client, sequence, call.boot, call.operation))
+        self._send(
+            self.server, FileRequest(self.client, sequence, call.boot, call.operation, has_bulk_lane=True)
+        )

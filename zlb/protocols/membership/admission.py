@@ -40,6 +40,7 @@ from zlb.wire.membership_messages import (
     Revoked,
     SignedByGrid,
 )
+from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitOpen, Fragment, FragmentAck
 
 Verify = Callable[[bytes, bytes, bytes], bool]
 """Whether the owner of a public key has made this signature of this data."""
@@ -73,12 +74,14 @@ NEEDS: dict[type[Message], GridRole] = {
         (
             *(m.Hello, m.Welcome, m.Goodbye, m.LoadUpdate, t.Heartbeat, m.TaskRequest, m.TaskReport),
             *(ReachRequest, ReachReply),
+            *(Fragment, FragmentAck),  # The reassembled message is checked again.
         ),
         GridRole.GUEST,
     ),
     **dict.fromkeys(
         (
             *(f.FileRequest, f.FileReply),
+            *(CircuitOpen, CircuitData, CircuitAck),
             *(b.TasksMoved, b.TasksWanted, b.TasksDone, b.TasksDoneAck),
             *(feed.FeedFind, feed.FeedPoll, feed.FeedSubscribe),
             *(p.DataRequest, p.DataPiece, p.DataAsk, p.DataHeld),

@@ -5,12 +5,14 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
+from operator import countOf
 
 from msgspec import Struct
 
 from zlb.core import limits
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import HangUp
+from zlb.core.endpoints import is_relayed, split_relayed
 from zlb.core.events import (
     RESTARTED,
     EndpointSilent,
@@ -25,6 +27,10 @@ HELLO_NS_MIN = 50 * MS
 """First wait before HELLO is said again; doubles up to `hello_ns_max`. Shorter: faster start, more noise."""
 EXPLORE_TRIES = 8
 """HELLOs to an endpoint that another node named, before it is given up: about ten seconds."""
+DIRECT_HEAD_START_NS = 100 * MS
+"""A relayed endpoint is dialled this much later than direct ones, so that a LAN needs no circuits."""
+RELAYS_TRIED_MAX = 2
+"""Relays through which one node is dialled at a time."""
 
 
 class Reason(Enum):
@@ -88,6 +94,8 @@ class Dialler(Subcore):
         self.explore, self.config, self._rng = explore, config, rng
         self._send_hello, self._find_listener = send_hello, find_listener
         self.calls: dict[Endpoint, DialState] = {}
+        self._relayed: dict[Endpoint, NodeId] = {}
+        """The targets of the relayed endpoints among `calls`."""
         self._hints = tuple(hints)
         for endpoint in endpoints:
             self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
@@ -106,6 +114,10 @@ class Dialler(Subcore):
             self._say_hello(now, endpoint, call)
         for endpoint in self._hints[:EXPLORED_MAX]:
             self._dial(now, endpoint, Reason.TOLD)
+
+    def stop(self) -> None:
+        self.calls.clear()
+        self._relayed.clear()
 
     def keep(self, now: int, reason: Reason, endpoints: Iterable[Endpoint]) -> None:
         wanted = dict.fromkeys(filter(is_endpoint, endpoints))
@@ -134,13 +146,36 @@ class Dialler(Subcore):
         for endpoint, call in [pair for pair in self.calls.items() if pair[1].node == node]:
             call.node, call.tries, call.wait_ns = None, 0, HELLO_NS_MIN
             call.hello_at = now + call.wait_ns
-            if not call.reasons and reason != RESTARTED:
+            # A relay mentions the node again if it can still reach it.
+            if (not call.reasons or endpoint in self._relayed) and reason != RESTARTED:
                 self.give_up(endpoint)
 
     def try_dialling(self, now: int, endpoint: Endpoint) -> None:
-        explored = sum(Reason.TOLD in call.reasons for call in self.calls.values())
-        if is_endpoint(endpoint) and explored < self.config.explored_max:
+        told = (dialled for dialled, call in self.calls.items() if Reason.TOLD in call.reasons)
+        explored = sum(dialled not in self._relayed for dialled in told)
+        if is_endpoint(endpoint) and not is_relayed(endpoint) and explored < self.config.explored_max:
             self._dial(now, endpoint, Reason.TOLD)
+
+    def try_relay(self, now: int, endpoint: Endpoint) -> None:
+        """Dial a relayed endpoint soon, unless its node is linked by then."""
+        target = split_relayed(endpoint).target
+        has_room = len(self._relayed) < limits.RELAYED_DIALLED_MAX
+        if (
+            has_room
+            and endpoint not in self.calls
+            and countOf(self._relayed.values(), target) < RELAYS_TRIED_MAX
+        ):
+            self._relayed[endpoint] = target
+            self.calls[endpoint] = DialState({Reason.TOLD}, now + DIRECT_HEAD_START_NS, HELLO_NS_MIN)
+
+    def list_relayed(self) -> list[NodeId]:
+        return list(self._relayed.values())
+
+    def on_linked(self, node: NodeId) -> None:
+        """Cancel relayed attempts to reach `node` that have not begun."""
+        for endpoint in [endpoint for endpoint, target in self._relayed.items() if target == node]:
+            if self.calls[endpoint].node is None and not self.calls[endpoint].tries:
+                self.give_up(endpoint)
 
     def _dial(self, now: int, endpoint: Endpoint, reason: Reason) -> None:
         call = self.calls.get(endpoint)
@@ -168,6 +203,7 @@ class Dialler(Subcore):
 
     def give_up(self, endpoint: Endpoint) -> None:
         del self.calls[endpoint]
+        self._relayed.pop(endpoint, None)
         self._out.append(HangUp(endpoint))
 
     def report_refusal(self, where: Address, code: int, why: str) -> None:

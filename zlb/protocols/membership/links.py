@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, HangUp, Link
+from zlb.core.endpoints import is_relayed, split_relayed
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     RESTARTED,
@@ -91,6 +92,10 @@ class Links(Core):
         self.me, self.incarnation, self.config = me, incarnation, config
         self.listen, self.publish, self.explore, self.cluster = listen, publish, explore, cluster
         self._rng = rng
+        self.accepts_circuits = False
+        """Whether others may reach us through the nodes that we dial."""
+        self.sought: frozenset[str] = frozenset()
+        """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
         self._dialler = Dialler(
             self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
         )
@@ -104,6 +109,11 @@ class Links(Core):
     def linked(self) -> list[NodeId]:
         """The linked nodes, in the order in which they came."""
         return list(self._linked)
+
+    @property
+    def awaits_relayed(self) -> bool:
+        """Whether a peer that a relay has named is still being dialled. That takes about six round trips."""
+        return any(target not in self._linked for target in self._dialler.list_relayed())
 
     def is_linked(self, node: NodeId) -> bool:
         return node in self._linked
@@ -250,7 +260,16 @@ class Links(Core):
             if self.explore:
                 for mentioned in message.neighbours:
                     self._dialler.try_dialling(now, Endpoint(mentioned))
+            self._dialler.on_linked(node)
+            self._try_relays(now, node, message.relayed)
         return self.flush()
+
+    def _try_relays(self, now: int, neighbour: NodeId, relayed: Iterable[str]) -> None:
+        for endpoint in filter(is_relayed, relayed):
+            _, relay, target = split_relayed(endpoint)
+            is_wanted = self.config.uses_relays or target in self.sought
+            if is_wanted and relay == neighbour and target not in self._linked:
+                self._dialler.try_relay(now, Endpoint(endpoint))
 
     def on_probed(self, now: int, where: Address, answer: Welcome) -> list[Effect]:
         """Continue with the HELLO that waited for this distance, or refuse it."""
@@ -299,7 +318,7 @@ class Links(Core):
             self._send(node, Goodbye("stopped"))
             self._detector.forget(node)
         self._linked.clear()
-        self._dialler.calls.clear()
+        self._dialler.stop()
         self._dialler.cleanup_at = NEVER
         return self.flush()
 
@@ -307,7 +326,10 @@ class Links(Core):
 
     def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
-        hello = Hello(*mine, *self.cluster, CURRENT)
+        wants = self.config.uses_relays or not self.sought <= self._linked.keys()
+        hello = Hello(
+            *mine, *self.cluster, CURRENT, accepts_circuits=self.accepts_circuits, wants_circuits=wants
+        )
         if is_linked or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
@@ -361,6 +383,8 @@ class Links(Core):
         mine, new = is_endpoint(route), is_endpoint(connection)
         if mine != new:  # both have dialled: the connection of the smaller id stays
             return mine == (self.me < node)
+        if is_relayed(route) and not is_relayed(connection):
+            return False
         return mine  # the dialler keeps its first; the listener follows the dialler
 
     def _remember(
@@ -371,6 +395,7 @@ class Links(Core):
             self._lose(now, node, RESTARTED)
             known = None
         if known is not None and self._stays(node, known.route, connection):
+            listen = known.listen if is_relayed(connection) else listen
             connection = known.route
         cluster = ClusterIdentity(message.cluster, message.history)
         if known is not None and known.cluster.history:  # then this may have been said before it knew that

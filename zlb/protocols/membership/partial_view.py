@@ -16,7 +16,9 @@ from __future__ import annotations
 import random
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from itertools import filterfalse
 
+from zlb.core.endpoints import is_relayed
 from zlb.core.ids import Endpoint, is_endpoint
 from zlb.core.limits import PEERS_MENTIONED_MAX, SECOND
 from zlb.core.timers import NEVER
@@ -59,7 +61,7 @@ class PartialView:
         """Add endpoints of peers that a neighbour has mentioned, or of former neighbours."""
         if not self._links:
             return
-        for endpoint in map(Endpoint, mentioned):
+        for endpoint in map(Endpoint, filterfalse(is_relayed, mentioned)):
             if endpoint != self._listen and endpoint not in self._known and is_endpoint(endpoint):
                 if len(self._known) >= PEERS_MENTIONED_MAX:
                     del self._known[self._rng.choice(list(self._known))]

@@ -30,6 +30,7 @@ from zlb.wire.raft_messages import (
     RequestVoteReply,
     TimeoutNow,
 )
+from zlb.wire.transport_messages import TransferProgress
 
 
 class Replica(Core):
@@ -124,6 +125,16 @@ class Replica(Core):
             case ReadIndexReply(token, index):
                 self._applier.await_index(index, token)
         return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Count entries or a snapshot in transit as a heartbeat. Reads and commits still need real replies."""
+        if progress.kind not in (AppendEntries, InstallSnapshot):
+            return
+        if self.leader is not None and src in self.leader.progress:
+            self.leader.progress[src].heard_at = now
+        elif self.role is Role.FOLLOWER and self.known_leader in (src, None):
+            self._heard_at = now
+            self._reset_election_timer(now)
 
     def propose(self, now: int, command: bytes) -> tuple[Index, Term] | Refusal:
         """Append a command. Return its index, if it is ever committed, or why it was refused.

@@ -30,10 +30,11 @@ from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.protocols.tracker.commands import Checkpoint, Command, Denied, Finish, Status
-from zlb.protocols.verification.credit import OTHERS, Change, add_changes, find_changes
+from zlb.protocols.verification.credit import Change, add_changes, find_changes
 from zlb.protocols.verification.trust import Trust, read_standing
 from zlb.wire.messages import JobClosed, TaskReport, TaskRequest
 from zlb.wire.tracker_messages import AskKind, AskOutcome, Roster
+from zlb.wire.transport_messages import TransferProgress
 
 CHECKPOINT_NS = 1 * SECOND
 """The time between two checkpoints of a job. Longer: a smaller log, and workers keep results longer."""
@@ -180,6 +181,11 @@ class AssignedJobs(Core):
         self._schedule(now, assigned, assigned.coordinator)
         return self.flush()
 
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        for assigned in self._assigned.values():
+            if assigned.coordinator is not None:
+                assigned.coordinator.supervisor.on_progress(now, src, progress)
+
     def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
         """Advertise all jobs to a new neighbour."""
         self._neighbours[node] = None
@@ -308,9 +314,7 @@ class AssignedJobs(Core):
     def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
         """Find out how the credit of workers has changed since the last checkpoint: for what is done, as others may
         have to search the rest again."""
-        unconfirmed = coordinator.ledger.count_unconfirmed()
-        workers = (view for view in coordinator.supervisor.workers.list_views() if view.node != OTHERS)
-        credit = {view.node: view.credit - unconfirmed[view.node] for view in workers}
+        credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
         # Who was forgotten meanwhile begins anew should it come back.
         assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
         return find_changes(assigned.credit, credit, limits.CREDITS_PER_CHECKPOINT_MAX)

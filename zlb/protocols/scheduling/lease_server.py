@@ -19,7 +19,16 @@ from zlb.core.node import Core
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.scheduling.worker_records import WorkerRecord, WorkerRecords
 from zlb.protocols.verification.trust import Trust
-from zlb.wire.messages import ErrorReply, JobClosed, JobSpec, LeaseGrant, TaskRequest, TaskTransfer
+from zlb.wire.messages import (
+    ErrorReply,
+    JobClosed,
+    JobSpec,
+    LeaseGrant,
+    TaskReport,
+    TaskRequest,
+    TaskTransfer,
+)
+from zlb.wire.transport_messages import TransferProgress
 
 
 class LeaseServer(Core):
@@ -68,12 +77,22 @@ class LeaseServer(Core):
         self._send(record.node, TaskTransfer(self.job_id, message.sequence, grants, told))
         return is_new and bool(grants)
 
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Keep a worker's leases alive while its job parameters or a report are in transit."""
+        if progress.kind in (TaskTransfer, TaskReport) and src in self.workers:
+            for lease_id in sorted(self.workers[src].leases):
+                self._renew(now, lease_id)
+
     def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
         """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
         raise NotImplementedError
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:
         """Lease up to `want` subjobs to a worker."""
+        raise NotImplementedError
+
+    def _renew(self, now: int, lease_id: LeaseId) -> None:
+        """Restart the timeout of a live lease."""
         raise NotImplementedError
 
     def _find_grant(self, lease_id: LeaseId) -> LeaseGrant | None:

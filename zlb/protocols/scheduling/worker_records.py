@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct, field
 
 from zlb.core.events import WorkerView
-from zlb.core.ids import LeaseId, NodeId
-from zlb.core.limits import INTEGERS_MAX, MS, SECOND, SLICE_NS
+from zlb.core.ids import LeaseId, NodeId, Span
+from zlb.core.interval_set import IntervalSet
+from zlb.core.limits import INTEGERS_MAX, MS, SECOND, SLICE_NS, SUBWORKERS_CREDITED_MAX
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
-from zlb.protocols.verification.credit import OTHERS
+from zlb.protocols.verification.credit import OTHERS, split
 from zlb.protocols.verification.samples import CountTest
 from zlb.protocols.verification.trust import STRANGER, Trust
+from zlb.wire.messages import SubworkerInterval
 
 SMALL = 64
 """Up to this many workers, their power is added up each time it is needed."""
@@ -43,6 +46,9 @@ class WorkerRecord(Struct):
     """Integers it has reported."""
     credit: int = 0
     """Integers it was the first to search, less those that were rejected."""
+    own_work: int = 0
+    subworkers: dict[NodeId, int] = field(default_factory=dict)
+    """Who searched the integers that were ever credited to it. `credit` is shared in proportion to these two fields."""
     banned: str = ""
     """Why it gets no more leases of this job."""
     accused: bool = False
@@ -91,6 +97,7 @@ class WorkerRecords:
     def __init__(self, trust: Mapping[NodeId, Trust]) -> None:
         self._trust = trust
         self._records: dict[NodeId, WorkerRecord] = {}
+        self._subworker_count = 0
         self._power = 0.0
         self._power_until = -1
         self._forgotten_tested = self._forgotten_credit = 0
@@ -116,10 +123,43 @@ class WorkerRecords:
         record = self._records[node] = WorkerRecord(node, incarnation, sizer, self._trust.get(node, STRANGER))
         return record
 
+    def add_credit(
+        self, record: WorkerRecord, spans: list[Span], subworkers: Sequence[SubworkerInterval]
+    ) -> None:
+        """Credit verified spans. By naming subworkers a worker can only give its own credit away."""
+        count = sum(stop - start for start, stop in spans)
+        record.credit += count
+        record.own_work += count
+        if not subworkers:
+            return
+        unclaimed = IntervalSet(spans)
+        for interval in subworkers:
+            node = NodeId(interval.node)
+            is_new = node not in record.subworkers
+            if node in (record.node, OTHERS) or (is_new and self._subworker_count >= SUBWORKERS_CREDITED_MAX):
+                continue
+            if claimed := sum(stop - start for start, stop in unclaimed.remove(*interval.span)):
+                self._subworker_count += is_new
+                record.subworkers[node] = record.subworkers.get(node, 0) + claimed
+                record.own_work -= claimed
+
+    def share_credit(self, unconfirmed: Mapping[NodeId, int]) -> Counter[NodeId]:
+        """Return the credit of workers and their subworkers, without each worker's `unconfirmed` integers."""
+        shares: Counter[NodeId] = Counter()
+        for record in self:
+            credit = record.credit - unconfirmed.get(record.node, 0)
+            if record.subworkers:
+                shares.update(split({record.node: record.own_work, **record.subworkers}, credit))
+            else:
+                shares[record.node] += credit
+        return shares
+
     def forget_absent(self, present: Collection[NodeId]) -> NodeId | None:
         """Forget a worker that is gone and that nothing may be held against yet; return its name. Its counts stay."""
         for record in self:
-            if record.node not in present and not (record.leases or record.banned or record.orphan_reports):
+            if record.node not in present and not (
+                record.leases or record.banned or record.orphan_reports or record.subworkers
+            ):
                 del self._records[record.node]
                 self._forgotten_tested += record.tested
                 self._forgotten_credit += record.credit
@@ -143,18 +183,23 @@ class WorkerRecords:
         return self._power
 
     def list_views(self) -> tuple[WorkerView, ...]:
-        """List what users see of each worker; the last one sums up those that were forgotten."""
+        """List what users see of each worker and subworker; the last one sums up those that were forgotten."""
+        credit = self.share_credit({})
+        tested = Counter({record.node: record.tested - sum(record.subworkers.values()) for record in self})
+        for record in self:
+            tested.update(record.subworkers)
         views = [
             WorkerView(
                 record.node,
-                record.tested,
+                tested[record.node],
                 record.sizer.rate,
                 len(record.leases),
-                record.credit,
+                credit[record.node],
                 record.trust.correct.lower,
             )
             for record in self
         ]
+        views += [WorkerView(node, tested[node], 0.0, 0, credit[node]) for node in tested if node not in self]
         if self._forgotten_tested:
             views.append(WorkerView(OTHERS, self._forgotten_tested, 0.0, 0, self._forgotten_credit))
         return tuple(views)

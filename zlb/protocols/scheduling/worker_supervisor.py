@@ -123,6 +123,9 @@ class WorkerSupervisor(LeaseServer):
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
         return [lease.id for lease in self.scheduler.grant(now, record, want)]
 
+    def _renew(self, now: int, lease_id: LeaseId) -> None:
+        self.ledger.leases[lease_id].heard_at = now
+
     def _find_grant(self, lease_id: LeaseId) -> LeaseGrant | None:
         lease = self.ledger.leases.get(lease_id)
         if lease is None:
@@ -319,7 +322,7 @@ class WorkerSupervisor(LeaseServer):
                 self.workers[node].credit -= span[1] - span[0]
             if self.coverage is not None:
                 self.coverage.remove([span])
-        record.credit += sum(stop - start for start, stop in update.first)
+        self.workers.add_credit(record, update.first, part.subworkers)
         if self.coverage is not None:
             share = None if lease is None else lease.sample_request.share
             shares = part.samples[0] if share is not None and part.samples else ()

@@ -18,12 +18,13 @@ from dataclasses import dataclass
 from zlb.core.effects import Effect
 from zlb.core.events import Answered, NoTracker
 from zlb.core.ids import NodeId
-from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, MS, SECOND
+from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, BULK_STALL_NS, MS, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentity, explain_conflict
 from zlb.protocols.raft.sessions import command, open_session, read_session_number, repeatable
 from zlb.wire.tracker_messages import Ask, AskKind, AskOutcome, TrackerReply, TrackerRequest
+from zlb.wire.transport_messages import TransferProgress
 
 SILENCE = "no tracker answers"
 RETRY_NS_MIN, RETRY_NS_MAX = 250 * MS, 2 * SECOND
@@ -59,6 +60,8 @@ class TrackerClient(Core):
         """The tracker that we believe to lead."""
         self.cluster = NO_CLUSTER
         """The cluster that was chosen. Trackers of others are not asked."""
+        self.progress_at = 0
+        """When a large request or reply last moved."""
         self._named = named
         self._clusters: dict[NodeId, ClusterIdentity] = {}
         """The clusters of all linked trackers."""
@@ -204,6 +207,14 @@ class TrackerClient(Core):
         if now >= self._repeat_at:
             self._repeat_at = min((waiting.send_at for waiting in self._waiting.values()), default=NEVER)
         return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Repeat nothing, and stay with this tracker, while a request or reply is in transit."""
+        if progress.kind in (TrackerRequest, TrackerReply) and src in self._trackers:
+            self.progress_at = now
+            for waiting in self._waiting.values():
+                if waiting.sent_at <= now and waiting.send_at > now:
+                    waiting.send_at = max(waiting.send_at, now + BULK_STALL_NS)
 
     def on_tracker_reply(self, now: int, src: NodeId, message: TrackerReply) -> list[Effect]:
         """Take in answers. Late and repeated ones are ignored."""

@@ -19,6 +19,7 @@ from zlb.core.ids import NO_LEASE, JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import Hit, Pattern, count_fitting, count_room
 from zlb.protocols.scheduling.checkpoints import ReportId
+from zlb.protocols.worker.subworker_spans import SubworkerSpans
 from zlb.wire.messages import (
     JobAdvert,
     JobSpec,
@@ -166,6 +167,7 @@ class HeldJob(Struct):
     orphans: IntervalSet = field(default_factory=IntervalSet)
     """Integers that were searched for an earlier coordinator and not kept. The next report to the new one has them."""
     orphan_hits: dict[int, bytes] = field(default_factory=dict)
+    subworker_spans: SubworkerSpans = field(default_factory=SubworkerSpans)
     receipts: dict[ReportId, ForwardedReport] = field(default_factory=dict)
     """Reports of subworkers that are not kept yet."""
     settled: deque[ReportId] = field(default_factory=lambda: deque(maxlen=SETTLED_MAX))
@@ -222,6 +224,8 @@ class HeldJob(Struct):
         for report in self.reports.values():
             for part in report.message.parts:
                 self.add_orphans([done.span for done in part.done], part.list_hits())
+                for interval in part.subworkers:
+                    self.subworker_spans.add(interval.node, interval.span)
         for lease in self.leases.values():
             for piece in lease.pieces:
                 self.add_orphans([piece.span], piece.hits)
@@ -289,7 +293,7 @@ class HeldJob(Struct):
                 parts.append(_describe(lease, pieces, returned, ended))
             if room <= 0 and not everything:
                 break
-        return tuple(parts), receipts
+        return self.subworker_spans.annotate(parts), receipts
 
     def acknowledge(self, report: TaskReport) -> bool:
         """Note that a report has arrived. Return whether a lease may now be reported as ended that could not before."""

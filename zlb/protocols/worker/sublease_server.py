@@ -187,6 +187,9 @@ class SubleaseServer(LeaseServer):
         self._underserved.pop(record.node, None)
         return granted
 
+    def _renew(self, now: int, lease_id: LeaseId) -> None:
+        self._renewals.hear(now, lease_id)
+
     def _find_grant(self, lease_id: LeaseId) -> LeaseGrant | None:
         sublease = self._subleases.get(lease_id)
         if sublease is None:
@@ -227,7 +230,7 @@ class SubleaseServer(LeaseServer):
             sublease = self._subleases.get(lease_id) or self._past.get(lease_id)
             # searched for a node that is gone: the node above us decides whether it counts
             if sublease is None:
-                fault = self._accept_orphans(part, receipt)
+                fault = self._accept_orphans(src, part, receipt)
             elif sublease.worker != src:
                 fault = "reported a lease of another peer"
             else:
@@ -250,6 +253,8 @@ class SubleaseServer(LeaseServer):
             return fault
         if is_live:
             self._renewals.hear(now, sublease.id)
+        if lease.orphaned or self.job.leases.get(lease.id) is lease:
+            self.job.subworker_spans.add_report(sublease.worker, part, new)
         size = sum(stop - start for start, stop in spans)
         for start, stop in new:
             missing.remove(start, stop)
@@ -281,7 +286,7 @@ class SubleaseServer(LeaseServer):
             self._end(sublease)
         self._queue.end_if_enough(self.job, lease)
 
-    def _accept_orphans(self, part: LeaseReport, receipt: ForwardedReport) -> str:
+    def _accept_orphans(self, src: NodeId, part: LeaseReport, receipt: ForwardedReport) -> str:
         """Take in orphaned results of a subworker. Return why they cannot be true."""
         spans = IntervalSet(done.span for done in part.done)
         hits = self._verify_hits(spans, part)
@@ -290,6 +295,7 @@ class SubleaseServer(LeaseServer):
         if len(self.job.orphans) + len(spans) > ORPHANS_MAX:
             return "reported too many pieces for others"
         self.job.add_orphans(spans, hits)
+        self.job.subworker_spans.add_report(src, part, spans)
         receipt.orphans |= bool(spans)
         return ""
 

@@ -27,6 +27,7 @@ from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, HeldLease
 from zlb.protocols.worker.run_queue import RunQueue
 from zlb.protocols.worker.sublease_server import SubleaseServer
 from zlb.wire.messages import JobAdvert, TaskReport, TaskRequest
+from zlb.wire.transport_messages import TransferProgress
 
 SUBLEASES_PER_PROCESS = 1 << 20
 """The distance between the first sublease numbers of two incarnations, so that their subleases differ."""
@@ -97,6 +98,10 @@ class Subleasing(Core):
         for job in self._jobs.values():
             if self._is_offered(now, job):
                 self._send(node, self._advert(job))
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        for server in self._servers.values():
+            server.on_progress(now, src, progress)
 
     def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> None:
         """Take back what a subworker holds that is gone."""

@@ -15,8 +15,9 @@ from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.limits import RECEIVE_QUEUE_MAX, SEND_QUEUE_MAX, SOCKETS_MAX
 from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
+from zlb.sim.engine.bandwidth import Bandwidth
 from zlb.sim.engine.faults import Faults
-from zlb.wire.codec import decode, encode
+from zlb.wire.codec import attach_content, decode, detach_content, encode
 from zlb.wire.messages import Hello, Welcome
 
 CALM_DELAY_NS = 100_000
@@ -44,7 +45,12 @@ class Network:
     """Decides which messages arrive, when, and how often. There are no faults once `faults` is None."""
 
     def __init__(
-        self, faults: Faults | None, rng: random.Random, deliver: Deliver, coded_every: int = 1
+        self,
+        faults: Faults | None,
+        rng: random.Random,
+        deliver: Deliver,
+        coded_every: int = 1,
+        clock: Callable[[], int] = int,
     ) -> None:
         self.faults = faults
         self.sent = 0
@@ -60,6 +66,9 @@ class Network:
         """Returns whether messages from one node to another are lost, because of a partition."""
         self.get_latency_ns: Callable[[NodeId, NodeId], int] = lambda _src, _receiver: CALM_DELAY_NS
         """Returns the latency from one node to another when there are no faults."""
+        self.bandwidth: Bandwidth[SimulatedConnection] | None = None
+        """None while all bandwidth is unlimited, which is much faster to simulate."""
+        self._clock = clock
         self._rng = rng
         self._deliver = deliver
         self._to_code = 0
@@ -77,6 +86,11 @@ class Network:
         self._subscriptions: defaultdict[NodeId, dict[NodeId, NodeId]] = defaultdict(dict)
         """The publishers of each subscriber, by the ids that it knows them by."""
 
+    def limit_uplink(self, machine: NodeId, bytes_per_s: float) -> None:
+        """Limit how fast a machine sends. The first call turns on bulk lanes, and must precede all links."""
+        self.bandwidth = self.bandwidth or Bandwidth(self._clock, self._transmit)
+        self.bandwidth.bytes_per_s[machine] = bytes_per_s
+
     # -- effects
 
     def send(self, src: NodeId, to: Address, message: Message) -> None:
@@ -86,13 +100,10 @@ class Network:
             self._publishers.add(src)
         if connection is None or not connection.is_open:
             self.unsent += 1
-        else:
-            self._carry(
-                src,
-                connection.listener if connection.dialler == src else connection.dialler,
-                self._encode_and_decode(message),
-                connection,
-            )
+        elif self.bandwidth is None:
+            self._transmit(src, connection, message)
+        elif not self.bandwidth.send(src, connection, message):
+            self.lost += 1
 
     def publish(self, src: NodeId, message: Message) -> None:
         """Send a message to all subscribers, or over all links if `src` does not accept subscribers."""
@@ -128,6 +139,8 @@ class Network:
             self._routes[machine].close(connection)
             self._close(connection)
         for connection in self._routes[machine].forget(who):
+            if self.bandwidth is not None:
+                self.bandwidth.lanes_of(machine).forget(connection)
             if connection.dialler == machine:
                 self.hang_up(machine, connection.endpoint)
         self._unsubscribe(machine, NodeId(who))
@@ -159,6 +172,8 @@ class Network:
         for connection in self._dialled.pop(machine, {}).values():
             self._close(connection)
         self._routes.pop(machine, None)
+        if self.bandwidth is not None:
+            self.bandwidth.on_crash(machine)
         for node in list(self._subscriptions[machine]):
             self._unsubscribe(machine, node)
 
@@ -207,7 +222,14 @@ class Network:
         if self._to_code > 0:
             return message
         self._to_code = self._coded_every
-        return decode(encode(message))
+        head, content = detach_content(message)
+        return attach_content(decode(encode(head)), content)
+
+    def _transmit(self, src: NodeId, connection: SimulatedConnection, message: Message) -> bool:
+        if connection.is_open:
+            receiver = connection.listener if connection.dialler == src else connection.dialler
+            self._carry(src, receiver, self._encode_and_decode(message), connection)
+        return connection.is_open
 
     def _carry(
         self, src: NodeId, receiver: NodeId, message: Message, connection: SimulatedConnection | None
@@ -219,10 +241,11 @@ class Network:
         ):
             self.lost += 1
             return
+        queued_ns = 0 if self.bandwidth is None else self.bandwidth.occupy_uplink(src, message)
         if faults is None:
             if connection is not None:
                 connection.in_flight += 1
-            self._deliver(self.get_latency_ns(src, receiver), src, receiver, message, connection)
+            self._deliver(queued_ns + self.get_latency_ns(src, receiver), src, receiver, message, connection)
             return
         copies = 0 if rng.random() < faults.loss else 1 + (rng.random() < faults.double)
         if not copies:
@@ -233,5 +256,9 @@ class Network:
             connection.in_flight += copies
         for _ in range(copies):
             self._deliver(
-                rng.randint(faults.delay_ns_min, faults.delay_ns_max), src, receiver, message, connection
+                queued_ns + rng.randint(faults.delay_ns_min, faults.delay_ns_max),
+                src,
+                receiver,
+                message,
+                connection,
             )

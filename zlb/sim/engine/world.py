@@ -115,7 +115,7 @@ class World:
         self.steps = 0
         """The number of events that nodes were given."""
         self.transcript = Transcript(TRANSCRIPT_KEPT)
-        self.network = Network(faults, stream(seed, "network"), self._deliver, coded_every)
+        self.network = Network(faults, stream(seed, "network"), self._deliver, coded_every, lambda: self.now)
         self._fault_rng = stream(seed, "faults")
         self._heap: list[tuple[int, int, NodeId, Callable[[SimulatedMachine], None] | Delivery]] = []
         self._count = 0
@@ -226,7 +226,10 @@ class World:
             machine.due = None
             return
         paused_until, number = machine.paused_until, machine.number
-        due = (max(node.deadline(), paused_until), number, TICK)
+        deadline = node.deadline()
+        if self.network.bandwidth is not None:
+            deadline = min(deadline, self.network.bandwidth.deadline(machine.name))
+        due = (max(deadline, paused_until), number, TICK)
         ended_at = cpu.next_at()
         if ended_at is not None:
             due = min(due, (max(ended_at, paused_until, self.now), number, RUN))
@@ -280,6 +283,9 @@ class World:
 
     def _tick(self, machine: SimulatedMachine) -> None:
         assert machine.node is not None
+        bandwidth = self.network.bandwidth
+        if bandwidth is not None and self.now >= bandwidth.deadline(machine.name):
+            bandwidth.lanes_of(machine.name).on_tick(self.now)
         self._perform(machine, machine.node.on_tick(self.now))
 
     def _start(self, machine: SimulatedMachine) -> None:
@@ -313,6 +319,11 @@ class World:
             connection.in_flight -= 1
         if machine.node is None:
             return
+        if self.network.bandwidth is not None and connection is not None:
+            received = self.network.bandwidth.receive(machine.name, connection, message)
+            if received is None:
+                return
+            message = received
         source = self.network.find_source(machine.name, src, message, connection)
         if source is not None:
             self.observer.on_message(machine, src, message)

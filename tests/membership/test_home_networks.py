@@ -1,0 +1,117 @@
+"""Real processes behind NAT, on slow and distant links."""
+
+import json
+import random
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.grid_machines import GridMachines, Machine
+from tests.support.internet import Internet, explain_unavailable
+from tests.support.processes import ENOUGH_S, Peer
+from zlb.protocols.membership.admission import GridRole
+
+pytestmark = pytest.mark.slow
+
+Start = Callable[..., Peer]
+CALL = """
+import os, sys, zlb
+data = os.urandom(int(sys.argv[1]))
+with zlb.Grid(*sys.argv[2:]) as grid:
+    future = grid.submit(bytes.upper, data)
+    assert future.result() == data.upper()
+    print(future.where.split(".")[0])
+"""
+SEARCH = "-m", "zlb", "submit", "-a", "sleep", "--param", "seconds=0.02", "--all", "--json", "-r", ":500"
+
+
+@pytest.fixture
+def machines(tmp_path: Path) -> Iterator[GridMachines]:
+    if why := explain_unavailable():
+        pytest.skip(why)
+    with Internet() as internet:
+        yield GridMachines(internet, tmp_path)
+
+
+@pytest.fixture
+def start(spawn: Start) -> Start:
+    def start(machine: Machine, *words: str, until: str = "listening") -> Peer:
+        more = {"ZLB_STATE_DIR": str(machine.state_dir)}
+        process = spawn(Peer, "zlb.cli.main", *words, prefix=machine.host.command(), more=more)
+        process.wait_for(until)
+        return process
+
+    return start
+
+
+def run(machine: Machine, *words: str) -> str:
+    result = subprocess.run(
+        machine.python(*words),
+        env=machine.environment,
+        capture_output=True,
+        text=True,
+        timeout=2 * ENOUGH_S,
+        check=False,
+    )
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+def sum_by_machine(credit: list[dict[str, str]]) -> dict[str, int]:
+    return {line["peer"].split(".")[0]: int(line["integers"]) for line in credit}
+
+
+def test_a_peer_relays_calls_and_searches_between_two_nats(machines: GridMachines, start: Start) -> None:
+    hub = machines.add("hub")
+    home = machines.add("home", peers=(hub.endpoint(7401),), nat=True, rtt_ms=50)
+    laptop = machines.add("laptop", peers=(hub.endpoint(7401),), nat=True, rtt_ms=50, uplink="1mbit")
+    start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")
+    start(home, "peer", "--slots", "1", "--functions-from", laptop.fingerprint, until="integers a second")
+
+    credit = sum_by_machine(json.loads(run(laptop, *SEARCH).splitlines()[-1])["credit"])
+    assert (set(credit), sum(credit.values())) == ({"hub", "home"}, 500)
+    assert run(laptop, "-c", CALL, "200000") == "home\n"
+
+
+def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, start: Start) -> None:
+    hub, laptop = machines.add("hub", GridRole.TRACKER), machines.add("laptop", nat=True)
+    tracker = "--tracker", hub.endpoint(7101)
+    start(hub, "tracker", "--data", str(hub.state_dir / "log"), "--bootstrap", "--listen", "tcp://*:7101")
+    for name in ("east", "west"):
+        options = "--slots", "1", "--listen", "tcp://*:7401", "--functions-from", laptop.fingerprint
+        start(machines.add(name, nat=True), "peer", *options, *tracker, until="enrolled")
+
+    assert run(laptop, "-c", CALL, "5000000", hub.endpoint(7101)) in ("east\n", "west\n")
+    run(laptop, *SEARCH, *tracker)
+    lines = run(laptop, "-m", "zlb", "credit", "--json", *tracker).splitlines()
+    credit = sum_by_machine([json.loads(line) for line in lines])
+    assert (set(credit), sum(credit.values())) == ({"east", "west"}, 500)
+
+
+def test_a_file_crosses_256_kbit_in_both_directions(
+    machines: GridMachines, start: Start, tmp_path: Path
+) -> None:
+    server = machines.add("server")
+    client = machines.add(
+        "client", peers=(server.endpoint(7401),), uplink="256kbit", downlink="256kbit", rtt_ms=100
+    )
+    content = random.Random(1).randbytes(300_000)  # One message, which takes longer than any retry timer.
+    (tmp_path / "original").write_bytes(content)
+    (tmp_path / "shared").mkdir()
+    start(
+        server,
+        "files",
+        "serve",
+        str(tmp_path / "shared"),
+        "--writable",
+        "--listen",
+        "tcp://*:7201",
+        until="zlb://",
+    )
+
+    url = f"zlb://{server.host.address}/file"
+    run(client, "-m", "zlb", "files", "put", str(tmp_path / "original"), url)
+    run(client, "-m", "zlb", "files", "get", url, str(tmp_path / "copy"))
+    assert (tmp_path / "copy").read_bytes() == content
