@@ -52,6 +52,20 @@ BACKEND_FILE_BYTES_MAX = 4 << 20
 PEM_BYTES_MAX = 1 << 20
 """A certificate chain has a few KiB, and a bundle of all public root certificates about 250 KiB."""
 
+# Packages that a program requires on its workers.
+REQUIREMENTS_FILE_BYTES_MAX = 1 << 20
+"""Generated files are mostly comments."""
+REQUIREMENTS_BYTES_MAX = 32 * 1024
+"""They travel in one message. This is over a thousand pinned packages."""
+ENVIRONMENTS_MAX = 8
+"""Cached virtual environments of one user. Those in use are never evicted."""
+ENVIRONMENTS_BYTES_MAX = 10 << 30
+"""Their total size. It has to hold a deep learning framework with its GPU libraries."""
+INSTALL_SECONDS_MAX = 3600
+"""Enough for 400 MB at 1 Mbit/s. uv notices a dead connection much sooner."""
+INSTALL_ERROR_CHARACTERS_MAX = 360
+"""Of the installer's output, so that it fits `TEXT_BYTES_MAX` together with the packages' names."""
+
 # What one node holds.
 EXPLORED_MAX = 16
 """Endpoints a node dials because neighbours mentioned them, unless it needs all: a full mesh above 16 nodes costs more
