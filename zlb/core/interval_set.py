@@ -37,11 +37,11 @@ class IntervalSet:
             if self.measure:
                 self.add(start, stop)
             else:  # of most sets the only one
-                _check(start, stop)
+                assert start < stop, f"empty or reversed interval [{start}, {stop})"
                 self._edges, self.measure = [start, stop], stop - start
 
     def __iter__(self) -> Iterator[Span]:
-        return iter(_spans(self._all_edges()))
+        return iter(_spans(self._edges if self._chunks is None else self._all_edges()))
 
     def __bool__(self) -> bool:
         return self.measure > 0
@@ -81,6 +81,8 @@ class IntervalSet:
         """Return the parts of `[start, stop)` that are in the set, ascending."""
         edges = self._edges if self._chunks is None else self._chunks.join(*self._chunks.find(start, stop))
         first, last = bisect_right(edges, start), bisect_left(edges, stop)
+        if first == last:
+            return [(start, stop)] if first & 1 == IN else []
         met = edges[first:last]
         if first & 1 == IN:
             met.insert(0, start)
@@ -90,6 +92,10 @@ class IntervalSet:
 
     def add(self, start: int, stop: int) -> list[Span]:
         """Add `[start, stop)`. Return the parts that were not in the set before, ascending."""
+        if self._edges and self._edges[-1] == start < stop:  # most ranges are searched in ascending order
+            self._edges[-1] = stop
+            self.measure += stop - start
+            return [(start, stop)]
         return self._change(start, stop, IN)
 
     def remove(self, start: int, stop: int) -> list[Span]:
@@ -173,6 +179,13 @@ class IntervalSet:
         return parts
 
 
+def count_integers(spans: Iterable[Span]) -> int:
+    total = 0
+    for start, stop in spans:  # for one span, three times as fast as `sum`
+        total += stop - start
+    return total
+
+
 class _Chunks:
     """The edges of a large set, in two or more lists of whole intervals, none of them empty."""
 
@@ -214,6 +227,8 @@ class _Chunks:
 
 
 def _spans(edges: list[int]) -> list[Span]:
+    if len(edges) <= 2:
+        return [(edges[0], edges[1])] if edges else []
     each = iter(edges)
     return list(zip(each, each))  # noqa: B905 - naming `strict` takes as long as all the rest
 

@@ -78,13 +78,13 @@ class CompiledFinder:
             return Candidates(stopped_at, [[] for _ in (test, *patterns)])
         records = records[:count]
         words = records[:, 3 : 3 + spec.streams * spec.lanes]
-        return Candidates(
-            stopped_at,
-            [
-                self._read_numbers(spec, rows.table, records[record, :3], place)
-                for record, place in map(np.nonzero, _match_words(words, layout.function, test, patterns))
-            ],
-        )
+        matches = _match_words(words, layout.function, test, patterns)
+        record, place = matches.any(axis=0).nonzero()
+        numbers = self._read_numbers(spec, records[record, :3], place)
+        # The last group of a row also hashes numbers beyond its end.
+        row_ends = np.minimum((records[record, 0].astype(np.int64) + 1) * layout.span, rows.stop - rows.base)
+        passed = matches[:, record, place] & (numbers < row_ends * spec.versions)
+        return Candidates(stopped_at, [sorted(numbers[chosen].tolist()) for chosen in passed])
 
     def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
         return compile_cache.make_frame(rows.table, len(rows.table), **self._arguments, **arguments)
@@ -103,8 +103,8 @@ class CompiledFinder:
         )
 
     def _read_numbers(
-        self, spec: search_loop.LoopSpec, table: Words, groups: Words, place: npt.NDArray[np.int64]
-    ) -> list[int]:
+        self, spec: search_loop.LoopSpec, groups: Words, place: npt.NDArray[np.int64]
+    ) -> npt.NDArray[np.int64]:
         """Return the numbers whose words are at `place` in the records `groups`, as in `Candidates.passed`."""
         row, index, version_set = groups.astype(np.int64).T
         stream, lane = np.divmod(place, spec.lanes)
@@ -112,19 +112,18 @@ class CompiledFinder:
             index, prefix = index + place, 0
         else:
             index, prefix = index + lane, version_set * spec.streams + stream
-        inside = index < table[row, -2].astype(np.int64) + table[row, -1]
-        numbers = (row * self._layout.span + index) * spec.versions + prefix
-        return np.sort(numbers[inside]).tolist()
+        return (row * self._layout.span + index) * spec.versions + prefix
 
 
 def _match_words(
     words: Words, function: HashFunction, test: WordTest, patterns: Sequence[Pattern]
-) -> list[npt.NDArray[np.bool_]]:
+) -> npt.NDArray[np.bool_]:
     """Return which of the recorded words pass the rule's test, and which match each pattern."""
     tested = (words >> words.dtype.type(_find_shift(function, test))).astype(np.uint32)
     if test.byteorder != function.tested_byteorder:
         tested = tested.byteswap()
-    return [tested & wanted.mask == wanted.value for wanted in (test.pattern, *patterns)]
+    masks, values = np.array([test.pattern, *patterns], np.uint32).T[..., None, None]
+    return tested & masks == values
 
 
 def _pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Pattern]) -> Words:

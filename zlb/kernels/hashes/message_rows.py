@@ -122,14 +122,15 @@ class Layout:
 
     def _write_rows(self, highs: range) -> npt.NDArray[np.uint8]:
         """Return the bytes of rows, with their high digits, and zeros for the low ones."""
-        encoding = self._encoding
-        text = np.tile(self._row, (len(highs), 1))
-        values = np.frombuffer(encoding.digits, np.uint8)
-        left = np.arange(highs.start, highs.stop, dtype=np.uint64)
-        for place in range(self._low, self._digits):
-            left, digit = np.divmod(left, np.uint64(encoding.base))
-            at = place if encoding.little else self._digits - 1 - place
-            text[:, self._digits_at + at] = values[digit]
+        encoding, count = self._encoding, self._digits - self._low
+        text = np.empty((len(highs), len(self._row)), np.uint8)
+        text[:] = self._row
+        numbers = np.arange(highs.start, highs.stop, dtype=np.uint64)[:, None]
+        # A fixed width may have more digits than a 64-bit number. Those are 0, and so is a quotient by 2^64 - 1.
+        weights = np.array([min(encoding.base**place, 2**64 - 1) for place in range(count)], np.uint64)
+        digits = np.frombuffer(encoding.digits, np.uint8)[numbers // weights % np.uint64(encoding.base)]
+        at = self._digits_at + (self._low if encoding.little else 0)
+        text[:, at : at + count] = digits if encoding.little else digits[:, ::-1]
         return text
 
     def _hash_leading(self, leading: Words) -> Words:

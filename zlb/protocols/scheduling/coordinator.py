@@ -191,7 +191,7 @@ class Coordinator(Core):
         elapsed_ns = now - self._started_at
         for part in message.parts:
             lease = self.ledger.find(LeaseId(part.lease))
-            done = IntervalSet(one.span for one in part.done)
+            done = IntervalSet([interval.span for interval in part.done])
             if part.lease == NO_LEASE:
                 accepted = self.supervisor.accept_orphans(record, message.sequence, part, done, elapsed_ns)
             elif lease is None or lease.worker != src or not _is_about(lease, part, done):
@@ -282,7 +282,7 @@ class Coordinator(Core):
     def _apply(self, now: int, src: NodeId, accepted: AcceptedReport) -> None:
         """Count new hits, and put what is new into the next checkpoint."""
         hits = accepted.hits
-        if self.job.rule in (StopRule.FIRST, StopRule.COUNT):
+        if hits and self.job.rule in (StopRule.FIRST, StopRule.COUNT):
             hits = hits[: self.job.hits_wanted - self.hits]  # with them the job is over
         if self.checkpoints is not None:
             self.checkpoints.add(accepted.done, hits)
@@ -454,5 +454,7 @@ class Coordinator(Core):
 def _is_about(lease: Lease, part: LeaseReport, done: IntervalSet) -> bool:
     """Return whether the part reports only integers of its lease, and only hits among integers that are `done`."""
     start, stop = lease.span
-    inside = not done or (start <= next(iter(done))[0] and done.stop <= stop)
-    return inside and all(hit.n in done for hit in part.hits)
+    for interval in part.done:
+        if not start <= interval.start <= stop - interval.count:
+            return False
+    return not part.hits or all(hit.n in done for hit in part.hits)

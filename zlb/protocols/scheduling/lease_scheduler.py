@@ -76,10 +76,11 @@ class LeaseScheduler(Core):
         new: list[Lease] = []
         room = (1 + LEASES_AHEAD_MAX) * record.slots - len(record.leases)
         size = 0
+        power = self.workers.power(now) + (0.0 if record.leases else record.power)
         for _ in range(min(want, room, LEASES_PER_MESSAGE_MAX, LEASES_OF_ONE_MAX - len(record.leases))):
             lease = self._recheck(now, record)
             if lease is None:
-                count = self._choose_count(now, record)
+                count = record.sizer.next_count(self.ledger.unleased.measure, power, record.rtt_ns)
                 lease = self.ledger.lease(record.node, count, now) or self._back_up(now, record)
                 if lease is None:
                     break
@@ -146,10 +147,6 @@ class LeaseScheduler(Core):
     def _is_plenty(self, record: WorkerRecord, size: int) -> bool:
         """Whether `size` integers are enough for one request, whatever was asked for: leases may have grown since."""
         return len(record.leases) >= 2 * record.slots and size * SECOND > record.power * PLENTY_NS > 0
-
-    def _choose_count(self, now: int, record: WorkerRecord) -> int:
-        power = self.workers.power(now) + (0.0 if record.leases else record.power)
-        return record.sizer.next_count(self.ledger.unleased.measure, power, record.rtt_ns)
 
     def _request_samples(self, record: WorkerRecord, leases: list[Lease]) -> None:
         """Draw the samples to request. Leases so short that they share a run have the same ones."""

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
-from zlb.core.interval_set import IntervalSet
+from zlb.core.interval_set import IntervalSet, count_integers
 from zlb.core.limits import INTEGERS_MAX, LATE_LEASES_MAX, UNVERIFIED_LEASES_MAX
 from zlb.protocols.verification.samples import NO_SAMPLES, SampleRequest
 
@@ -168,10 +168,12 @@ class Ledger:
     def find_withheld(self, worker: NodeId, hits: Iterable[int]) -> list[tuple[NodeId, int]]:
         """Return those `hits` of `worker` that another worker must have found, too, and has not reported."""
         late = [n for n in hits if n in self.done and n not in self._unverified_hits]
+        if not late:
+            return []
         others = ((node, work) for node, leases in self.unverified.items() for work in leases.values())
         return [
             (node, n)
-            for node, work in (others if late else ())
+            for node, work in others
             if node != worker and work.spans.stop > late[0]
             for n in late
             if n in work.spans
@@ -233,7 +235,7 @@ class Ledger:
             self.past.popitem(last=False)
         twin = self._part_twins(lease)
         returned = 0
-        if twin is None and not lease.recheck:
+        if twin is None and not lease.recheck and lease.remaining:
             returned = lease.remaining.measure
             for start, stop in lease.remaining:
                 self._put_back(lease, start, stop)
@@ -299,7 +301,7 @@ class Ledger:
         """Note that the worker of `lease` has searched `spans` of it and found `hits`, ascending."""
         spans = list(spans)
         for start, stop in spans:
-            new = sum(b - a for a, b in lease.unreported.remove(start, stop))
+            new = count_integers(lease.unreported.remove(start, stop))
             self.tested += new
             self._correct_estimate(lease, new)
         if lease.recheck:
@@ -311,10 +313,10 @@ class Ledger:
     def adopt(self, worker: NodeId, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
         """Note that `worker` has searched `spans` under no lease of ours."""
         spans = list(spans)
-        size = sum(stop - start for start, stop in spans)
+        size = count_integers(spans)
         self.tested += size
         new_spans = self._finish(spans, None)
-        self.recomputed += size - sum(stop - start for start, stop in new_spans)
+        self.recomputed += size - count_integers(new_spans)
         found = self._add_unverified(worker, NO_LEASE, new_spans, hits)
         return LedgerUpdate(new_spans, new_spans, found, [], [])
 
@@ -393,10 +395,12 @@ class Ledger:
             inside = IntervalSet(spans)
             found = [n for n in hits if n in inside]
         if spans:
-            leases = self.unverified.setdefault(worker, OrderedDict())
-            work = leases.setdefault(lease, UnverifiedWork())
-            for start, stop in spans:
-                work.spans.add(start, stop)
+            leases = self.unverified.get(worker) or self.unverified.setdefault(worker, OrderedDict())
+            if (work := leases.get(lease)) is None:
+                work = leases[lease] = UnverifiedWork(IntervalSet(spans))
+            else:
+                for start, stop in spans:
+                    work.spans.add(start, stop)
             work.hits += found
             self._unverified_hits.update(found)
             if len(leases) > UNVERIFIED_LEASES_MAX:
@@ -427,7 +431,7 @@ class Ledger:
     def _finish(self, spans: list[Span], lease: Lease | None) -> list[Span]:
         """Mark `spans` as done. Return the parts that were not."""
         finished: list[Span] = []
-        late = IntervalSet()
+        late: list[Span] = []
         for start, stop in spans:
             for low, high in self.wanted.overlap(start, stop):
                 new = self.done.add(low, high)
@@ -436,18 +440,18 @@ class Ledger:
                 finished += new
                 for a, b in new:
                     if not self._take_open(lease, a, b):
-                        late.add(a, b)
+                        late.append((a, b))
         if late:
-            self._take_from_others(late, counted=lease is None)
+            self._take_from_others(IntervalSet(late), counted=lease is None)
         return finished
 
     def _take_open(self, lease: Lease | None, start: int, stop: int) -> bool:
         """Take integers that are done out of `lease` or the pool. Return whether all of them were there."""
-        if lease is not None and sum(b - a for a, b in lease.remaining.remove(start, stop)) == stop - start:
+        if lease is not None and count_integers(lease.remaining.remove(start, stop)) == stop - start:
             if lease.twin is not None:
                 self.leases[lease.twin].remaining.remove(start, stop)
             return True
-        return sum(b - a for a, b in self.unleased.remove(start, stop)) == stop - start
+        return count_integers(self.unleased.remove(start, stop)) == stop - start
 
     def _take_from_others(self, done: IntervalSet, counted: bool) -> None:
         """Take integers that were reported late from the workers that hold them by now."""

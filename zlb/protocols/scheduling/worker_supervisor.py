@@ -19,7 +19,7 @@ from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.effects import Effect
 from zlb.core.events import Notice, WorkerAccused
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
-from zlb.core.interval_set import IntervalSet
+from zlb.core.interval_set import IntervalSet, count_integers
 from zlb.core.limits import INTEGERS_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob
 from zlb.protocols.scheduling.checkpoints import CheckpointBuffer
@@ -235,12 +235,12 @@ class WorkerSupervisor(LeaseServer):
             return NOTHING
         hits = [hit.n for hit in found]
         # a worker that searched them first and withheld a hit has reported nothing: these are new
-        if not lease.recheck:
+        if hits and not lease.recheck:
             self._accuse_withholders(self.ledger.find_withheld(record.node, hits))
         if isinstance(self.ledger, VotingLedger):
             self.ledger.add_votes(record.node, found)
         update = self.ledger.report(lease, new, hits)
-        count = sum(stop - start for start, stop in new)
+        count = count_integers(new)
         record.tested += count
         record.sizer.add_run(count, part.busy_ns)
         if lease.recheck:
@@ -276,7 +276,8 @@ class WorkerSupervisor(LeaseServer):
 
     def update_lease(self, record: WorkerRecord, lease: Lease, part: LeaseReport) -> None:
         """Apply what a part says of its lease as a whole: integers are given back, or the lease has ended."""
-        self.ledger.give_back(lease, [returned.span for returned in part.returned])
+        if part.returned:
+            self.ledger.give_back(lease, [returned.span for returned in part.returned])
         if lease.twin is not None and not lease.remaining:
             self._cancel(self.ledger.leases[lease.twin], silent=False)
         if lease.id not in self.ledger.leases:
@@ -293,10 +294,14 @@ class WorkerSupervisor(LeaseServer):
 
     def _draw_check(self, record: WorkerRecord, lease: Lease) -> bool:
         """Draw whether another worker searches a part of a lease again. Return whether it does."""
+        if not lease.sample_request.is_last_dense:
+            return False
         return self.spot_checks.end_lease(lease, 0.0 if record.accused else record.trust.check_probability)
 
     def _select_new(self, update: LedgerUpdate, found: list[Hit]) -> AcceptedReport:
         """Leave out hits that were announced before their integers had to be searched again."""
+        if not update.hits:
+            return AcceptedReport(update.done, [])
         new = set(update.hits) - self._announced
         self._announced.difference_update(update.hits)
         return AcceptedReport(update.done, [hit for hit in found if hit.n in new])

@@ -13,7 +13,7 @@ reports.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from hashlib import sha256
 from itertools import cycle
 from math import log, log2
@@ -86,7 +86,8 @@ class CountTest(Struct):
     def count(self, shares: int, expected: float) -> bool:
         """Add a report. Return whether the worker has certainly skipped something."""
         for i, (f, weight) in enumerate(WEIGHTS):
-            self.doubts[i] = max(0.0, self.doubts[i] + shares * weight + f * expected)
+            doubt = self.doubts[i] + shares * weight + f * expected
+            self.doubts[i] = doubt if doubt > 0 else 0.0
         return max(self.doubts) > DOUBT_MAX
 
 
@@ -132,9 +133,10 @@ class SampleChecker:
         if self._word is None:
             return ""
         done = IntervalSet(spans)
-        for pattern, found in zip(request.patterns, samples, strict=True):
-            if (n := self._find_false(pattern, done, found, pattern is request.dense)) is not None:
-                return f"reported {n} as a sample, which it is not"
+        if any(samples):
+            for pattern, found in zip(request.patterns, samples, strict=True):
+                if (n := self._find_false(pattern, done, found, pattern is request.dense)) is not None:
+                    return f"reported {n} as a sample, which it is not"
         for index, n in request.planted:
             if n in done and n not in samples[index]:
                 return f"missed test sample {n}"
@@ -159,11 +161,13 @@ class SampleChecker:
         return None
 
 
-def verify_hits(oracle: Oracle, done: IntervalSet, hits: Iterable[Hit]) -> list[Hit] | None:
+def verify_hits(oracle: Oracle, done: IntervalSet, hits: Sequence[Hit]) -> list[Hit] | None:
     """Return the reported hits, lowest first, each once; None if one is false or lies outside `done`.
 
     Where only peers can confirm each other, every integer that is done has one.
     """
+    if not hits and not oracle.by_vote:
+        return []
     found = sorted(set(hits))
     if oracle.by_vote:
         numbers = [n for n, _ in found]

@@ -67,7 +67,7 @@ class Trust(NamedTuple):
 
     def add_success(self) -> Trust:
         """Return the trust after a result that passed all checks that were drawn for it."""
-        grown = self._replace(
+        grown = Trust(
             correct=Beta(self.correct.good + 1, self.correct.bad),
             timely=Beta(self.timely.good + 1, self.timely.bad),
             in_a_row=self.in_a_row + 1,

@@ -102,13 +102,13 @@ class HeldLease(Struct):
     @property
     def finished(self) -> bool:
         """Whether nothing of it is left to start or to wait for."""
-        return not self.todo and not self.running
+        return not (self.running or self.todo.measure)
 
     @property
     def samples_expected(self) -> int:
         """Expected samples of the pattern with most of them."""
         count = self.span[1] - self.span[0]
-        return max((count >> pattern.mask.bit_count() for pattern in self.patterns), default=0)
+        return max([count >> pattern.mask.bit_count() for pattern in self.patterns]) if self.patterns else 0
 
     def give_back(self, start: int) -> None:
         """Give back what no run has started, from `start` on."""
@@ -280,8 +280,10 @@ class HeldJob(Struct):
             if not (everything or lease.pieces or lease.returned or lease.finished):
                 continue  # as most are, if leases are short
             pieces = self._take_pieces(lease, room) if room > 0 else []
-            receipts += [piece.receipt for piece in pieces if piece.receipt is not None]
-            room -= sum(piece.room for piece in pieces)
+            for piece in pieces:
+                room -= piece.room
+                if piece.receipt is not None:
+                    receipts.append(piece.receipt)
             returned = lease.returned[: limits.SPANS_PER_PART_MAX]
             del lease.returned[: len(returned)]
             is_new = bool(pieces or returned)
@@ -390,17 +392,20 @@ class StartedRun(NamedTuple):
 def _describe(lease: HeldLease, pieces: list[Piece], returned: list[Span], ended: bool) -> LeaseReport:
     if len(pieces) == 1:  # as of most leases
         done, samples = to_wire([pieces[0].span]), pieces[0].samples
+        hits, busy_ns = pieces[0].hits, pieces[0].busy_ns
     else:
         done = to_wire(IntervalSet(piece.span for piece in pieces))
+        hits = tuple(hit for piece in pieces for hit in piece.hits)
+        busy_ns = sum(piece.busy_ns for piece in pieces)
         patterns = range(len(lease.patterns) if pieces else 0)
         samples = tuple(tuple(sorted(n for piece in pieces for n in piece.samples[i])) for i in patterns)
     return LeaseReport(
         lease=lease.id,
         ended=ended,
         done=done,
-        hits=tuple(WireHit(hit.n, hit.digest) for piece in pieces for hit in piece.hits),
-        busy_ns=min(sum(piece.busy_ns for piece in pieces), limits.LOAD_NS_MAX),
+        hits=tuple(WireHit(hit.n, hit.digest) for hit in hits) if hits else (),
+        busy_ns=min(busy_ns, limits.LOAD_NS_MAX),
         error=lease.error if ended else "",
         samples=samples,
-        returned=to_wire(returned),
+        returned=to_wire(returned) if returned else (),
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 
 from zlb.core.config import WorkerConfig
 from zlb.core.events import Notice
@@ -155,6 +156,7 @@ class RunQueue(Core):
         """Give each lease what was searched of it; what was not is started again."""
         job, hits = run.job, outcome.hits
         tested = max(outcome.stopped_at - run.span[0], 1)
+        sampled = sorted(chain.from_iterable(outcome.samples))
         for lease, (start, stop) in run.parts:
             end = min(max(outcome.stopped_at, start), stop)
             found = tuple(hit for hit in hits if start <= hit.n < end) if hits else ()
@@ -163,10 +165,11 @@ class RunQueue(Core):
             if job.leases.get(lease.id) is not lease:
                 continue
             if start < end:
-                samples = tuple(
-                    some[bisect_left(some, start) : bisect_left(some, end)]
-                    for some in outcome.samples or ((),) * len(lease.patterns)
-                )
+                samples: tuple[tuple[int, ...], ...] = ((),) * len(outcome.samples or lease.patterns)
+                if bisect_left(sampled, start) < bisect_left(sampled, end):  # most short leases have none
+                    samples = tuple(
+                        some[bisect_left(some, start) : bisect_left(some, end)] for some in outcome.samples
+                    )
                 busy_ns = outcome.busy_ns * (end - start) // tested
                 job.add_piece(lease, Piece((start, end), found, busy_ns, samples))
             goes_on = not (self.end_if_enough(job, lease) or self.halted or lease.error)
