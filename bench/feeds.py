@@ -35,8 +35,8 @@ import zmq
 from zlb.core.config import FeedConfig
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
-from zlb.drivers.file_descriptors import raise_limit
 from zlb.drivers.frames import send_message
+from zlb.drivers.system.file_descriptors import raise_limit
 from zlb.feeds.feed import FeedOptions, FeedPublisher, FeedReplica
 from zlb.wire import codec
 from zlb.wire.feed_messages import FeedPoll, FeedPush, FeedSubscribe, FeedValue

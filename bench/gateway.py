@@ -27,7 +27,7 @@ import click
 import common
 from rivals import drive, free_ports
 
-from zlb.drivers.host_activity import PROC, read_process_ticks
+from zlb.drivers.system.host_activity import PROC, read_process_ticks
 
 CONNECTIONS = 16
 TICKS_PER_SECOND = 100

@@ -29,7 +29,8 @@ def _prepared() -> tuple[Any, Any]:
     """The search, made once in each process, which is as nice as a slot from then on."""
     import numpy as np
 
-    from zlb.drivers.lending import NICE_DEFAULT, lower_thread_priority
+    from zlb.drivers.lending import NICE_DEFAULT
+    from zlb.drivers.system.priorities import lower_thread_priority
     from zlb.kernels import load_kernel
 
     lower_thread_priority(NICE_DEFAULT)

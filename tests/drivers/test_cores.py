@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from zlb.drivers.cores import count_cores
+from zlb.drivers.system.cores import count_cores
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ LIMIT = 200
 LISTEN = f"""
 import logging, resource, sys
 import zmq
-from zlb.drivers.file_descriptors import ConnectionLimiter
+from zlb.drivers.system.file_descriptors import ConnectionLimiter
 logging.basicConfig(format="%(message)s", stream=sys.stdout)
 resource.setrlimit(resource.RLIMIT_NOFILE, ({LIMIT}, {LIMIT}))
 router = zmq.Context.instance().socket(zmq.ROUTER)
@@ -27,7 +27,7 @@ with ConnectionLimiter([endpoint]):
 """
 RAISE = """
 import resource
-from zlb.drivers.file_descriptors import raise_limit
+from zlb.drivers.system.file_descriptors import raise_limit
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 raise_limit()
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from zlb.core.limits import SECOND
-from zlb.drivers import host_activity as module
-from zlb.drivers.host_activity import (
+from zlb.drivers.system import host_activity as module
+from zlb.drivers.system.host_activity import (
     FIND_LOOKS,
     WINDOW_LOOKS,
     CpuTicks,
@@ -158,7 +158,7 @@ def test_counters_that_stand_still_or_go_back_tell_nothing(again: CpuTicks) -> N
 
 def test_a_machine_that_tells_nothing(tmp_path: Path) -> None:
     nothing = Machine(proc=tmp_path, sys=tmp_path, dev=tmp_path)
-    assert nothing.look(SECOND, 1.0) == (None, None, None)
+    assert nothing.look(SECOND, 1.0) == (None, None, None, True)
     assert nothing.describe_sources() == ([], ["processor use", "terminals", "input devices", "batteries"])
 
 

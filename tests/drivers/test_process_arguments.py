@@ -9,7 +9,7 @@ import pytest
 SHOW = """
 import sys
 from pathlib import Path
-from zlb.drivers.system_calls import hide_argument
+from zlb.drivers.system.this_process import hide_argument
 hide_argument(sys.argv[1])
 print(Path("/proc/self/cmdline").read_text().replace("\\0", " "))
 """

@@ -12,7 +12,7 @@ from tests.support.processes import Process
 from zlb.core.config import FeedConfig
 from zlb.core.events import Event, FeedUpdated
 from zlb.core.limits import SECOND
-from zlb.drivers.file_descriptors import raise_limit
+from zlb.drivers.system.file_descriptors import raise_limit
 from zlb.feeds.feed import FeedFollower, FeedOptions
 from zlb.nodes.push_feed import PushSinkNode
 

@@ -1,6 +1,7 @@
 """`zlb doctor` finds what keeps a machine out of its grid."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,8 +11,6 @@ from zlb.membership import machine_checks
 from zlb.membership.grid_owner import create_grid
 from zlb.membership.machine_checks import Finding, check_machine, list_visitors
 from zlb.nodes.peer_survey import PeerSeen
-
-HEAD = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 
 
 def find_problems(state_dir: Path) -> list[Finding]:
@@ -63,18 +62,16 @@ def test_a_damaged_membership_is_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "remote", "address"),
-    [
-        ("tcp", "0202000A:D431", {"10.0.2.2"}),
-        ("tcp6", "0000000000000000FFFF00000202000A:D431", {"10.0.2.2"}),
-        ("tcp", "0100007F:D431", set()),
-    ],
+    ("remote", "address"),
+    [("10.0.2.2", {"10.0.2.2"}), ("::ffff:10.0.2.2", {"10.0.2.2"}), ("::ffff:127.0.0.1", set())],
 )
 def test_sees_which_machines_are_connected_to_a_port(
-    tmp_path: Path, name: str, remote: str, address: set[str]
+    monkeypatch: pytest.MonkeyPatch, remote: str, address: set[str]
 ) -> None:
-    local = f"{'0' * len(remote.partition(':')[0])}:1CE9"
-    lines = [f"   0: {local} {remote} {state} 00000000:00000000" for state in ("01", "06")]
-    (tmp_path / name).write_text(HEAD + "\n".join(lines) + "\n")
-    assert list_visitors(7401, tmp_path) == address
-    assert not list_visitors(7402, tmp_path)
+    connections = [
+        SimpleNamespace(laddr=SimpleNamespace(port=port), raddr=SimpleNamespace(ip=remote), status=status)
+        for port, status in ((7401, "ESTABLISHED"), (7402, "TIME_WAIT"))
+    ]
+    monkeypatch.setattr("psutil.net_connections", lambda _: connections)
+    assert list_visitors(7401) == address
+    assert not list_visitors(7402)

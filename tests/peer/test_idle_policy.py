@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from zlb.core.limits import SECOND
-from zlb.drivers.host_activity import Machine, Reading
-from zlb.drivers.lending import LendingPolicy, QuietHours, lower_session_priority, lower_thread_priority
+from zlb.drivers.lending import LendingPolicy, QuietHours
+from zlb.drivers.system.host_activity import Machine, Reading
+from zlb.drivers.system.priorities import lower_session_priority, lower_thread_priority
 from zlb.peer.idle_policy import (
     CALM_NS,
     FIRST_NS,
@@ -191,6 +192,7 @@ class Play:
         self.terminal.parent.mkdir()
         self.terminal.touch()
         os.utime(self.terminal, (0.0, 0.0))
+        (path / "stat").write_text("cpu 0 0 0 0 0 0 0")
         machine = Machine(proc=path, sys=path, dev=path) if lending.idle_only else None
         self.watch = IdleMonitor(
             IdleDetector(lending, Low()),

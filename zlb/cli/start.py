@@ -36,4 +36,4 @@ def main() -> None:
     from zlb.cli.output.terminal import protect_standard_streams
 
     protect_standard_streams()
-    import_module(MODULES.get(os.path.basename(sys.argv[0]), "zlb.cli.main")).main()
+    import_module(MODULES.get(os.path.basename(sys.argv[0]).removesuffix(".exe"), "zlb.cli.main")).main()

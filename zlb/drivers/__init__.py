@@ -1,4 +1,4 @@
-"""The I/O that all capabilities share: the bus, the reactor, kernel threads and durable files.
+"""The I/O that all capabilities share: the bus, the reactor, kernel threads and the operating system.
 
 Drivers perform the effects that nodes return and know no protocol, so the simulator can replace them. Read
 `reactor.py` first, then `bus.py`.

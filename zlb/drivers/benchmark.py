@@ -18,7 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from zlb.core.limits import SECOND
 from zlb.core.work import Failed, Measure, Measured, Outcome
-from zlb.drivers.lending import lower_thread_priority
+from zlb.drivers.system.priorities import lower_process_priority
+from zlb.drivers.system.process_trees import start_foreground
 from zlb.wire import values
 
 log = logging.getLogger("zlb.kernels")
@@ -43,7 +44,8 @@ class RateMeasurement:
 
     def __init__(self, work: Measure, on_done: Callable[[Outcome], None], nice: int) -> None:
         ask = json.dumps([work.kernel, work.params.hex(), work.slots, work.aim_ns, nice])
-        self._child = subprocess.Popen(
+        self._is_stopped = False
+        self._child = start_foreground(
             [sys.executable, "-P", "-m", __name__, ask],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -61,6 +63,7 @@ class RateMeasurement:
 
     def stop(self) -> None:
         """End the child. The outcome is then a failure, unless the child had finished."""
+        self._is_stopped = True
         self._child.terminate()
 
     def join(self) -> None:
@@ -84,7 +87,7 @@ class RateMeasurement:
         alarm.cancel()
         if returncode == 0:
             on_done(_read_answer(answer))
-        elif returncode < 0:
+        elif returncode < 0 or self._is_stopped:
             on_done(Failed("stopped"))
         else:
             on_done(Failed(complaint))
@@ -133,7 +136,7 @@ if __name__ == "__main__":
 
     logging.basicConfig(format=f"{NOTE}%(message)s", level=logging.INFO)
     _kernel, _params, _slots, _aim_ns, _nice = json.loads(sys.argv[1])
-    lower_thread_priority(_nice)  # all its threads, too: they are born as nice as this one
+    lower_process_priority(_nice)
     try:
         print(measure(_kernel, bytes.fromhex(_params), _slots, _aim_ns))
     except KernelError as error:

@@ -9,7 +9,6 @@ endpoints a tunnel (`drivers.tunnels`). See docs/protocol.md, "Links".
 from __future__ import annotations
 
 import logging
-import socket as posix
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -28,6 +27,7 @@ from zlb.core.timers import NEVER
 from zlb.drivers.dns import Resolver, resolve_now
 from zlb.drivers.frames import DONTWAIT, send_message, take_content, view_frame
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
+from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
 from zlb.drivers.tcp_buffers import choose_buffer_bytes
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
@@ -504,7 +504,7 @@ class Bus:
         socket.backlog = limits.BACKLOG
         socket.tcp_keepalive, socket.tcp_keepalive_cnt = 1, 3
         socket.tcp_keepalive_idle = socket.tcp_keepalive_intvl = KEEP_ALIVE_S
-        socket.tcp_maxrt = DEAD_MS
+        socket.tcp_maxrt = DEAD_MS if can_limit_retransmission() else 0
         socket.reconnect_ivl, socket.reconnect_ivl_max = RECONNECT_MS, RECONNECT_MS_MAX
         self.poller.register(socket, zmq.POLLIN)
         return socket
@@ -683,5 +683,5 @@ def _is_first_release(message: Hello | Welcome, route: Route, part: zmq.Frame) -
 
 
 def _is_served(path: str) -> bool:
-    with posix.socket(posix.AF_UNIX) as probe:
+    with create_unix_socket() as probe:
         return probe.connect_ex(path) == 0

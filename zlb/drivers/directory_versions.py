@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from zlb.core.formats import StoredFormat
-from zlb.drivers.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file
 
 VERSION_FILE = "format.json"
 STATE_FORMAT = StoredFormat("state directory", 1)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
 import socket
-import struct
-import sys
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
@@ -13,13 +10,12 @@ from contextlib import suppress
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.core.limits import LOOKUPS_MAX
+from zlb.drivers.system.sockets import list_interface_addresses
 
 SOON_S = 0.02
 """A name from a file or a cache is known by then; others are asked for again."""
 ELSEWHERE = "192.0.2.1", 9
 """An address of documentation (RFC 5737): the route to it is the one to most of the world."""
-GET_ADDRESS = 0x8915, 0xC0206921
-"""Linux's and macOS's number of the system call that tells an interface's address (SIOCGIFADDR)."""
 PROBE_S = 1.0
 """How long one of several addresses of a name may take to accept a connection, before the next is tried."""
 
@@ -140,11 +136,6 @@ def list_own_addresses() -> list[str]:
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((elsewhere, ELSEWHERE[1]))
             found.append(str(probe.getsockname()[0]))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            with suppress(OSError):  # an interface without an IPv4 address
-                request = struct.pack("256s", name.encode()[:15])
-                answer = fcntl.ioctl(probe.fileno(), GET_ADDRESS[sys.platform == "darwin"], request)
-                found.append(socket.inet_ntoa(answer[20:24]))
+    found += list_interface_addresses()
     distinct = dict.fromkeys(f"[{one}]" if ":" in one else one for one in found)
     return [one for one in distinct if not one.startswith(("127.", "[::1]", "[fe80:"))]

@@ -6,9 +6,7 @@ unrelated package of that name.
 
 from __future__ import annotations
 
-import os
 import re
-import shlex
 import shutil
 import sys
 from importlib import import_module
@@ -16,6 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.shell import join_command
 
 
 def require_extra(extra: str, module: str) -> None:
@@ -34,16 +33,16 @@ def describe_missing(extra: str, module: str) -> str:
 def install_command(*arguments: str) -> str:
     """Return the equivalent of `pip install ARGUMENTS` for this environment: a clone, pip, pipx or uv."""
     prefix = Path(sys.prefix)
-    pip = _join(sys.executable, "-m", "pip", "install", *arguments)
+    pip = join_command(sys.executable, "-m", "pip", "install", *arguments)
     if (prefix / "pipx_metadata.json").exists():
         if any(argument.startswith("-") for argument in arguments):
-            return _join("pipx", "runpip", prefix.name, "install", *arguments)
-        return _join("pipx", "inject", prefix.name, *arguments)
+            return join_command("pipx", "runpip", prefix.name, "install", *arguments)
+        return join_command("pipx", "inject", prefix.name, *arguments)
     if find_spec("pip") is not None:
         return pip
     if (prefix / "uv-receipt.toml").exists() or shutil.which("uv"):
-        return _join("uv", "pip", "install", "--python", sys.executable, *arguments)
-    return f"{_join(sys.executable, '-m', 'ensurepip')} && {pip}"
+        return join_command("uv", "pip", "install", "--python", sys.executable, *arguments)
+    return f"{join_command(sys.executable, '-m', 'ensurepip')} && {pip}"
 
 
 def _list_requirements(extra: str) -> list[str]:
@@ -56,9 +55,3 @@ def _list_requirements(extra: str) -> list[str]:
     # Other markers, such as the platform, stay for the installer to evaluate.
     marker = re.compile(rf"""\s*(;|and)\s*extra == ["']{re.escape(extra)}["']$""")
     return [marker.sub("", line) for line in declared if marker.search(line)]
-
-
-def _join(*words: str) -> str:
-    if os.name == "nt":  # cmd.exe has no single quotes
-        return " ".join(f'"{word}"' if re.search(r"[\s<>&|^;]", word) else word for word in words)
-    return shlex.join(words)

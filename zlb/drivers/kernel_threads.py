@@ -16,8 +16,9 @@ from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX
 from zlb.core.work import Failed, Hit, Measure, Measured, Outcome, Searched, SearchRange, Work
 from zlb.drivers import fault_injection
 from zlb.drivers.benchmark import RateMeasurement
-from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy, lower_thread_priority
+from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import UnknownKernel, load_kernel
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.interface import KernelError

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import sys
-import threading
-from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 
 from msgspec import Struct
 
-from zlb.drivers.host_activity import PROC
+from zlb.drivers.system.priorities import lower_thread_priority as lower_thread_priority
 
 DAY_MINUTES = 24 * 60
 NICE_DEFAULT = 10
@@ -48,21 +43,3 @@ class LendingPolicy(Struct, frozen=True):
 
 DEFAULT_LENDING = LendingPolicy()
 """All of every slot, at any hour."""
-
-
-def lower_thread_priority(nice: int) -> None:
-    """Raise the niceness of this thread, and of those that it will start, to `nice` at least."""
-    if sys.platform == "linux":  # elsewhere a thread has no niceness of its own
-        thread = threading.get_native_id()
-        os.setpriority(os.PRIO_PROCESS, thread, max(nice, os.getpriority(os.PRIO_PROCESS, thread)))
-
-
-def lower_session_priority(nice: int, proc: Path = PROC) -> None:
-    """Raise the niceness of our session to `nice` at least, where sessions share the cores equally (Linux: autogroup).
-
-    A shell's session is not: what else it runs stays as it is.
-    """
-    file = proc / "self" / "autogroup"
-    with suppress(OSError, ValueError, IndexError):
-        if os.getsid(0) == os.getpid() and int(file.read_text().split()[-1]) < nice:
-            file.write_text(str(nice))

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import errno
 import select
 import socket
 import time
 from typing import NamedTuple
 
 from zlb.core.limits import PORT_PROBES_MAX
+from zlb.drivers.system.sockets import CONNECTING
 
 PATIENCE_S = 3.0
 """A port that has neither accepted nor refused a connection by then is behind a firewall."""
@@ -34,10 +34,10 @@ class PortProbe:
             probe = _Probe(connection, time.monotonic())
             failure = connection.connect_ex((host, port))
         else:
-            _, is_decided, _ = select.select((), (probe.connection,), (), 0)
+            is_decided = any(select.select((), (probe.connection,), (probe.connection,), 0))
             failure = probe.connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            failure = failure or (0 if is_decided else errno.EINPROGRESS)
-        if failure == errno.EINPROGRESS and time.monotonic() - probe.began_s < PATIENCE_S:
+            failure = failure or (0 if is_decided else CONNECTING)
+        if failure == CONNECTING and time.monotonic() - probe.began_s < PATIENCE_S:
             self._probes[host, port] = probe
             if len(self._probes) > PORT_PROBES_MAX:
                 self._probes.pop(next(iter(self._probes))).connection.close()

@@ -6,7 +6,7 @@ import os
 import sys
 from pathlib import Path
 
-from zlb.drivers.file_descriptors import raise_limit
+from zlb.drivers.system.file_descriptors import raise_limit
 
 KERNEL_DIR_VARIABLES = ("ZLB_KERNEL_DIR", "NUMBA_CACHE_DIR")
 """Where zlb's own kernels, and those written in numba, look for the directory of compiled code."""

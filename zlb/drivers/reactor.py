@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket as posix
 import threading
 import time
@@ -18,6 +17,7 @@ from zlb.core.node import Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.sockets import POLLIN, Poller
 
 if TYPE_CHECKING:
     from zlb.drivers.bus import Bus
@@ -65,7 +65,7 @@ class NoBus:
     yields = False
 
     def __init__(self) -> None:
-        self.poller = select.poll()
+        self.poller = Poller()
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `resume`: never."""
@@ -118,7 +118,7 @@ class Reactor:
     def run(self) -> None:
         """Drive the node until it ends; then close the bus and the workers."""
         poller, wakeup_fd = self.bus.poller, self._wakeup.receiver.fileno()
-        poller.register(wakeup_fd, select.POLLIN)
+        poller.register(wakeup_fd, POLLIN)
         try:
             self._perform(self.node.on_start(time.monotonic_ns()))
             self._make_durable()

@@ -14,10 +14,10 @@ from contextlib import nullcontext
 from zlb.core import endpoints
 from zlb.core.events import Event
 from zlb.core.ids import Endpoint
-from zlb.drivers.cores import count_cores
-from zlb.drivers.file_descriptors import ConnectionLimiter
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.cores import count_cores
+from zlb.drivers.system.file_descriptors import ConnectionLimiter
 
 __all__ = ["OnEvent", "count_cores", "run_reactor"]
 

@@ -9,11 +9,12 @@ from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
-from zlb.drivers.durable_files import lock_folder, replace_file
+from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.locks import lock_folder
+from zlb.drivers.system.private_files import find_exposure
+from zlb.drivers.system.raw_files import O_BINARY, O_NOCTTY, O_NONBLOCK
 
 MODE = 0o600
-OTHERS = 0o077
-"""Permissions of anybody but the owner: none may be there."""
 SECRET_BYTES_MAX = 4096
 """Some 120 bytes are a key; whatever is longer than this is not read to its end."""
 
@@ -26,7 +27,7 @@ def read_secret(path: Path) -> bytes | None:
     check_directory(path.parent, STATE_FORMAT)
     try:
         # Neither a pipe that nobody writes to nor a terminal is waited for.
-        file = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
+        file = os.open(path, os.O_RDONLY | O_BINARY | O_NONBLOCK | O_NOCTTY)
     except FileNotFoundError:
         return None
     except OSError as error:
@@ -35,11 +36,13 @@ def read_secret(path: Path) -> bytes | None:
         about = os.fstat(file)
         if not stat.S_ISREG(about.st_mode):
             raise ZlbError(f"key {path}: is not a file", ExitCode.USAGE)
-        if about.st_mode & OTHERS:
-            mode = stat.S_IMODE(about.st_mode)
-            why = f"others may use it (mode {mode:o}); run chmod 600 on it; if it leaked, rename it to get a new key"
+        if exposure := find_exposure(path):
+            remedy = f"if it leaked, rename it to get a new key; otherwise run: {exposure.fix}"
+            why = f"others may use it ({exposure.cause}); {remedy}"
             raise ZlbError(f"key {path}: {why}", ExitCode.USAGE)
         return os.read(file, SECRET_BYTES_MAX)
+    except OSError as error:
+        raise ZlbError(f"key {path}: {error.strerror}", ExitCode.USAGE) from None
     finally:
         os.close(file)
 

@@ -14,7 +14,6 @@ import os
 import re
 import secrets
 import shutil
-import sys
 import tempfile
 import threading
 import time
@@ -28,7 +27,9 @@ from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import SECOND, STATE_LAST_NS
 from zlb.core.work import Contacts, Rate, Record, Standing
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory, mark_directory
-from zlb.drivers.durable_files import claim_file, lock_folder, replace_file, rewrite_claimed
+from zlb.drivers.system.directories import state_directory
+from zlb.drivers.system.durable_files import replace_file, sync_file
+from zlb.drivers.system.locks import claim_file, lock_folder, rewrite_claimed
 
 log = logging.getLogger(__name__)
 
@@ -55,13 +56,7 @@ def default_state_dir() -> Path:
     """Return `ZLB_STATE_DIR`, or the usual place for such files on this platform."""
     if chosen := os.environ.get("ZLB_STATE_DIR"):
         return Path(chosen)
-    try:
-        home = Path.home()
-    except RuntimeError:  # neither HOME nor a passwd entry: login(1) uses / then
-        home = Path("/")
-    if sys.platform == "darwin":
-        return home / "Library" / "Application Support" / "zlb"
-    return Path(os.environ.get("XDG_STATE_HOME") or home / ".local" / "state") / "zlb"
+    return state_directory()
 
 
 class State:
@@ -237,7 +232,7 @@ class State:
     def _remember(self, identity: Identity) -> None:
         assert self._claimed is not None
         rewrite_claimed(self._claimed, f"{identity.node} {identity.incarnation}\n")
-        os.fsync(self._claimed.fileno())
+        sync_file(self._claimed.fileno())
 
     def _write(self, name: str, value: object) -> None:
         replace_file(self.path / f"{name}.json", json.dumps(value).encode())

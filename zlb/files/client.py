@@ -21,7 +21,7 @@ from zlb.core.limits import (
     SECOND,
 )
 from zlb.drivers.file_names import check_name
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
 from zlb.files.replacement import Replacement

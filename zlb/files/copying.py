@@ -22,9 +22,9 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.files import FileKind, SmallFile
 from zlb.core.limits import COPY_TARGETS_MAX, FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
 from zlb.drivers.file_names import check_name, is_partial, partial_name
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
-from zlb.files.local_copies import cache_directory
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
 from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
 

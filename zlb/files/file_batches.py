@@ -10,7 +10,12 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from zlb.core.files import FileBatch, ReadFiles, SmallFile, WriteFiles
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.drivers.file_names import check_name, partial_name
-from zlb.drivers.system_calls import CAN_SYNC_FILE_SYSTEM, sync_file_system
+from zlb.drivers.system.durable_files import CAN_SYNC_FILE_SYSTEM, sync_file, sync_file_system
+from zlb.drivers.system.raw_files import (
+    O_BINARY,
+    O_NOFOLLOW,
+    O_NONBLOCK,
+)
 from zlb.files.file_contents import write_whole
 from zlb.files.quota import Quota
 
@@ -25,7 +30,7 @@ def read_small_file(path: bytes, size: int, directory: int | None = None) -> tup
     After None, callers copy the file on its own, which reports the cause.
     """
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        fd = os.open(path, os.O_RDONLY | O_BINARY | O_NOFOLLOW | O_NONBLOCK, dir_fd=directory)
         try:
             found = os.fstat(fd)
             if stat.S_ISREG(found.st_mode) and len(data := os.read(fd, size + 1)) == size:
@@ -77,7 +82,7 @@ def write_batch(request: WriteFiles, open_directory: OpenDirectory, quota: Quota
                     inherit_mode(directory, partials[path], name)
                     os.rename(partials[path], name, src_dir_fd=directory, dst_dir_fd=directory)
                 if sync_each:
-                    os.fsync(directory)
+                    sync_file(directory)
         sync_devices()
     except OSError:
         for path, partial in partials.items():
@@ -94,13 +99,15 @@ def write_partial(
     sync: bool = False,
 ) -> None:
     """Store `file` under a temporary name, which must be specific to its content."""
-    fd = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o666, dir_fd=directory)
+    fd = os.open(
+        partial, os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW | O_NONBLOCK, 0o666, dir_fd=directory
+    )
     try:
         with nullcontext() if quota is None else quota.grow(fd, len(file.data)):
             write_whole(fd, file.data, 0)
-        os.utime(fd, ns=(file.modified_ns, file.modified_ns))
+        os.utime(fd if os.utime in os.supports_fd else partial, ns=(file.modified_ns, file.modified_ns))
         if sync:
-            os.fsync(fd)
+            sync_file(fd)
     finally:
         os.close(fd)
 
@@ -112,10 +119,10 @@ def inherit_mode(directory: int, partial: bytes, name: bytes) -> None:
     except FileNotFoundError:
         return
     if stat.S_ISREG(mode):
-        fd = os.open(partial, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        fd = os.open(partial, os.O_RDONLY | O_NOFOLLOW | O_NONBLOCK, dir_fd=directory)
         try:
             if os.fstat(fd).st_mode != mode:
-                os.fchmod(fd, mode & 0o777)
+                os.chmod(fd, mode & 0o777)
         finally:
             os.close(fd)
 

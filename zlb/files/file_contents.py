@@ -13,11 +13,15 @@ from threading import Lock
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.durable_files import sync_file
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import (
+    is_page_cached,
+    pread,
+    pwrite,
+)
 from zlb.files.quota import Quota
 
-READ_NOW = getattr(os, "RWF_NOWAIT", None)
-"""Reads only what is in memory; Linux alone has it."""
 KINDS = {stat.S_IFREG: FileKind.FILE, stat.S_IFDIR: FileKind.DIRECTORY, stat.S_IFLNK: FileKind.SYMLINK}
 OpenFileKey = tuple[int, int, bool]
 """Number, generation, and whether it is open for writing."""
@@ -119,7 +123,7 @@ class FileContents(ABC):
                 return Listing(tuple(self._describe_all(handles)), False)
             case files.ReadFile(handle, offset, count):
                 with self._file(handle) as fd:
-                    return _content(fd, os.pread(fd, count, offset))
+                    return _content(fd, pread(fd, count, offset))
             case files.WriteFile(handle, offset, data, at_end, stable):
                 with self._file(handle, writing=True) as fd, self._grow(fd, offset + len(data)):
                     with self._appending if at_end else nullcontext():
@@ -127,7 +131,7 @@ class FileContents(ABC):
                             raise os_error(errno.EAGAIN)
                         write_whole(fd, data, offset)
                     if stable:
-                        os.fsync(fd)
+                        sync_file(fd)
                     return describe(os.fstat(fd), handle)
             case files.ResizeFile(handle, size):
                 with self._file(handle, writing=True) as fd, self._grow(fd, size):
@@ -137,7 +141,7 @@ class FileContents(ABC):
                     return describe(os.fstat(fd), handle)
             case files.SyncFile(handle):
                 with self._file(handle) as fd:
-                    os.fsync(fd)
+                    sync_file(fd)
                     return describe(os.fstat(fd), handle)
         raise os_error(errno.ENOTSUP)
 
@@ -148,14 +152,14 @@ class FileContents(ABC):
         """
         handle = operation.handle
         key = handle.number, handle.generation, False
-        fd = self._open.take(key) if READ_NOW is not None and handle.server == self.server else None
+        fd = self._open.take(key) if handle.server == self.server else None
         if fd is None:
             return None
         try:
             for at in (operation.offset, operation.offset + operation.count - 1):
-                if not os.preadv(fd, [bytearray(1)], at, READ_NOW or 0):
+                if not is_page_cached(fd, at):
                     return None
-            return _content(fd, os.pread(fd, operation.count, operation.offset))
+            return _content(fd, pread(fd, operation.count, operation.offset))
         except OSError:  # EAGAIN: not in memory; ENOTSUP: the file system cannot tell
             return None
         finally:
@@ -212,7 +216,7 @@ def write_whole(fd: int, data: bytes | memoryview, offset: int) -> None:
     """Write all of `data`: a system call may write less."""
     done = 0
     while done < len(data):
-        done += os.pwrite(fd, memoryview(data)[done:], offset + done)
+        done += pwrite(fd, memoryview(data)[done:], offset + done)
 
 
 def _content(fd: int, data: bytes) -> Content:

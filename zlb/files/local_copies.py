@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import shutil
 import time
+from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 
 from zlb.core.limits import FILE_COPIES_BYTES_MAX
-from zlb.drivers.durable_files import lock_file
 from zlb.drivers.file_names import check_name
+from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.locks import lock_file
 from zlb.files.address import parse_address
 from zlb.files.client import FileClient
 from zlb.files.transfers import download
@@ -48,11 +50,6 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
     return copy
 
 
-def cache_directory() -> Path:
-    """Return the directory for data that may be deleted at any time."""
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb"
-
-
 def _remove_oldest(directory: Path, bytes_max: int, keep: Path) -> None:
     """Remove the least recently used copies. Programs that have one open can read on."""
     copies = []
@@ -66,5 +63,8 @@ def _remove_oldest(directory: Path, bytes_max: int, keep: Path) -> None:
     total = sum(size for _, size, _ in copies)
     for _, size, parent in sorted(copies):
         if total > bytes_max and parent != keep:
+            for copy in parent.glob("*"):
+                with suppress(OSError):
+                    copy.chmod(0o644)  # Windows does not remove read-only files
             shutil.rmtree(parent, ignore_errors=True)
             total -= size

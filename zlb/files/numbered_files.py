@@ -16,7 +16,11 @@ from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile
 from zlb.core.formats import StoredFormat
 from zlb.core.limits import OPEN_FILES_MAX
 from zlb.drivers.directory_versions import check_directory, mark_directory
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.durable_files import sync_file
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import (
+    O_DIRECTORY,
+)
 from zlb.files.file_contents import FileContents, describe, handle_key
 
 FORMAT = StoredFormat("numbered files", 1)
@@ -35,7 +39,7 @@ class NumberedFiles(FileContents):
     def __init__(self, root: Path, open_files_max: int = OPEN_FILES_MAX) -> None:
         check_directory(root, FORMAT)
         super().__init__(open_files_max)
-        self._root = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
         self.server = self._find_identity(root)
         found = [tuple(map(int, name.split("."))) for name in os.listdir(root) if name[:1].isdigit()]
         self._numbers = count(max((number for number, _ in found), default=0) + 1)
@@ -64,7 +68,7 @@ class NumberedFiles(FileContents):
                     raise os_error(errno.EBUSY)
                 self._find_attributes(handle)
                 os.unlink(_name(handle), dir_fd=self._root)
-                os.fsync(self._root)
+                sync_file(self._root)
                 self._open.close(handle.number)
                 return None
         return super().perform(operation)
@@ -85,7 +89,7 @@ class NumberedFiles(FileContents):
         handle = Handle(self.server, next(self._numbers), time.time_ns())
         fd = os.open(_name(handle), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=self._root)
         try:
-            os.fsync(self._root)
+            sync_file(self._root)
             return describe(os.fstat(fd), handle)
         finally:
             os.close(fd)
@@ -111,9 +115,9 @@ class NumberedFiles(FileContents):
             with partial.open("w") as file:
                 file.write(f"{secrets.randbits(64):016x}\n")
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             partial.replace(path)
-            os.fsync(self._root)
+            sync_file(self._root)
             mark_directory(root, FORMAT)
         return int(path.read_text(), 16)
 

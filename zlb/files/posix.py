@@ -11,7 +11,7 @@ import os
 import threading
 
 from zlb.core.limits import HANDLES_MAX
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient, Path, RemoteFile
 
 

@@ -9,7 +9,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import walk_below
 
 COUNTING_SHARE = 10
 """The pause between two counts of all files, over the time that the last one took."""
@@ -49,7 +50,7 @@ class Quota:
         began = time.monotonic()
         sizes: dict[tuple[int, int], int] = {}
         """By file, so that one with two names counts once."""
-        for _, _, names, directory in os.fwalk(".", dir_fd=self._root):
+        for _, _, names, directory in walk_below(self._root):
             for name in names:
                 try:
                     found = os.stat(name, dir_fd=directory, follow_symlinks=False)

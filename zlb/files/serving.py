@@ -18,7 +18,8 @@ from zlb.core.node import Node
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
-from zlb.drivers.system_calls import keep_freed_memory
+from zlb.drivers.system import require_posix
+from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.files.file_store import FileStore, Storage
 from zlb.files.numbered_files import NumberedFiles
 from zlb.files.shared_directory import SharedDirectory
@@ -55,12 +56,14 @@ def serve_numbered_files(root: Path, listen: Endpoint, on_event: OnEvent, stop: 
 
 def serve_names(files: Endpoint, listen: Endpoint, on_event: OnEvent, stop: StopToken) -> None:
     """Serve directories that are kept in the numbered files at `files`. Clients read and write content there."""
+    require_posix("serving files")
     boot = time.time_ns()
     node = DirectoryServer(boot, f"names-{secrets.token_hex(8)}", files)
     _serve(node, listen, on_event, stop, dialled=(files,))
 
 
 def _open_storage(create: Callable[[], Storage], root: Path) -> Storage:
+    require_posix("serving files")
     try:
         return create()
     except OSError as error:

@@ -22,14 +22,21 @@ from zlb.core import files
 from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile, split_names
 from zlb.core.limits import OPEN_FILES_MAX
 from zlb.drivers.file_names import check_name, is_partial
-from zlb.drivers.system_calls import birth_time_ns, os_error
+from zlb.drivers.system.birth_times import birth_time_ns
+from zlb.drivers.system.durable_files import sync_file
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import (
+    O_DIRECTORY,
+    O_NOFOLLOW,
+    O_NONBLOCK,
+)
 from zlb.files.file_batches import inherit_mode, read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
 from zlb.files.quota import Quota
 
 T = TypeVar("T")
-DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-FILE = os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+DIRECTORY = os.O_RDONLY | O_DIRECTORY | O_NOFOLLOW
+FILE = O_NOFOLLOW | O_NONBLOCK
 """Opening a pipe must not wait for its other end."""
 LISTINGS_KEPT = 8
 """Sorted names of large directories, so that their next page need not sort them again."""
@@ -47,7 +54,7 @@ class SharedDirectory(FileContents):
         self, root: Path, writable: bool, open_files_max: int = OPEN_FILES_MAX, bytes_max: int | None = None
     ) -> None:
         super().__init__(open_files_max)
-        self._root = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
         self._writable = writable
         self.quota = None if bytes_max is None else Quota(self._root, bytes_max)
         self._listings: OrderedDict[tuple[int, int], list[bytes]] = OrderedDict()
@@ -112,11 +119,11 @@ class SharedDirectory(FileContents):
                 with self._parent(path) as (parent, name):
                     flags = os.O_WRONLY | os.O_CREAT | FILE | (os.O_EXCL if exclusive else 0)
                     os.close(os.open(name, flags, 0o666, dir_fd=parent))
-                    os.fsync(parent)
+                    sync_file(parent)
             case files.MakeDirectory(path):
                 with self._parent(path) as (parent, name):
                     os.mkdir(name, 0o777, dir_fd=parent)
-                    os.fsync(parent)
+                    sync_file(parent)
             case files.RemoveName(path, directory, handle):
                 with self._parent(path) as (parent, name):
                     number = self._require(parent, name, handle)
@@ -124,7 +131,7 @@ class SharedDirectory(FileContents):
                         os.rmdir(name, dir_fd=parent)
                     else:
                         os.unlink(name, dir_fd=parent)
-                    os.fsync(parent)
+                    sync_file(parent)
                 self._open.close(number)
                 return None
             case files.RenameFile(path, to, handle):
@@ -133,7 +140,7 @@ class SharedDirectory(FileContents):
             case files.LinkFile(path, to):
                 with self._parent(path) as (parent, name), self._parent(to) as (new_parent, new_name):
                     os.link(name, new_name, src_dir_fd=parent, dst_dir_fd=new_parent, follow_symlinks=False)
-                    os.fsync(new_parent)
+                    sync_file(new_parent)
                 return self._look_up(to)
             case _:
                 raise os_error(errno.ENOTSUP)
@@ -159,8 +166,8 @@ class SharedDirectory(FileContents):
                     self._renamed.popitem(last=False)
             if replaced is not None:
                 self._open.close(replaced)
-            os.fsync(new_parent)
-            os.fsync(parent)
+            sync_file(new_parent)
+            sync_file(parent)
 
     def _require(self, parent: int, name: bytes, handle: Handle | None) -> int:
         """Return the number of the file of that name. Raise ESTALE if it is not the file of `handle`."""

@@ -12,7 +12,8 @@ from zlb.core import files
 from zlb.core.files import Attributes, Content
 from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_ATTEMPTS_MAX, FILE_READ_BYTES_MAX
 from zlb.drivers.file_names import partial_name
-from zlb.drivers.system_calls import os_error
+from zlb.drivers.system.durable_files import move_into_place
+from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
 from zlb.files.file_contents import write_whole
@@ -107,7 +108,7 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
     try:
         _fill(client, path, there, partial, on_progress)
         os.utime(partial, ns=(there.modified_ns, there.modified_ns))
-        partial.replace(target)
+        move_into_place(partial, target)
     except NoFileServer:
         raise
     except OSError as error:

@@ -13,7 +13,10 @@ from zlb.core import files
 from zlb.core.files import Attributes, FileBatch, FileKind, Listing, SmallFile
 from zlb.core.limits import LISTING_ENTRIES_MAX
 from zlb.drivers.file_names import partial_name
-from zlb.drivers.system_calls import birth_time_ns
+from zlb.drivers.system.birth_times import birth_time_ns
+from zlb.drivers.system.raw_files import (
+    O_NOFOLLOW,
+)
 from zlb.files.client import FileClient
 from zlb.files.file_batches import read_small_file, write_partial
 from zlb.files.file_contents import KINDS
@@ -39,7 +42,7 @@ class LocalTree:
         """Return the inode and birth time of a directory, or None if `path` is not one."""
         if not os.path.isdir(path):
             return None
-        return os.stat(path).st_ino, birth_time_ns(-1, os.path.realpath(path))
+        return os.stat(path).st_ino, birth_time_ns(None, os.path.realpath(path))
 
     def exists(self, path: bytes) -> bool:
         """Return whether anything has that name."""
@@ -48,7 +51,7 @@ class LocalTree:
     @contextmanager
     def probe(self, path: bytes) -> Iterator[None]:
         """Keep an empty file at `path` while entered."""
-        os.close(os.open(os.fsdecode(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+        os.close(os.open(os.fsdecode(path), os.O_WRONLY | os.O_CREAT | O_NOFOLLOW, 0o600))
         try:
             yield
         finally:

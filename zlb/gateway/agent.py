@@ -14,20 +14,18 @@ import zmq
 from zlb.core.effects import Effect
 from zlb.core.events import EndpointSilent, Event, NeighbourLost, NeighbourRefused, NeighbourUp
 from zlb.core.ids import Endpoint
-from zlb.core.limits import MS
-from zlb.drivers.host_activity import PROC, Meter, read_cpu_ticks
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.drivers.system.activity import total_cpu_ticks
+from zlb.drivers.system.host_activity import TICK_NS, Meter
+from zlb.drivers.system.server_activity import count_requests, read_memory_share
 from zlb.gateway.gateway_directory import GatewayDirectory
-from zlb.gateway.server_activity import count_requests, read_memory_share
 from zlb.membership.grid_membership import open_bus
 from zlb.nodes.gateway import AgentNode
 from zlb.wire.gateway_messages import ServerLoad
 
 PERIOD_S = 0.1
 """The time between two messages. Measuring takes a millisecond."""
-TICK_NS = 10 * MS
-"""Linux counts CPU time in units of 10 ms on all machines."""
 LOOKS = 10
 """CPU time is that of the last second: shorter is noise, which makes gateways run after the same server."""
 
@@ -38,10 +36,10 @@ def measure_server(address: str) -> Iterator[ServerLoad]:
     port = int(address.rpartition(":")[2])
     while True:
         sequence += 1
-        ticks = read_cpu_ticks(PROC)
-        cpu, memory = meter.share(ticks, 0), read_memory_share(PROC)
+        ticks = total_cpu_ticks()
+        cpu, memory = meter.share(ticks, 0), read_memory_share()
         used_ns = None if ticks is None else ticks.busy * TICK_NS
-        yield ServerLoad(sequence, address, cpu or 0.0, memory or 0.0, count_requests(port), used_ns)
+        yield ServerLoad(sequence, address, cpu or 0.0, memory, count_requests(port), used_ns)
 
 
 def _tell(node: AgentNode, load: ServerLoad, _now: int) -> list[Effect]:

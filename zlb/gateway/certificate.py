@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import PEM_BYTES_MAX
 from zlb.core.text_input import decode_pem
 from zlb.drivers.input_files import read_chunks
+from zlb.drivers.system.private_files import temporary_secret
 
 
 class CertificateFiles:
@@ -53,10 +52,6 @@ class CertificateFiles:
             raise ZlbError(f"{self.path}, {self._key}: {error.strerror}", ExitCode.USAGE) from None
 
 
-@contextmanager
-def _clean_copy(path: Path) -> Iterator[str]:
-    """Yield the path of a normalised copy, as `ssl` only loads files. It is in memory: no key is written to disk."""
-    with open(os.memfd_create("pem"), "wb") as copy:
-        copy.write(decode_pem(read_chunks(path, PEM_BYTES_MAX), str(path)))
-        copy.flush()
-        yield f"/proc/self/fd/{copy.fileno()}"
+def _clean_copy(path: Path) -> AbstractContextManager[str]:
+    """Provide the path of a normalised copy, as `ssl` only loads files."""
+    return temporary_secret(decode_pem(read_chunks(path, PEM_BYTES_MAX), str(path)))

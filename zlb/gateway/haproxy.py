@@ -16,6 +16,7 @@ from typing import NamedTuple
 from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import MS
+from zlb.drivers.system.sockets import open_unix_connection
 from zlb.protocols.gateway.router import Router
 
 ROUND_S = 0.2
@@ -99,7 +100,7 @@ class Haproxy:
     async def _ask(self, command: str) -> str:
         try:
             async with asyncio.timeout(ANSWER_S):
-                reader, writer = await asyncio.open_unix_connection(self._path)
+                reader, writer = await open_unix_connection(self._path)
                 try:
                     writer.write(f"{command}\n".encode())
                     return (await reader.read(-1)).decode(errors="replace")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import os
 import random
 import signal
 import ssl
@@ -26,6 +25,7 @@ from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
+from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
 from zlb.gateway.access_log import AccessLog, Log, Served
 from zlb.gateway.backend_list import BackendList, BackendsFeed, read_backends
 from zlb.gateway.certificate import CertificateFiles
@@ -252,21 +252,10 @@ def _stop_on_signals() -> asyncio.Event:
             stopped.set()
             signal.signal(signal.SIGINT, signal.SIG_DFL)
 
-    if not _has_terminal():
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
-            loop.add_signal_handler(number, on_signal)
+    ignore_hangup_without_terminal()
+    for number in list_stop_signals():
+        loop.add_signal_handler(number, on_signal)
     return stopped
-
-
-def _has_terminal() -> bool:
-    """Return whether SIGHUP tells that our terminal was closed. Services get it to reload files, which we always do."""
-    try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
-    except OSError:
-        return False
-    return True
 
 
 async def _finish_requests(runner: web.ServerRunner, say: Say) -> None:

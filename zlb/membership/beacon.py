@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import select
 import socket
 import threading
 import time
@@ -14,6 +13,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import BEACON_BYTES_MAX, BEACONS_HEARD_MAX
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.reactor import Wakeup
+from zlb.drivers.system.sockets import POLLIN, Poller, share_multicast_port
 from zlb.wire.beacon_text import read_beacon, write_beacon
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class Beacon:
         self._thread = threading.Thread(target=self._work, name="beacon", daemon=True)
 
     def __enter__(self) -> Beacon:
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # several peers on one machine
+        share_multicast_port(self._socket)  # several peers on one machine
         self._socket.setblocking(False)
         try:
             self._socket.bind(("", self._port))
@@ -87,18 +87,21 @@ class Beacon:
 
     def _listen(self, until: float) -> None:
         """Report each peer once that was heard until then. Of a flood only `BEACONS_HEARD_MAX` datagrams are read."""
-        poller, reported = select.poll(), set[Endpoint]()
-        poller.register(self._wakeup.receiver, select.POLLIN)
-        poller.register(self._socket, select.POLLIN)
+        poller, reported = Poller(), set[Endpoint]()
+        poller.register(self._wakeup.receiver.fileno(), POLLIN)
+        poller.register(self._socket.fileno(), POLLIN)
         read = 0
         while not self._ended and (left_s := until - time.monotonic()) > 0:
             if not poller.poll(left_s * 1000) or self._ended:
                 return
-            datagram, (sender, _) = self._socket.recvfrom(BEACON_BYTES_MAX)
+            try:
+                datagram, (sender, _) = self._socket.recvfrom(BEACON_BYTES_MAX)
+            except OSError:  # Windows reports oversized datagrams instead of truncating them
+                datagram, sender = b"", ""
             found = read_beacon(datagram, self._grid, sender) if datagram != self._datagram else None
             if found is not None and found not in reported:
                 reported.add(found)
                 self._on_heard(found)
             read += 1
             if read == BEACONS_HEARD_MAX:
-                poller.unregister(self._socket)
+                poller.unregister(self._socket.fileno())

@@ -12,8 +12,9 @@ from msgspec import Struct
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
-from zlb.drivers.durable_files import lock_folder, replace_file
 from zlb.drivers.secret_files import MODE
+from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.locks import lock_folder
 from zlb.wire.membership_messages import SignedByGrid
 
 GRID_FILE, MEMBERS_FILE, GRID_KEY_FILE = "grid.json", "members.json", "grid.pem"

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import ctypes
 import platform
 import socket
-import stat
-import struct
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import suppress
-from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +18,10 @@ from zlb.core.ids import Endpoint
 from zlb.drivers.curve import FILE as CURVE_FILE
 from zlb.drivers.dns import list_own_addresses, resolve_now
 from zlb.drivers.extras import install_command
-from zlb.drivers.secret_files import OTHERS
+from zlb.drivers.system.clocks import is_clock_synchronized
+from zlb.drivers.system.private_files import find_exposure
+from zlb.drivers.system.shell import set_variable
+from zlb.drivers.system.sockets import list_visitors
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
@@ -41,10 +39,6 @@ REACH_S = 6.0
 """How long others may take to say whether they reach this machine."""
 PROBE_S = 2.0
 """How long a connection may take."""
-TIME_ERROR = 5
-"""What ntp_adjtime(3) returns if nothing keeps the clock right."""
-ESTABLISHED = "01"
-"""A connection state in /proc/net/tcp."""
 
 
 class Finding(NamedTuple):
@@ -98,10 +92,12 @@ def _check_files(state_dir: Path) -> Finding:
             with tempfile.TemporaryFile(dir=state_dir) as probe:
                 probe.write(b"room?")
         paths = [path for name in names if (path := state_dir / name).exists()]
+        wrong = {path: exposure.fix for path in paths if (exposure := find_exposure(path))}
     except OSError as error:
         text = f"state directory {state_dir} cannot be used: {error.strerror}"
-        return Finding("keys", text, "fix that, or choose another: export ZLB_STATE_DIR=DIRECTORY", True)
-    wrong = [path for path in paths if stat.S_IMODE(path.stat().st_mode) & OTHERS]
+        return Finding(
+            "keys", text, f"fix that, or choose another: {set_variable('ZLB_STATE_DIR', 'DIRECTORY')}", True
+        )
     if not wrong:
         where = str(state_dir).replace(str(Path.home()), "~", 1)
         what = (
@@ -110,16 +106,17 @@ def _check_files(state_dir: Path) -> Finding:
         return Finding("keys", what)
     which = " ".join(str(path) for path in wrong)
     return Finding(
-        "keys", f"others may read {which}", f"chmod 600 {which}; replace keys that somebody has read", True
+        "keys",
+        f"others may read {which}",
+        f"{'; '.join(wrong.values())}; replace keys that somebody has read",
+        True,
     )
 
 
 def _check_clock() -> Finding:
     """Memberships and invitations expire: clocks must not differ by hours."""
     now = time.strftime("%Y-%m-%d %H:%M %Z")
-    try:
-        is_kept = ctypes.CDLL(None).ntp_adjtime(ctypes.create_string_buffer(1024)) != TIME_ERROR
-    except (OSError, AttributeError):  # a system that does not tell
+    if (is_kept := is_clock_synchronized()) is None:
         return Finding("clock", now)
     if is_kept:
         return Finding("clock", f"{now}, synchronized")
@@ -220,24 +217,3 @@ def _check_reach(grid: GridMembership) -> Finding:
     return Finding(
         "port", f"{port}: no other machine is connected, or could try to", "run zlb doctor on another one"
     )
-
-
-def list_visitors(port: int, folder: Path = Path("/proc/net")) -> set[str]:
-    """Return the addresses of other machines that are connected to `port`; none if the system does not tell."""
-    found = set()
-    for name in ("tcp", "tcp6"):
-        with suppress(OSError):
-            for line in (folder / name).read_text().splitlines()[1:]:
-                _, local, remote, state = line.split()[:4]
-                if state == ESTABLISHED and int(local.rpartition(":")[2], 16) == port:
-                    found.add(_read_address(remote.partition(":")[0]))
-    return {address for address in found if not ip_address(address).is_loopback}
-
-
-def _read_address(text: str) -> str:
-    """Convert an address from words of 32 bits in the byte order of this CPU."""
-    packed = b"".join(struct.pack("=I", int(text[at : at + 8], 16)) for at in range(0, len(text), 8))
-    if len(packed) == 4:
-        return socket.inet_ntoa(packed)
-    address = IPv6Address(packed)
-    return str(address.ipv4_mapped or address)

@@ -12,11 +12,12 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from zlb.core.limits import SECOND
-from zlb.drivers.host_activity import Machine, Reading
 from zlb.drivers.lending import (
     DAY_MINUTES,
     LendingPolicy,
 )
+from zlb.drivers.system.activity import ActivitySource
+from zlb.drivers.system.host_activity import Reading
 
 LOOK_S = 1.0
 """The time between two readings. Each costs some 0.5 ms; a person who comes back hardly notices a second."""
@@ -83,6 +84,8 @@ class IdleDetector:
         )
         if (stop := self._quiet_until(minute)) is not None:
             return Rest("quiet", f"quiet hours until {format_minute(stop)}")
+        if idle_only and reading.is_blind:
+            return Rest("blind", "idleness cannot be detected here; drop --idle-only to compute anyway")
         if unplugged:
             return Rest("battery", "the machine runs on its battery")
         if idle_only and reading.input_ns is not None and reading.input_ns < PRESENT_NS:
@@ -124,7 +127,7 @@ class IdleMonitor:
     def __init__(
         self,
         detector: IdleDetector,
-        machine: Machine | None,
+        machine: ActivitySource | None,
         rest: Callable[[str], None],
         resume: Callable[[], None],
         clock: Callable[[], int] = time.monotonic_ns,
@@ -175,11 +178,11 @@ def format_minute(minute: int) -> str:
     return f"{minute // 60:02}:{minute % 60:02}"
 
 
-def describe_idle_detection(machine: Machine) -> str:
+def describe_idle_detection(machine: ActivitySource) -> str:
     """Return a line that says what `idle_only` goes by on this machine, and what it cannot see."""
     tells, silent = machine.describe_sources()
     if not tells:
-        return "idle only: this system tells nothing of who else uses it, so nothing but quiet hours counts"
+        return "idle only: this system tells nothing of who else uses it, so this peer will not compute"
     line = f"idle only: watching {join_words(tells)}"
     return line + (f"; this system does not tell of {join_words(silent)}" if silent else "")
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded
 from zlb.core.work import Hit
-from zlb.drivers.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file
 from zlb.search.request import SearchRequest
 from zlb.search.result_checker import checker
 

@@ -26,7 +26,7 @@ from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob, StopRule
-from zlb.drivers.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file
 from zlb.kernels import load_kernel
 from zlb.protocols.scheduling.checkpoints import ResumedState
 from zlb.wire import values

@@ -11,7 +11,8 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.drivers.system_calls import birth_time_ns
+from zlb.drivers.system.birth_times import birth_time_ns
+from zlb.drivers.system.raw_files import file_system_id
 
 
 class FileIdentity(NamedTuple):
@@ -40,9 +41,5 @@ def identify_file(file: Path) -> FileIdentity:
     """Read the identity without opening the file: closing it again would drop this process's POSIX locks on it."""
     file = file.resolve()
     status = file.stat()
-    parent = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        birth_ns = birth_time_ns(parent, os.fsencode(file.name))
-    finally:
-        os.close(parent)
-    return FileIdentity(str(status.st_dev), str(os.statvfs(file).f_fsid), str(status.st_ino), birth_ns)
+    birth_ns = birth_time_ns(None, os.fsencode(file))
+    return FileIdentity(str(status.st_dev), str(file_system_id(file)), str(status.st_ino), birth_ns)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import sqlite3
@@ -19,7 +18,9 @@ from zlb.core.replica import (
     ReplicaRecord,
     Saved,
 )
-from zlb.drivers.durable_files import sync_folder
+from zlb.drivers.system.durable_files import sync_file, sync_folder
+from zlb.drivers.system.locks import lock_descriptor
+from zlb.drivers.system.raw_files import O_BINARY, pread, pwrite
 from zlb.tracker import raft_tables
 from zlb.tracker.file_identity import FileIdentity, identify_file
 from zlb.tracker.raft_tables import query_value
@@ -69,12 +70,12 @@ class Store:
         """Whether `adopt` was needed, so that later records may be missing."""
         try:
             _make_directory(path)
-            self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+            self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | O_BINARY, 0o666)
         except OSError as error:
             raise ZlbError(f"data directory {path}: {error.strerror}", ExitCode.USAGE) from None
         try:
             # A file of its own: closing any descriptor of SQLite's file would drop SQLite's locks on it.
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_descriptor(self._lock, wait=False)
             self._check_header()
             check_wal(path / "log.sqlite3-wal")  # before SQLite drops what it takes for a torn end
             self._open(cluster, node, adopt)
@@ -155,7 +156,7 @@ class Store:
         # Exclusive: no tool writes next to us, and the WAL's index lives in our memory instead of a shared file.
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
         db.execute("PRAGMA cell_size_check = ON")
-        known = os.pread(self._lock, 64, 0).decode(errors="replace").strip()
+        known = pread(self._lock, 64, 0).decode(errors="replace").strip()
         new = query_value(db, "SELECT count(*) FROM sqlite_master") == 0
         if new and (known or node is None):
             self._refuse(f"has lost its log: {REMEDY_OF_LOST}", ExitCode.FAILED)
@@ -200,8 +201,8 @@ class Store:
         self._remember(directory)
 
     def _remember(self, directory: str) -> None:
-        os.pwrite(self._lock, directory.encode() + b"\n", 0)
-        os.fsync(self._lock)
+        pwrite(self._lock, directory.encode() + b"\n", 0)
+        sync_file(self._lock)
         sync_folder(self.path)
 
     def _check_cluster(self, db: sqlite3.Connection, cluster: str) -> None:

@@ -20,11 +20,11 @@ from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import with_own_address
-from zlb.drivers.durable_files import replace_file
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.durable_files import replace_file
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.admission import GridRole
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, chdir, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -24,6 +26,9 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
 from zlb.core.work import StopRule
+from zlb.drivers.system.process_trees import ProcessTree
+from zlb.drivers.system.signals import list_stop_signals
+from zlb.drivers.system.sockets import HAS_IPC
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -53,10 +58,7 @@ COORDINATOR_IS_REPLACED = (
 )
 LEADER_DIES = "[b red]✗ {leader} is killed,[/] the leader of the trackers."
 LEADER_IS_REPLACED = "[b green]✓ {leader} leads now.[/] The other two elected it. Both remember everything."
-ANSWER = (
-    "[b green]✓ The number is {answer:,}. That is right.[/] Check it yourself:\n"
-    "[cyan]printf %s {answer} | sha256sum[/]"
-)
+ANSWER = "[b green]✓ The number is {answer:,}. That is right.[/] Check it yourself:\n[cyan]{command}[/]"
 COST = "The cost of the deaths: {share} of the numbers were tried twice."
 
 WRONG = "the peers found {found}, but the number is {secret}"
@@ -68,8 +70,6 @@ READING_S = 2.5
 """How long something said stays the latest news."""
 LOOK_S = 0.1
 """Between two looks at the grid."""
-GUARD = "sh", "-c", "read _; kill -9 0"
-"""Kills the process group of the six, and itself, when this process is gone, however it ended."""
 JOB, KERNEL = "j-DEMO", "sha256"
 WIDTH_MAX = 100
 """Columns of text: longer lines are hard to read."""
@@ -86,7 +86,7 @@ def demo() -> None:
         stack.enter_context(chdir(stack.enter_context(TemporaryDirectory(prefix="zlb-demo-"))))
         grid = DemoGrid()
         stack.callback(grid.close)
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in list_stop_signals():
             signal.signal(number, grid.leave)  # which raises nothing, so that `close` is never disturbed
         Show(grid, stack).play()
 
@@ -107,7 +107,8 @@ class DemoGrid:
         """Of peers, by their ids."""
         self._left: SimpleQueue[None] = SimpleQueue()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._guard = subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0)
+        self._tree = ProcessTree()
+        self._endpoints = choose_endpoints((*TRACKERS, *PEERS))
 
     def start(self) -> None:
         """Start all six, and a client of the trackers."""
@@ -116,7 +117,7 @@ class DemoGrid:
         for variable in [name for name in os.environ if name.startswith("ZLB_")]:
             del os.environ[variable]  # meant for other commands
         os.environ["ZLB_KERNEL_DIR"] = "kernels"
-        at = {name: Endpoint(f"ipc://{name}") for name in (*TRACKERS, *PEERS)}
+        at = self._endpoints
         cluster = ",".join(f"{name}={at[name]}" for name in TRACKERS)
         for name in TRACKERS:
             where = "--data", f"{name}.data", "--listen", at[name], "--cluster", cluster
@@ -139,7 +140,8 @@ class DemoGrid:
                 said = Path(f"{name}.log").read_text().strip().rpartition("\n")[2]
                 raise ZlbError(ENDED.format(name=name, said=said), ExitCode.FAILED)
         self.leader = self._trackers.state().leader
-        here = {line.node: line.endpoint.removeprefix("ipc://") for line in self._trackers.list_peers()}
+        names: dict[str, str] = {endpoint: name for name, endpoint in self._endpoints.items()}
+        here = {line.node: names[line.endpoint] for line in self._trackers.list_peers()}
         self._names |= here
         self.peers = set(here.values())
         if self._is_submitted:
@@ -169,18 +171,17 @@ class DemoGrid:
 
     def close(self) -> None:
         """Kill all processes that still live."""
-        os.killpg(self._guard.pid, signal.SIGKILL)
-        for process in (self._guard, *self._processes.values()):
+        self._tree.close()
+        for process in self._processes.values():
             process.wait()
 
     def _start(self, name: str, *words: str) -> None:
         with open(f"{name}.log", "wb") as log:
-            self._processes[name] = subprocess.Popen(
+            self._processes[name] = self._tree.start(
                 [sys.executable, "-P", "-m", "zlb.cli.main", *words],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                process_group=self._guard.pid,
             )
 
 
@@ -236,7 +237,7 @@ class Show:
         self._wait_until(lambda: bool(grid.found))
         if grid.found != [secret] or grid.job is None:
             raise ZlbError(WRONG.format(found=grid.found, secret=secret), ExitCode.FAILED)
-        self._tell(ANSWER, answer=secret)
+        self._tell(ANSWER, answer=secret, command=suggest_check(secret))
         self._tell(COST, share=humanize.share(grid.job.recomputed, size))
 
     def _tell(self, sentence: str, **facts: object) -> None:
@@ -291,6 +292,23 @@ class Show:
         else:
             mark, role = "○", "starts"
         return f"{mark} {name + ' ' + role:<18}"
+
+
+def choose_endpoints(names: Iterable[str]) -> dict[str, Endpoint]:
+    """Return Unix sockets in the working directory, or free loopback ports where there are none."""
+    if HAS_IPC:
+        return {name: Endpoint(f"ipc://{name}") for name in names}
+    with ExitStack() as stack:
+        probes = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in names}
+        return {name: Endpoint(f"tcp://127.0.0.1:{probe.getsockname()[1]}") for name, probe in probes.items()}
+
+
+def suggest_check(number: int) -> str:
+    """Return a command that prints the SHA-256 of the number with what is installed here."""
+    for program in ("sha256sum", "shasum -a 256"):
+        if shutil.which("printf") and shutil.which(program.split()[0]):
+            return f"printf %s {number} | {program}"
+    return f"python -c \"import hashlib;print(hashlib.sha256(b'{number}').hexdigest())\""
 
 
 def choose_size() -> int:

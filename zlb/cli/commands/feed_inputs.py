@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import atexit
 import os
-import signal
 import subprocess
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
 
 from zlb.core.complaint import Complaint
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS, SECOND
+from zlb.drivers.system.process_trees import ProcessTree
 
 Publish = Callable[[bytes, int], None]
 """Gets a value, and a number that grows. Machines that run one command, or have one file, give the same number."""
@@ -28,14 +27,15 @@ LOOK_NS = 200 * MS
 """Between two looks at a file."""
 COMMAND_NS = 10 * SECOND
 """A command that runs for longer is reported, unless it is to run less often than that."""
+LINE_END = os.linesep.encode()
 _never = threading.Event()
 
 
 def publish_lines(publish: Publish) -> None:
     """Publish each line of stdin, as it comes. A line that is too long is refused, and the rest of it skipped."""
-    read_line = partial(sys.stdin.buffer.readline, FEED_VALUE_BYTES_MAX + 1)
+    read_line = partial(sys.stdin.buffer.readline, FEED_VALUE_BYTES_MAX + len(LINE_END))
     for number, line in enumerate(iter(read_line, b""), 1):
-        publish(line.removesuffix(b"\n"), number)
+        publish(_strip_line_end(line), number)
         while len(line) > FEED_VALUE_BYTES_MAX and not line.endswith(b"\n"):
             line = read_line()
 
@@ -46,6 +46,8 @@ def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> N
     A run that fails publishes nothing.
     """
     complain = Complaint(say)
+    tree = ProcessTree(graceful=True)
+    atexit.register(tree.close)
     late_s = max(every_ns, COMMAND_NS) / SECOND
     late = (
         f"the command still runs after {late_s:.0f} s, and is published when it ends; if it goes on for ever, use "
@@ -56,7 +58,7 @@ def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> N
         timer = threading.Timer(late_s, complain, [late])
         timer.daemon = True
         timer.start()
-        code, printed, said = _run(command)
+        code, printed, said = _run(tree, command)
         timer.cancel()
         if len(printed) > FEED_VALUE_BYTES_MAX or code == 0:
             publish(printed, number)
@@ -67,35 +69,31 @@ def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> N
         _never.wait((every_ns - time.time_ns() % every_ns) / SECOND)
 
 
-def _run(command: str) -> tuple[int, bytes, str]:
+def _run(tree: ProcessTree, command: str) -> tuple[int, bytes, str]:
     """Run a shell command. Return its exit code, what it prints, and the end of what it says on stderr.
 
     One that prints more than a value may have is ended, and one that still runs when this process ends.
     """
-    with subprocess.Popen(
-        ["sh", "-c", command],
+    with tree.start(
+        command,
+        shell=True,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-        process_group=0,
     ) as process:
-        end = partial(_end_group, process.pid)
-        atexit.register(end)
         assert isinstance(process.stdout, BufferedReader) and isinstance(process.stderr, BufferedReader)
         said: deque[bytes] = deque(maxlen=2)
         errors = iter(partial(process.stderr.read1, 4096), b"")
         listener = threading.Thread(target=said.extend, args=(errors,), daemon=True)
         listener.start()
-        printed = process.stdout.read(FEED_VALUE_BYTES_MAX + 2).removesuffix(b"\n")
+        printed = _strip_line_end(process.stdout.read(FEED_VALUE_BYTES_MAX + len(LINE_END) + 1))
         process.stdout.close()  # who still writes gets SIGPIPE
         listener.join()
-    atexit.unregister(end)
     return process.returncode, printed, b"".join(said).decode(errors="replace")
 
 
-def _end_group(pid: int) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGTERM)
+def _strip_line_end(text: bytes) -> bytes:
+    return text.removesuffix(LINE_END if text.endswith(LINE_END) else b"\n")
 
 
 def publish_file(path: Path, publish: Publish, say: Say) -> None:

@@ -21,6 +21,7 @@ from zlb.core.errors import ExitCode
 from zlb.core.events import FeedUpdated
 from zlb.core.humanize import escape_controls
 from zlb.core.limits import OUTPUT_LAST_NS, SECOND
+from zlb.drivers.system.process_trees import start_foreground
 
 if TYPE_CHECKING:
     from zlb.drivers.stop_token import StopToken
@@ -104,10 +105,11 @@ class CommandRunner:
     def _work(self) -> None:
         while (update := self._next.get()) is not None:
             more = {"ZLB_FEED": update.feed, "ZLB_VERSION": str(update.version)}
-            ended = subprocess.run(
-                ["sh", "-c", self._command], input=as_bytes(update), env={**os.environ, **more}, check=False
-            )
-            self._code = ended.returncode
+            with start_foreground(
+                self._command, shell=True, stdin=subprocess.PIPE, env=os.environ | more
+            ) as child:
+                child.communicate(as_bytes(update))
+            self._code = child.returncode
 
 
 def as_bytes(update: FeedUpdated) -> bytes:

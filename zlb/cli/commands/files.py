@@ -21,6 +21,7 @@ from zlb.cli.options.command import option
 from zlb.cli.output.status_line import StatusLine
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.errors import is_closed_pipe
 
 if TYPE_CHECKING:
     from zlb.core.events import Event
@@ -258,7 +259,7 @@ def _show_serving(
 @contextmanager
 def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
     """The server of that address, and the path there. What goes wrong becomes one line."""
-    from zlb.drivers.system_calls import keep_freed_memory
+    from zlb.drivers.system.this_process import keep_freed_memory
     from zlb.files import FileClient
     from zlb.files.address import parse_address, show_address
     from zlb.files.connection import NoFileServer
@@ -268,11 +269,11 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
     with FileClient(address) as client:
         try:
             yield client, path
-        except BrokenPipeError:
-            raise
         except NoFileServer as error:
             raise ZlbError(str(error.strerror), ExitCode.UNREACHABLE) from None
         except OSError as error:
+            if is_closed_pipe(error):
+                raise
             name = error.filename
             if isinstance(name, bytes):
                 name = show_address(endpoint, name.lstrip(b"/"))

@@ -14,6 +14,7 @@ from zlb.cli.output.writer import never_blocking
 from zlb.core import endpoints
 from zlb.core.limits import MS, SECOND
 from zlb.drivers.extras import require_extra
+from zlb.drivers.system import require_posix
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 
 if TYPE_CHECKING:
@@ -179,6 +180,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
     Each request goes to the less loaded of two random backends. Load is the expected duration of the requests in
     flight, including those of other gateways.
     """
+    require_posix("the gateway")
     _check(given)
     require_extra("gateway", "aiohttp")
     import asyncio

@@ -117,7 +117,7 @@ def invite(**given: Any) -> None:
 @_state_option
 def join(**given: Any) -> None:
     """Join a grid without running a peer, for example to submit jobs."""
-    from zlb.drivers.system_calls import hide_argument
+    from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import join_grid
 
     hide_argument(given["invitation"])

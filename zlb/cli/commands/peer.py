@@ -140,7 +140,7 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
-    from zlb.drivers.system_calls import hide_argument
+    from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import find_grid, join_grid
     from zlb.peer.run_peer import PeerOptions
     from zlb.tasks.balancing_policies import load_policy
@@ -200,11 +200,13 @@ def find_free_port(usual: Endpoint) -> Endpoint:
     """Return the usual endpoint, or one at the next port that is free if other peers run here."""
     import socket
 
+    from zlb.drivers.system.sockets import allow_rebinding
+
     parts = endpoints.parse(usual)
     for port in range(int(parts.port), int(parts.port) + PORTS_TRIED):
         with socket.socket() as probe:
             # as a port of a peer that has just ended
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_rebinding(probe)
             try:
                 probe.bind((parts.host.replace("*", ""), port))
             except OSError:
@@ -215,9 +217,9 @@ def find_free_port(usual: Endpoint) -> Endpoint:
 
 def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> None:
     """Be a peer until a signal comes, and write what happens as `output` says: `json`, `quiet`, `verbose`."""
-    from zlb.drivers.lending import lower_session_priority
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
+    from zlb.drivers.system.priorities import lower_session_priority
     from zlb.peer.run_peer import run_peer
 
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)

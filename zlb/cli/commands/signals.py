@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from types import FrameType
 
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.signals import list_stop_signals, watch_signals
 
 AGAIN_S = 0.2
 """A signal that comes sooner after the first belongs to it: timeout(1), and shells whose terminal is closed, send two.
@@ -21,22 +22,29 @@ def stop_on_signals() -> Iterator[StopToken]:
 
     SIGHUP stays ignored if it was, as under `nohup`. Must be entered in the main thread.
     """
-    stop, again_at = StopToken(), 0.0
+    stop, again_at, is_signalled = StopToken(), 0.0, False
+
+    def request_stop() -> None:
+        nonlocal is_signalled
+        if not stop.requested:
+            is_signalled = True
+            stop.request()
 
     def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal again_at
-        if not stop.requested:
+        request_stop()
+        if (
+            is_signalled and not again_at
+        ):  # the first one, which the watching thread may have acted on already
             again_at = time.monotonic() + AGAIN_S
-            stop.request()
         elif time.monotonic() >= again_at:
             raise KeyboardInterrupt
 
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-        numbers.append(signal.SIGHUP)
+    numbers = list_stop_signals()
     former = {number: signal.signal(number, on_signal) for number in numbers}
     try:
-        yield stop
+        with watch_signals(numbers, request_stop):
+            yield stop
     finally:
         for number, handler in former.items():
             signal.signal(number, handler)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from types import FrameType
 from typing import TYPE_CHECKING, Literal
 
 import click
@@ -20,6 +18,7 @@ from zlb.core import humanize
 from zlb.core.errors import NobodyAnswers
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
+from zlb.drivers.system.signals import around_suspension
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -115,15 +114,9 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
 
     from zlb.cli.output.console import SafeConsole
 
-    def pause(_number: int, _frame: FrameType | None) -> None:
-        """Give the terminal back to the shell after Ctrl-Z."""
-        live.stop()
-        signal.raise_signal(signal.SIGSTOP)
-        live.start()
-
     console = SafeConsole()
     with Live(console=console, screen=True, auto_refresh=False) as live:
-        signal.signal(signal.SIGTSTP, pause)
+        around_suspension(live.stop, live.start)
         while not is_over.is_set():
             drawing = draw(watch.list_peers(), jobs(), console.height, watch.list_hidden())
             live.update(drawing, refresh=True)

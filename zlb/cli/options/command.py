@@ -22,6 +22,7 @@ from zlb.cli.options import types
 from zlb.cli.options.invocation import suggest
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.drivers.system.errors import is_closed_pipe
 
 CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"], "show_default": True, "max_content_width": 100}
 
@@ -104,6 +105,10 @@ class CliCommand(click.Command):
                 with formatter.section(heading):
                     formatter.write_dl(records)
 
+    def main(self, *args: Any, **options: Any) -> Any:
+        """Keep click from expanding `~`, `*` and variables on Windows, which would change a puzzle's text."""
+        return super().main(*args, windows_expand_args=False, **options)
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the arguments. `--help` and `--version` are answered here."""
         with _exit_codes(ctx):
@@ -127,11 +132,11 @@ def _exit_codes(ctx: click.Context) -> Iterator[None]:
         ctx.exit(error.exit_code)
     except KeyboardInterrupt:
         ctx.exit(ExitCode.INTERRUPTED)
-    except BrokenPipeError:
-        silence(sys.stdout)
-        silence(sys.stderr)
-        ctx.exit(PIPE_CLOSED)
     except OSError as error:
+        if is_closed_pipe(error):
+            silence(sys.stdout)
+            silence(sys.stderr)
+            ctx.exit(PIPE_CLOSED)
         if error.errno not in UNWRITABLE or error.filename is not None:
             raise
         silence(sys.stdout)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import sys
+
+from zlb.drivers.system.shell import join_command, quote
 
 
 def suggest(*arguments: object) -> str:
@@ -13,20 +14,12 @@ def suggest(*arguments: object) -> str:
     return " ".join((_program(), *(quote(str(argument)) for argument in arguments)))
 
 
-def quote(text: str) -> str:
-    """Quote a shell word. Control characters and undecodable bytes become escapes, which survive copy and paste."""
-    if text.isprintable():
-        return shlex.quote(text)
-    escaped = (chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in os.fsencode(text))
-    return f"$'{''.join(escaped)}'"
-
-
 def _program() -> str:
     folder, name = os.path.split(sys.argv[0])
     if name == "__main__.py" and os.path.basename(folder) == "zlb":
         return "python -m zlb"
-    beside = os.path.join(folder, "zlb")
+    beside = os.path.join(folder, "zlb" + os.path.splitext(name)[1])  # .exe or .cmd on Windows
     if not folder or not name.startswith("zlb") or name.endswith(".py") or not os.access(beside, os.X_OK):
         return "zlb"
     on_path = shutil.which("zlb")
-    return "zlb" if on_path is not None and os.path.samefile(on_path, beside) else shlex.quote(beside)
+    return "zlb" if on_path is not None and os.path.samefile(on_path, beside) else join_command(beside)

@@ -15,6 +15,7 @@ from zlb.core import endpoints
 from zlb.core.ids import Endpoint, NodeId, Span
 from zlb.core.limits import GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
 from zlb.drivers.lending import DAY_MINUTES, QuietHours
+from zlb.drivers.system import require_posix
 
 T = TypeVar("T")
 
@@ -126,6 +127,8 @@ class EndpointType(TextType[Endpoint]):
         """The endpoint as it was written."""
         endpoint = endpoints.read(text)
         parts = endpoints.parse(endpoint)
+        if parts.transport == "ipc":
+            require_posix("ipc://")
         if "*" in (parts.host, parts.port) and not self.listening:
             raise ValueError(f"{endpoint!r}: to dial, name the host and the port")
         return endpoint

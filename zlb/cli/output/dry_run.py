@@ -67,8 +67,8 @@ class Resources:
 
 def find_resources(request: SearchRequest, warn: Callable[[str], None]) -> Resources:
     """Ask the target of the request for its peers, and those for their speed."""
-    from zlb.drivers.cores import count_cores
     from zlb.drivers.state_dir import State
+    from zlb.drivers.system.cores import count_cores
     from zlb.membership.peer_status import survey
     from zlb.tracker.tracker_client import find_peers
 

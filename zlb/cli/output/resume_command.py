@@ -10,9 +10,10 @@ import click
 from click.core import ParameterSource
 
 from zlb.cli.options.command import RAW_VALUES
-from zlb.cli.options.invocation import quote, suggest
+from zlb.cli.options.invocation import suggest
 from zlb.core.limits import RESUME_RANGES_MAX
 from zlb.core.work import StopRule
+from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint
 
 
@@ -60,14 +61,14 @@ def _rebuild_command(ctx: click.Context, changes: dict[str, object]) -> str:
 
     Variables are repeated as assignments, since they may have been set for this command alone.
     """
-    variables, arguments = [], []
+    variables, arguments = {}, []
     for param in ctx.command.params:
         assert isinstance(param, click.Option)
         name = param.name or ""
         source = ctx.get_parameter_source(name)
         if source is ParameterSource.ENVIRONMENT:
             text = "" if name in changes else param.resolve_envvar_value(ctx) or ""
-            variables.append(f"{param.envvar or f'ZLB_{name.upper()}'}={quote(text)}")
+            variables[str(param.envvar or f"ZLB_{name.upper()}")] = text
         if name in changes:
             arguments += _spell(param, changes[name])
         elif source is ParameterSource.COMMANDLINE:
@@ -75,13 +76,13 @@ def _rebuild_command(ctx: click.Context, changes: dict[str, object]) -> str:
             if name in ("prefix", "suffix") and not _can_be_repeated(raw):
                 raw = f"hex:{ctx.params[name].hex()}"
             arguments += _spell(param, raw)
-    return " ".join((*variables, suggest("submit", *arguments)))
+    return with_variables(variables, suggest("submit", *arguments))
 
 
 def _can_be_repeated(text: str) -> bool:
-    """Return False for control characters, and for `@FILE` of a stream that has been consumed."""
+    """Return False for text that shells would change, and for `@FILE` of a stream that has been consumed."""
     is_stream = text.startswith("@/dev/") or (text.startswith("@") and not Path(text[1:]).is_file())
-    return text.isprintable() and not is_stream
+    return is_portable(text) and not is_stream
 
 
 def _spell(option: click.Option, value: Any) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 import threading
 from collections import deque
@@ -21,6 +20,7 @@ from zlb.core.events import JobProgress, WorkerView
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, OUTPUT_LAST_NS, SECOND
 from zlb.core.work import StopRule
+from zlb.drivers.system.signals import interrupt
 from zlb.search.request import SearchRequest
 
 if TYPE_CHECKING:
@@ -98,13 +98,6 @@ class Screen:
         if not self._over.is_set():
             interrupt()
         return False
-
-
-def interrupt() -> None:
-    """Send SIGINT to the main thread, as Ctrl-C does."""
-    main = threading.main_thread().ident
-    assert main is not None
-    signal.pthread_kill(main, signal.SIGINT)
 
 
 class PlainScreen(Screen):

@@ -16,6 +16,7 @@ from typing import Any, TextIO, cast
 import click
 
 from zlb.core.humanize import escape_controls
+from zlb.drivers.system.streams import prepare_output
 
 
 class _EscapedBytes(io.BufferedIOBase):
@@ -74,6 +75,7 @@ def protect_standard_streams() -> None:
         stream = getattr(sys, name)
         if not isinstance(stream, io.TextIOWrapper):  # closed by the shell
             continue
+        stream = prepare_output(stream)
         if stream.errors == "strict" or stream.isatty():
             stream.reconfigure(errors="backslashreplace")
         if stream.isatty():

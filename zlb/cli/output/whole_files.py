@@ -8,7 +8,7 @@ from errno import EISDIR
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.drivers.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file
 
 
 def prepare_directory(out: Path, names: Iterable[str]) -> None:

@@ -16,6 +16,8 @@ from typing import TextIO, cast
 
 from zlb.cli.output.terminal import filtered
 from zlb.core.limits import OUTPUT_LAST_NS, OUTPUT_LINES_MAX, OUTPUT_RETRY_NS, SECOND
+from zlb.drivers.system.errors import is_closed_pipe, os_error
+from zlb.drivers.system.streams import wait_for_closed_pipe, write_unbuffered
 
 READER_GONE_S = 1
 """What has written its last line ends by itself within that time."""
@@ -46,11 +48,8 @@ def watch_reader(is_over: threading.Event, on_gone: Callable[[OSError], object])
     """
 
     def watch() -> None:
-        poller = select.poll()
-        poller.register(sys.stdout.fileno(), 0)  # errors are always told
-        poller.poll()
-        if not is_over.wait(READER_GONE_S):
-            on_gone(BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)))
+        if wait_for_closed_pipe(sys.stdout.fileno()) and not is_over.wait(READER_GONE_S):
+            on_gone(os_error(errno.EPIPE))
 
     if is_pipe(sys.stdout):
         threading.Thread(target=watch, name="reader", daemon=True).start()
@@ -149,8 +148,10 @@ class _QueuedStream(io.TextIOBase):
             return
         while data and not self._is_broken:
             try:
-                data = data[os.write(number, data) :]
+                data = data[write_unbuffered(number, data) :]
             except BlockingIOError:  # another process has made the terminal non-blocking
                 select.select([], [number], [])
             except OSError as error:
-                self._is_broken = not self._on_failure(error)
+                self._is_broken = not self._on_failure(
+                    os_error(errno.EPIPE) if is_closed_pipe(error) else error
+                )

@@ -6,10 +6,10 @@ listener aborts the process (4.3.5). So incoming connections that take one of th
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import resource
+import os
 import socket
+import sys
 import threading
 from collections.abc import Collection
 from contextlib import suppress
@@ -27,11 +27,17 @@ CHECK_S, CHECK_BUSY_S = 1.0, 0.01
 
 def raise_limit() -> None:
     """Let this process open as many files as the system allows, up to `DESCRIPTORS_MAX`."""
+    if sys.platform == "win32":  # sockets are not limited per process
+        return
+    import resource
+
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = DESCRIPTORS_MAX if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS_MAX)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS has a lower limit of its own
+    while soft != resource.RLIM_INFINITY and soft < wanted:
+        with suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        wanted //= 2  # macOS refuses more than kern.maxfilesperproc, whatever the hard limit
 
 
 class ConnectionLimiter:
@@ -52,6 +58,10 @@ class ConnectionLimiter:
         self._thread.join()
 
     def _work(self) -> None:
+        if sys.platform == "win32":
+            return
+        import resource
+
         has_warned, wait_s = False, CHECK_S
         while not self._ended.wait(wait_s):
             limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -83,7 +93,7 @@ class ConnectionLimiter:
 
 def _is_open(descriptor: int) -> bool:
     try:
-        fcntl.fcntl(descriptor, fcntl.F_GETFD)
+        os.get_inheritable(descriptor)
     except OSError:
         return False
     return True

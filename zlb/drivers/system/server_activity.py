@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 import struct
+import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 _SOCK_DIAG, _BY_FAMILY, _DUMP = 4, 20, 0x301
 """The netlink protocol that lists sockets, its request, and the flags that ask for all: `man 7 sock_diag`."""
@@ -24,14 +24,12 @@ _LAST_SENT_AT, _LAST_RECEIVED_AT, _SEGMENTS_AT = 44, 52, 152
 sent."""
 
 
-def read_memory_share(proc: Path) -> float | None:
-    """Return the share of memory in use, without cached files; None if the system does not tell."""
-    try:
-        lines = (line.split() for line in (proc / "meminfo").read_text().splitlines())
-        sizes = {words[0]: int(words[1]) for words in lines}
-        return 1 - sizes["MemAvailable:"] / sizes["MemTotal:"]
-    except (OSError, ValueError, LookupError, ZeroDivisionError):
-        return None
+def read_memory_share() -> float:
+    """Return the share of memory in use, without cached files."""
+    import psutil
+
+    memory = psutil.virtual_memory()
+    return 1 - memory.available / memory.total
 
 
 def count_requests(port: int) -> int | None:
@@ -46,7 +44,7 @@ def count_requests(port: int) -> int | None:
             for family in (socket.AF_INET, socket.AF_INET6)
             for found in _list_connections(family, port)
         )
-    except (OSError, AttributeError):  # another system, or a sandbox
+    except OSError:  # another system, or a sandbox
         return None
 
 
@@ -73,6 +71,8 @@ def _find_info(found: bytes) -> bytes | None:
 
 def _list_connections(family: int, port: int) -> Iterator[bytes]:
     """Yield a `struct inet_diag_msg` with its attributes for each connection of the local `port`."""
+    if sys.platform != "linux":
+        raise OSError("only Linux lists connections")
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << _INFO - 1, _ESTABLISHED, socket.htons(port))
     header = _HEADER.pack(_HEADER.size + len(request), _BY_FAMILY, _DUMP, 1, 0)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as link:

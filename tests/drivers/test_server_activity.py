@@ -2,11 +2,11 @@
 
 import socket
 import sys
-from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from zlb.gateway.server_activity import count_requests, read_memory_share
+from zlb.drivers.system.server_activity import count_requests, read_memory_share
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists connections")
@@ -35,7 +35,6 @@ def test_a_port_without_connections_has_no_requests() -> None:
     assert count_requests(1) in (0, None)
 
 
-def test_cached_files_are_free_memory(tmp_path: Path) -> None:
-    (tmp_path / "meminfo").write_text("MemTotal: 1000 kB\nMemFree: 10 kB\nMemAvailable: 750 kB\n")
-    assert read_memory_share(tmp_path) == 0.25
-    assert read_memory_share(tmp_path / "nothing") is None
+def test_cached_files_are_free_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(total=1000, free=10, available=750))
+    assert read_memory_share() == 0.25

@@ -1,0 +1,30 @@
+"""Where each system keeps a user's state and caches."""
+
+import os
+import sys
+from pathlib import Path
+
+
+def state_directory() -> Path:
+    """Return the default directory for keys and identities. On Windows it does not roam: they belong to one machine."""
+    if sys.platform == "win32":
+        return Path(os.environ.get("LOCALAPPDATA") or _home() / "AppData" / "Local") / "zlb"
+    if sys.platform == "darwin":
+        return _home() / "Library" / "Application Support" / "zlb"
+    return Path(os.environ.get("XDG_STATE_HOME") or _home() / ".local" / "state") / "zlb"
+
+
+def cache_directory() -> Path:
+    """Return the directory for data that may be deleted at any time."""
+    if chosen := os.environ.get("XDG_CACHE_HOME"):
+        return Path(chosen) / "zlb"
+    if sys.platform == "win32":
+        return state_directory() / "Cache"
+    return _home() / ("Library/Caches" if sys.platform == "darwin" else ".cache") / "zlb"
+
+
+def _home() -> Path:
+    try:
+        return Path.home()
+    except RuntimeError:  # neither HOME nor a passwd entry: login(1) uses / then
+        return Path("/")

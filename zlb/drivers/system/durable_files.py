@@ -1,0 +1,87 @@
+"""Atomic file replacement, and flushes that survive a power failure."""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import sys
+import threading
+import time
+from pathlib import Path
+
+from zlb.core.limits import SECOND
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.private_files import create_file
+
+CAN_SYNC_FILE_SYSTEM = sys.platform == "linux"
+MOVEFILE_REPLACE_EXISTING, MOVEFILE_WRITE_THROUGH = 1, 8
+REPLACE_NS_MAX = 2 * SECOND
+"""How long Windows may refuse to replace a file. Readers and virus scanners keep small files open for far less."""
+RETRY_S = 0.02
+
+
+def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
+    """Write `content` to `path`. A crash leaves the former file or the new one. Raises `OSError`."""
+    draft = path.with_name(f".zlb-{secrets.token_hex(6)}.tmp")  # which fits however long the name is
+    file = create_file(draft, mode)
+    try:
+        with open(file, "wb") as opened:
+            opened.write(content)
+            opened.flush()
+            sync_file(file)
+        move_into_place(draft, path)
+    finally:
+        draft.unlink(missing_ok=True)
+    sync_folder(path.parent)
+
+
+def move_into_place(source: Path, target: Path) -> None:
+    """Rename a closed file over `target`. Windows refuses while a reader or a virus scanner has either one open."""
+    if sys.platform == "win32":
+        from zlb.drivers.system import win32
+
+        flags = MOVEFILE_REPLACE_EXISTING | MOVEFILE_WRITE_THROUGH
+        deadline = time.monotonic_ns() + REPLACE_NS_MAX
+        while True:
+            try:
+                win32.check(win32.MoveFileExW(str(source), str(target), flags), target)
+                return
+            except PermissionError:
+                if time.monotonic_ns() >= deadline:
+                    raise
+            threading.Event().wait(RETRY_S)
+    else:
+        source.replace(target)
+
+
+def sync_file(descriptor: int) -> None:
+    """Flush to stable storage. On macOS, fsync alone leaves the data in the drive's cache."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # network file systems lack it
+                raise
+    os.fsync(descriptor)
+
+
+def sync_folder(folder: Path) -> None:
+    """Make the names in a directory durable. Windows has no such call; `move_into_place` writes through instead."""
+    if sys.platform != "win32":
+        opened = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync_file(opened)
+        finally:
+            os.close(opened)
+
+
+def sync_file_system(descriptor: int) -> None:
+    """Flush the whole file system that holds an open file. Requires `CAN_SYNC_FILE_SYSTEM`."""
+    import ctypes
+
+    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+        raise os_error(ctypes.get_errno())

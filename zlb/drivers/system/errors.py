@@ -1,0 +1,21 @@
+"""Error numbers, whose values and names differ between systems."""
+
+import errno
+import os
+import sys
+
+
+def os_error(number: int, path: object = None) -> OSError:
+    """Return the exception that a system call with that errno raises."""
+    if sys.platform == "win32" and number >= errno.WSABASEERR:  # such as ESTALE, which strerror does not know
+        import ctypes
+
+        return OSError(number, ctypes.FormatError(number), path)
+    return OSError(number, os.strerror(number), path)
+
+
+def is_closed_pipe(error: OSError) -> bool:
+    """Return whether a write failed because its reader has gone. Windows reports a bare EINVAL."""
+    if sys.platform == "win32" and error.errno == errno.EINVAL and not (error.filename or error.winerror):
+        return True
+    return isinstance(error, BrokenPipeError)

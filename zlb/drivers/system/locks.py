@@ -1,0 +1,82 @@
+"""Exclusive locks between processes. The system releases them when their holder dies.
+
+On POSIX they are flock(2) locks, as in every release, so old and new versions exclude each other.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import IO
+
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import O_BINARY, pwrite
+
+if sys.platform == "win32":
+    import ctypes
+    import msvcrt
+
+    from zlb.drivers.system import win32
+
+    LOCKFILE_FAIL_IMMEDIATELY, LOCKFILE_EXCLUSIVE_LOCK, ERROR_LOCK_VIOLATION = 1, 2, 33
+    LOCKED_OFFSET = 1 << 30
+    """Windows locks also block readers, so the locked byte lies far beyond the content."""
+else:
+    import fcntl
+
+
+def lock_descriptor(descriptor: int, *, wait: bool) -> None:
+    """Lock an open file until it is closed. Without `wait`, raise `BlockingIOError` if it is already locked."""
+    if sys.platform == "win32":
+        flags = LOCKFILE_EXCLUSIVE_LOCK | (0 if wait else LOCKFILE_FAIL_IMMEDIATELY)
+        region = win32.Overlapped(Offset=LOCKED_OFFSET)
+        is_locked = win32.LockFileEx(msvcrt.get_osfhandle(descriptor), flags, 0, 1, 0, ctypes.byref(region))
+        if not is_locked and ctypes.get_last_error() == ERROR_LOCK_VIOLATION:
+            raise os_error(errno.EAGAIN)
+        win32.check(is_locked)
+    else:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+
+
+def claim_file(path: Path) -> IO[str] | None:
+    """Open or create a file and lock it until it is closed. Return None if it is already locked."""
+    file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | O_BINARY, 0o666), "r+", errors="replace")
+    try:
+        lock_descriptor(file.fileno(), wait=False)
+    except BlockingIOError:
+        file.close()
+        return None
+    return file
+
+
+def rewrite_claimed(claimed: IO[str], text: str) -> None:
+    """Replace the content of a claimed file in place, because a new file would not have its lock."""
+    content = text.encode()
+    pwrite(claimed.fileno(), content, 0)
+    os.ftruncate(claimed.fileno(), len(content))
+
+
+def lock_file(path: Path) -> AbstractContextManager[None]:
+    """Wait for an exclusive lock on a file, which is created if needed, and hold it while entered."""
+    return _hold_lock(path, os.O_WRONLY | os.O_CREAT)
+
+
+def lock_folder(folder: Path) -> AbstractContextManager[None]:
+    """Wait for an exclusive lock on a directory, and hold it while entered."""
+    if sys.platform == "win32":  # only files can be locked
+        return lock_file(folder / ".lock")
+    return _hold_lock(folder, os.O_RDONLY)
+
+
+@contextmanager
+def _hold_lock(path: Path, flags: int) -> Iterator[None]:
+    descriptor = os.open(path, flags, 0o666)
+    try:
+        lock_descriptor(descriptor, wait=True)
+        yield
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,67 @@
+"""Files that only their owner may use: by mode on POSIX, by access control list on Windows."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from zlb.drivers.system.raw_files import O_BINARY
+
+if sys.platform == "win32":
+    from zlb.drivers.system import windows_acl
+
+OTHERS = 0o077
+
+
+class Exposure(NamedTuple):
+    """What lets other users at a file, and the command that fixes it."""
+
+    cause: str
+    fix: str
+
+
+def create_file(path: Path, mode: int) -> int:
+    """Create a new file and open it for writing. With a mode such as 0o600 it is private from the start."""
+    if sys.platform == "win32" and not mode & OTHERS:
+        return windows_acl.create_private(path)
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | O_BINARY, mode)
+
+
+@contextmanager
+def temporary_secret(content: bytes) -> Iterator[str]:
+    """Yield a path for libraries that load keys only from files. On Linux it never touches a disk."""
+    if sys.platform == "linux":
+        with open(os.memfd_create("secret"), "wb") as file:
+            file.write(content)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory(prefix="zlb-") as directory:
+            path = Path(directory, "secret")
+            with open(create_file(path, 0o600), "wb") as file:
+                file.write(content)
+            yield str(path)
+
+
+def find_exposure(path: Path) -> Exposure | None:
+    """Return None if only the owner and administrators have access. Raises `OSError`."""
+    if sys.platform == "win32":
+        if not (others := windows_acl.list_other_trustees(path)):
+            return None
+        cause = f"its ACL admits {', '.join(others)}"
+        fix = ["icacls", str(path), "/inheritance:r", "/grant:r", f"*{windows_acl.current_user()}:F"]
+        fix += ["/remove", *(f"*{sid}" for sid in others)]
+    else:
+        if not (mode := stat.S_IMODE(path.stat().st_mode)) & OTHERS:
+            return None
+        cause, fix = f"mode {mode:o}", ["chmod", "600", str(path)]
+    from zlb.drivers.system.shell import join_command
+
+    return Exposure(cause, join_command(*fix))

@@ -1,0 +1,51 @@
+"""Child processes that do not outlive this one."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from functools import cache
+from typing import Any
+
+if sys.platform == "win32":
+    from zlb.drivers.system.windows_jobs import JobObject
+
+    _shared_job = cache(JobObject)
+
+
+class ProcessTree:
+    """Children and their descendants, which end at `close` or when this process dies. Ctrl-C does not reach them.
+
+    On POSIX they join the process group of a shell that waits for its stdin to close. It then sends them SIGKILL, or
+    SIGTERM if `graceful`.
+    """
+
+    def __init__(self, *, graceful: bool = False) -> None:
+        if sys.platform == "win32":
+            self._job = JobObject()
+        else:
+            script = f"trap '' TERM; read _; kill -s {'TERM' if graceful else 'KILL'} 0"
+            self._guard = subprocess.Popen(script, shell=True, stdin=subprocess.PIPE, process_group=0)
+
+    def start(self, command: str | Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+        """Start a child, with the options of `subprocess.Popen`."""
+        if sys.platform == "win32":
+            return self._job.start(command, subprocess.CREATE_NEW_PROCESS_GROUP, **options)
+        return subprocess.Popen(command, process_group=self._guard.pid, **options)
+
+    def close(self) -> None:
+        """End all processes, without waiting for them."""
+        if sys.platform == "win32":
+            self._job.close()
+        else:
+            self._guard.send_signal(signal.SIGCONT)  # the group is stopped if a member has read the terminal
+            self._guard.communicate()
+
+
+def start_foreground(command: str | Sequence[str], **options: Any) -> subprocess.Popen[Any]:
+    """Start a child that shares our terminal and its Ctrl-C. On Windows it also ends when this process dies."""
+    if sys.platform == "win32":
+        return _shared_job().start(command, **options)
+    return subprocess.Popen(command, **options)

@@ -1,0 +1,57 @@
+"""Flags and calls for file descriptors. A flag that the system lacks is 0.
+
+Every `os.open` of data needs `O_BINARY`: without it Windows translates line ends and stops reading at byte 26.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from zlb.drivers.system.errors import os_error
+
+O_BINARY: int = getattr(os, "O_BINARY", 0)
+O_DIRECTORY: int = getattr(os, "O_DIRECTORY", 0)
+O_NOCTTY: int = getattr(os, "O_NOCTTY", 0)
+O_NOFOLLOW: int = getattr(os, "O_NOFOLLOW", 0)
+O_NONBLOCK: int = getattr(os, "O_NONBLOCK", 0)
+
+
+def pread(descriptor: int, count: int, offset: int) -> bytes:
+    """Read at an offset. On Windows this moves the file position, so threads must not share the descriptor."""
+    if sys.platform == "win32":
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, count)
+    return os.pread(descriptor, count, offset)
+
+
+def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
+    """Write at an offset, with the same caveat as `pread`."""
+    if sys.platform == "win32":
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.write(descriptor, data)
+    return os.pwrite(descriptor, data, offset)
+
+
+def file_system_id(path: Path) -> int:
+    """Return the id of the file system that holds `path`: on Windows, the volume serial number."""
+    if sys.platform == "win32":
+        return path.stat().st_dev
+    return os.statvfs(path).f_fsid
+
+
+def walk_below(directory: int) -> Iterator[tuple[str, list[str], list[str], int]]:
+    """Like `os.fwalk`, from an open directory. Windows has no descriptors for directories."""
+    if sys.platform == "win32":
+        raise os_error(errno.ENOTSUP)
+    return os.fwalk(".", dir_fd=directory)
+
+
+def is_page_cached(descriptor: int, offset: int) -> bool:
+    """Return whether the byte at `offset` can be read without waiting for the disk. Only Linux can tell."""
+    if sys.platform == "linux" and hasattr(os, "RWF_NOWAIT"):
+        return bool(os.preadv(descriptor, [bytearray(1)], offset, os.RWF_NOWAIT))
+    return False

@@ -1,0 +1,113 @@
+"""Notices requests to stop, whatever the main thread is waiting for.
+
+Python runs signal handlers in the main thread, between two bytecodes. If that thread sleeps in poll or on a lock, it
+wakes only when the signal interrupts that very call. POSIX may deliver the signal to any thread, and Windows always
+uses a new one. The wakeup descriptor is written in every case, so `watch_signals` has a thread read it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+
+CTRL_CLOSE_EVENT = 2
+CLOSE_GRACE_S = 5
+"""Windows allows this long after the console is closed, but only while the handler has not returned."""
+
+
+def list_stop_signals() -> list[signal.Signals]:
+    """Return the signals of Ctrl-C, `kill`, and a hang-up (unless under `nohup`) or Ctrl-Break."""
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if sys.platform == "win32":
+        numbers.append(signal.SIGBREAK)
+    elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        numbers.append(signal.SIGHUP)
+    return numbers
+
+
+@contextmanager
+def watch_signals(numbers: Collection[int], on_signal: Callable[[], None]) -> Iterator[None]:
+    """Call `on_signal` from another thread as soon as one of these signals arrives, in addition to its Python handler.
+
+    Must be entered in the main thread.
+    """
+    import socket
+
+    def watch() -> None:
+        with receiver:
+            while received := receiver.recv(1):
+                if received[0] in numbers:
+                    on_signal()
+
+    receiver, sender = socket.socketpair()
+    with sender, _watch_console(on_signal):
+        sender.setblocking(False)
+        threading.Thread(target=watch, name="signals", daemon=True).start()
+        former = signal.set_wakeup_fd(sender.fileno(), warn_on_full_buffer=False)
+        try:
+            yield
+        finally:
+            signal.set_wakeup_fd(former)
+
+
+@contextmanager
+def _watch_console(on_close: Callable[[], None]) -> Iterator[None]:
+    """Treat a closed console window on Windows like a hang-up."""
+    if sys.platform == "win32":
+        _close_callbacks.append(on_close)
+        win32.check(win32.SetConsoleCtrlHandler(_console_handler, True))
+        try:
+            yield
+        finally:
+            _close_callbacks.remove(on_close)  # removing the handler would wait for it to return
+    else:
+        yield
+
+
+if sys.platform == "win32":
+    from zlb.drivers.system import win32
+
+    _close_callbacks: list[Callable[[], None]] = []
+
+    def _on_console_event(event: int) -> bool:
+        if event >= CTRL_CLOSE_EVENT and _close_callbacks:  # or logoff, or shutdown
+            _close_callbacks[-1]()
+            threading.Event().wait(CLOSE_GRACE_S)
+        return False
+
+    _console_handler = win32.HandlerRoutine(_on_console_event)
+
+
+def ignore_hangup_without_terminal() -> None:
+    """Without a terminal, SIGHUP comes from a service manager and asks for a reload, not for an exit."""
+    if sys.platform != "win32":
+        try:
+            os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
+        except OSError:
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def interrupt() -> None:
+    """Send SIGINT to the main thread, as Ctrl-C does."""
+    if sys.platform == "win32":
+        signal.raise_signal(signal.SIGINT)
+    else:
+        main = threading.main_thread().ident
+        assert main is not None
+        signal.pthread_kill(main, signal.SIGINT)
+
+
+def around_suspension(before: Callable[[], None], after: Callable[[], None]) -> None:
+    """Call `before` when Ctrl-Z suspends this process, and `after` when it continues. Windows has no job control."""
+    if sys.platform != "win32":
+
+        def suspend(*_: object) -> None:
+            before()
+            signal.raise_signal(signal.SIGSTOP)
+            after()
+
+        signal.signal(signal.SIGTSTP, suspend)

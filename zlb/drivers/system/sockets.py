@@ -1,0 +1,129 @@
+"""Socket options, polling and interface addresses."""
+
+from __future__ import annotations
+
+import errno
+import select
+import socket
+import struct
+import sys
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from asyncio import StreamReader, StreamWriter
+    from pathlib import Path
+
+NO_UNIX_SOCKETS = errno.EAFNOSUPPORT, "Unix sockets are not available on Windows"
+HAS_IPC = sys.platform != "win32"
+"""pyzmq's Windows wheels have no `ipc://` transport."""
+CONNECTING = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
+"""What a non-blocking `connect_ex` returns while the handshake is under way."""
+POLLIN = 1
+"""The same in `select` and in `zmq`."""
+SIOCGIFADDR, TCP_MAXRT = 0x8915, 5
+
+if sys.platform == "win32":
+
+    class Poller:
+        """The part of `select.poll` that waits for readable sockets, up to 512. Windows cannot poll pipes."""
+
+        def __init__(self) -> None:
+            self._sockets: set[int] = set()
+
+        def register(self, descriptor: int, _events: int) -> None:
+            self._sockets.add(descriptor)
+
+        def unregister(self, descriptor: int) -> None:
+            self._sockets.remove(descriptor)
+
+        def poll(self, wait_ms: float | None = None) -> list[tuple[int, int]]:
+            ready, _, _ = select.select(list(self._sockets), (), (), wait_ms and wait_ms / 1000)
+            return [(descriptor, POLLIN) for descriptor in ready]
+else:
+    Poller = select.poll
+
+
+def allow_rebinding(listener: socket.socket) -> None:
+    """Let a TCP socket bind a port in TIME_WAIT. On Windows, SO_REUSEADDR would also take a port that is in use."""
+    if sys.platform == "win32":
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
+    else:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def share_multicast_port(receiver: socket.socket) -> None:
+    """Let several processes bind the same UDP port."""
+    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if sys.platform == "darwin":
+        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+
+def create_unix_socket() -> socket.socket:
+    """Return a Unix stream socket. Raises `OSError` on Windows."""
+    if sys.platform == "win32":
+        raise OSError(*NO_UNIX_SOCKETS)
+    return socket.socket(socket.AF_UNIX)
+
+
+async def open_unix_connection(path: str | Path) -> tuple[StreamReader, StreamWriter]:
+    """Like the function of asyncio, but raises `OSError` on Windows."""
+    if sys.platform == "win32":
+        raise OSError(*NO_UNIX_SOCKETS)
+    import asyncio
+
+    return await asyncio.open_unix_connection(path)
+
+
+@cache
+def can_limit_retransmission() -> bool:
+    """Wine lacks TCP_MAXRT, and libzmq silently drops each connection on which it cannot set that option."""
+    if sys.platform == "win32":
+        with socket.socket() as probe:
+            try:
+                probe.setsockopt(socket.IPPROTO_TCP, TCP_MAXRT, 30)
+            except OSError:
+                return False
+    return True
+
+
+def list_interface_addresses() -> list[str]:
+    """Return the IPv4 addresses of this machine's interfaces."""
+    found = []
+    if sys.platform == "linux":  # without psutil, which would slow down every command that listens
+        import fcntl
+
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            for _, name in socket.if_nameindex():
+                with suppress(OSError):  # no IPv4 address
+                    answer = fcntl.ioctl(probe.fileno(), SIOCGIFADDR, struct.pack("256s", name.encode()[:15]))
+                    found.append(socket.inet_ntoa(answer[20:24]))
+    else:
+        import psutil
+
+        for addresses in psutil.net_if_addrs().values():
+            found += [entry.address for entry in addresses if entry.family == socket.AF_INET]
+        found.sort(key=lambda address: address.startswith("169.254."))  # unplugged adapters have these
+    return found
+
+
+def list_visitors(port: int) -> set[str]:
+    """Return the addresses of other machines that are connected to `port`. macOS tells only root."""
+    from ipaddress import ip_address
+
+    import psutil
+
+    try:
+        connections = psutil.net_connections("tcp")
+    except (psutil.Error, OSError):
+        return set()
+    found = {
+        entry.raddr.ip.removeprefix("::ffff:")
+        for entry in connections
+        if entry.status == psutil.CONN_ESTABLISHED
+        and entry.raddr
+        and entry.laddr
+        and entry.laddr.port == port
+    }
+    return {address for address in found if not ip_address(address).is_loopback}

@@ -1,0 +1,34 @@
+"""Adjustments to the running process that only Linux allows. They do nothing elsewhere."""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+KEPT_BYTES = 64 << 20
+"""The freed memory that a process keeps at most."""
+LARGE_BYTES = 32 << 20
+"""Only blocks of this size are taken from the system, and given back, one by one; glibc takes no larger value."""
+
+
+def keep_freed_memory() -> None:
+    """Have this process reuse large blocks. It does nothing where the C library is not glibc."""
+    adjust = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
+    if adjust is not None:
+        adjust(M_MMAP_THRESHOLD, LARGE_BYTES)
+        adjust(M_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def hide_argument(text: str) -> None:
+    """Overwrite an argument of this process where `ps` reads it."""
+    if sys.platform != "linux":
+        return
+    with suppress(OSError):
+        fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+        start, end = map(int, fields[45:47])  # arg_start and arg_end of proc(5)
+        at = ctypes.string_at(start, end - start).find(text.encode()) if start else -1
+        if at >= 0:
+            ctypes.memset(start + at, ord("*"), len(text.encode()))
