@@ -59,6 +59,7 @@ class Grid:
         role: GridRole | None,
         listens: bool = False,
         curve: CurveKey | None = None,
+        plain_listen: Endpoint | None = None,
         **more: Any,
     ) -> Bus:
         """A node on a machine of its own, without a certificate if it has no role."""
@@ -67,7 +68,7 @@ class Grid:
         rules = Admission(self.key.public, is_signed, certificate, **more)
         context = zmq.Context[Any]()
         self._contexts.append(context)
-        listen = with_key("tcp://127.0.0.1:*", curve.public) if listens else None
+        listen = with_key("tcp://127.0.0.1:*", curve.public) if listens else plain_listen
         return Bus(name_node(name, curve.public, "p-1"), context, listen, None, keys=Keys(curve, rules))
 
     def close(self) -> None:

@@ -125,6 +125,8 @@ class Bus:
         """Whether our node has offered that in a HELLO."""
         self._tunnel_router: Socket | None = None
         """Apart from `_router`, which may be a loopback listener that trusts everyone."""
+        self._held_goodbyes: dict[Address, Message] = {}
+        """A relay closes our circuits at GOODBYE, so it gets that after the nodes behind it have had theirs."""
         self._greeting: tuple[Route, Hello] | None = None
         """The HELLO that the node is answering."""
         self._router: Socket | None = None
@@ -168,6 +170,9 @@ class Bus:
         if type(message) in codec.WITH_DATA:
             message, content = codec.detach_content(message)
         elif type(message) in NEED_PREPARING:
+            if type(message) is Goodbye and self._tunnels.uses(to):
+                self._held_goodbyes[to] = message
+                return
             message = self._prepare(route, message)
         if self._guard is None or not self._guard.is_keyed(route):
             self._send_frame(route, message, codec.encode(message), content)
@@ -270,6 +275,8 @@ class Bus:
                 self._guard.forget(dealer)
             dealer.close(LINGER_MS)
         self._tunnels.on_lost(NodeId(who))
+        if who in self._held_goodbyes:
+            self.send(who, self._held_goodbyes.pop(who))
         for route in self._routes.forget(who):
             self._lanes.forget(route)
             if not isinstance(route, bytes | Tunnelled):
@@ -286,6 +293,8 @@ class Bus:
             if socket is not None:
                 socket.close(LINGER_MS)
         self._tunnels.close(LINGER_MS / 1000)
+        while self._held_goodbyes:
+            self.send(*self._held_goodbyes.popitem())
         for route in list(self._lanes.backlogged):
             self._lanes.flush(time.monotonic_ns(), route)
         for socket in (self._router, self._xpub, self._sub, *self._dealers.values()):

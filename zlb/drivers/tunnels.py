@@ -31,6 +31,7 @@ READ_BYTES = 256 * 1024
 ACK_BYTES = 64 * 1024
 """Consumed bytes are acknowledged in steps of at least this size."""
 CONNECT_S = 1.0
+HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
 
 
 @dataclass(slots=True, eq=False)
@@ -54,7 +55,7 @@ class _End:
 
 def choose_local_endpoint() -> Endpoint:
     """Return an endpoint to bind that only this machine can reach. On Linux it takes neither a port nor a file."""
-    return Endpoint(f"ipc://@zlb-{os.urandom(12).hex()}" if sys.platform == "linux" else "tcp://127.0.0.1:*")
+    return Endpoint(f"ipc://@zlb-{os.urandom(12).hex()}" if HAS_ABSTRACT_SOCKETS else "tcp://127.0.0.1:*")
 
 
 class Tunnels:
@@ -96,6 +97,10 @@ class Tunnels:
                 del self._entrances[descriptor]
                 self._poller.unregister(descriptor)
                 listener.close()
+
+    def uses(self, relay: str) -> bool:
+        """Return whether one of our own circuits runs over the link with that node."""
+        return any(end.relay == relay for end in self._ends.values())
 
     def on_ready(self, now: int, descriptor: int) -> None:
         """Serve a local socket that the poller has reported."""

@@ -1,0 +1,46 @@
+"""When `Links` dials through a relay."""
+
+import random
+
+from zlb.core.config import QUIET_LINKS, WIDE_LINKS, NeighboursConfig
+from zlb.core.effects import HangUp, Link, Send
+from zlb.core.limits import SECOND
+from zlb.protocols.membership.links import Links
+from zlb.wire.messages import Welcome
+
+HUB, DIRECT, RELAYED = "tcp://hub:1", "tcp://home:1", f"relay://{'A' * 43}@hub/home"
+
+
+def hear_of_home(config: NeighboursConfig = WIDE_LINKS, sought: tuple[str, ...] = ()) -> Links:
+    links = Links("me", 1, "", "", [HUB], config, random.Random(1), explore=True)
+    links.sought = frozenset(sought)
+    links.on_start(0)
+    links.on_welcome(0, Welcome("hub", 1, HUB, "", "", (DIRECT,), relayed=("relay://malformed", RELAYED)))
+    return links
+
+
+def dials_relay(links: Links) -> bool:
+    return any(isinstance(effect, Send) and effect.to == RELAYED for effect in links.on_tick(SECOND))
+
+
+def test_only_nodes_that_need_the_peer_use_a_relay() -> None:
+    assert dials_relay(hear_of_home())
+    assert dials_relay(hear_of_home(QUIET_LINKS, sought=("home",)))
+    assert not dials_relay(hear_of_home(QUIET_LINKS))
+
+
+def test_a_quick_direct_answer_saves_the_circuit() -> None:
+    links = hear_of_home()
+    assert links.awaits_relayed
+    links.on_welcome(1, Welcome("home", 1, DIRECT, "", "", ()))
+    assert not links.awaits_relayed
+    assert not dials_relay(links)
+
+
+def test_a_late_direct_answer_replaces_the_circuit() -> None:
+    links = hear_of_home()
+    assert dials_relay(links)
+    links.on_welcome(SECOND, Welcome("home", 1, RELAYED, "", "", ()))
+    assert links.on_welcome(SECOND, Welcome("home", 1, DIRECT, "", "", ())) == [Link("home", DIRECT, "")]
+    assert HangUp(RELAYED) in links.on_tick(3 * SECOND)
+    assert links.listen_of("home") == DIRECT

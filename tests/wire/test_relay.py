@@ -1,0 +1,67 @@
+"""The bounds of a relay."""
+
+import pytest
+
+from zlb.core import limits
+from zlb.core.endpoints import split_relayed
+from zlb.core.message import Message
+from zlb.wire.relay import Relay
+from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitOpen
+
+WINDOW = memoryview(bytes(limits.CIRCUIT_WINDOW_BYTES))
+Sent = list[tuple[str, Message]]
+
+
+def open_circuits(count: int = 1) -> tuple[Relay, Sent]:
+    sent: Sent = []
+    relay = Relay("hub", lambda *pair: sent.append(pair))
+    relay.add_target("b", bytes(32))
+    for circuit in range(count):
+        relay.on_message(0, "a", CircuitOpen(circuit, "b"))
+    assert len(relay) == count
+    sent.clear()
+    return relay, sent
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda relay: relay.on_lost("a"),
+        lambda relay: relay.on_lost("b"),
+        lambda relay: relay.close_idle(limits.CIRCUIT_IDLE_NS),
+        lambda relay: relay.on_message(0, "a", CircuitData(0, 1, b"after a gap")),
+        lambda relay: relay.on_message(0, "b", CircuitData(0)),
+    ],
+)
+def test_both_ends_hear_that_a_circuit_is_closed(end) -> None:
+    relay, sent = open_circuits()
+    end(relay)
+    assert (len(relay), dict(sent)) == (0, dict.fromkeys("ab", CircuitData(0)))
+
+
+@pytest.mark.parametrize("acker", "abc")
+def test_only_the_receiver_can_open_the_window(acker: str) -> None:
+    relay, _ = open_circuits()
+    relay.on_message(0, "a", CircuitData(0, 0, WINDOW))
+    relay.on_message(0, acker, CircuitAck(0, 1))
+    relay.on_message(0, "a", CircuitData(0, len(WINDOW), b"x"))
+    assert len(relay) == (acker == "b")
+
+
+def test_circuits_and_their_bytes_are_bounded() -> None:
+    relay, sent = open_circuits(limits.CIRCUITS_MAX)
+    relay.on_message(0, "a", CircuitOpen(9999, "b"))
+    relay.on_message(0, "c", CircuitOpen(9999, "a"))
+    assert sent == [("a", CircuitData(9999)), ("c", CircuitData(9999))]
+    for circuit in range(limits.CIRCUITS_MAX):
+        relay.on_message(0, "a", CircuitData(circuit, 0, WINDOW))
+    assert len(relay) * len(WINDOW) == limits.RELAY_BYTES_MAX
+
+
+def test_all_targets_are_mentioned_in_turn() -> None:
+    relay, _ = open_circuits(0)
+    for number in range(40):
+        relay.add_target(f"p{number}", bytes(32))
+    assert (
+        len({split_relayed(endpoint).target for _ in range(3) for endpoint in relay.mention_targets()}) == 41
+    )
