@@ -25,7 +25,7 @@ from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
 from zlb.core.timers import NEVER
 from zlb.drivers.dns import Resolver, resolve_now
-from zlb.drivers.frames import DONTWAIT, send_message, take_content, view_frame
+from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, receive_part, send_part, take_content, view_frame
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
 from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
 from zlb.drivers.tcp_buffers import choose_buffer_bytes
@@ -64,6 +64,8 @@ ABOUT_CONNECTIONS = GREETINGS | ABOUT_KEYS
 ABOUT_LANES = frozenset((Fragment, FragmentAck))
 NOT_FOR_NODES = ABOUT_KEYS | ABOUT_LANES | {CircuitOpen, CircuitData, CircuitAck}
 NEED_PREPARING = GREETINGS | {Goodbye}
+DRAINED = int(zmq.EAGAIN), int(zmq.ENOTSOCK)
+"""A socket is empty, or an earlier message has led to its closing."""
 SAMPLED = 16
 """The source of one of this many messages is counted, to tell a flood from many senders."""
 IN = "from "
@@ -175,13 +177,18 @@ class Bus:
                 return
             message = self._prepare(route, message)
         if self._guard is None or not self._guard.is_keyed(route):
-            self._send_frame(route, message, codec.encode(message), content)
+            frame = codec.encode(message)
         else:
             is_introduced = to in self._to and type(message) not in GREETINGS
             if not is_introduced and self._guard.keys.rules.certificate is not None:
                 credential = Credential(self._guard.keys.rules.certificate)
                 self._transmit(route, codec.encode_keyed(credential))
-            self._send_frame(route, message, codec.encode_keyed(message), content)
+            frame = codec.encode_keyed(message)
+        may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
+        if may_wait and self._lanes.takes(route, frame, content):
+            self._send_paced(route, message, frame, content)
+        else:
+            self._transmit(route, frame, content)
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
@@ -197,7 +204,7 @@ class Bus:
                 frames[encode] = frame, zmq.Frame(frame)
             frame, shared = frames[encode]
             if self._lanes.takes(route, frame, b""):
-                self._send_frame(route, message, frame)
+                self._send_paced(route, message, frame, b"")
             else:
                 self._transmit(route, shared)
 
@@ -330,10 +337,11 @@ class Bus:
                 break
             try:
                 if routed:
-                    route = Tunnelled(socket.recv(DONTWAIT)) if is_tunnel else socket.recv(DONTWAIT)
-                part = socket.recv(DONTWAIT, copy=False)  # a frame knows, for nothing, whether more follow
+                    routing_id = receive_part(socket, DONTWAIT)
+                    route = Tunnelled(routing_id) if is_tunnel else routing_id
+                part = receive_part(socket, DONTWAIT, False)  # An uncopied frame knows whether more follow.
             except zmq.ZMQError as error:
-                if error.errno not in (zmq.EAGAIN, zmq.ENOTSOCK):  # closed by what an earlier message led to
+                if error.errno not in DRAINED:
                     raise
                 if count >= limits.FLOOD_BURST:
                     break
@@ -414,7 +422,8 @@ class Bus:
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `resume`."""
-        return min(self._cut_at, self._lanes.tick_at, self._tunnels.tick_at, *self._resting.values())
+        at = min(self._cut_at, self._lanes.tick_at, self._tunnels.tick_at)
+        return min(at, *self._resting.values()) if self._resting else at
 
     def resume(self, now: int) -> None:
         """Run the timers of lanes and tunnels, disconnect revoked machines, and resume reading flooded sockets."""
@@ -639,13 +648,8 @@ class Bus:
         with suppress(zmq.ZMQError):  # an inproc endpoint ends with its socket: nothing is left to disconnect
             self._sub.disconnect(endpoint)
 
-    def _send_frame(
-        self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame = b""
-    ) -> None:
-        may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
-        if not (may_wait and self._lanes.takes(route, frame, content)):
-            self._transmit(route, frame, content)
-        elif not self._lanes.send(time.monotonic_ns(), route, message, frame, content):
+    def _send_paced(self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame) -> None:
+        if not self._lanes.send(time.monotonic_ns(), route, message, frame, content):
             self.counts["lost"] += 1
 
     def _send_unpaced(self, route: Route, message: Message) -> bool:
@@ -655,14 +659,16 @@ class Bus:
 
     def _transmit(self, route: Route, frame: codec.Frame | zmq.Frame, content: codec.Frame = b"") -> bool:
         try:
-            if isinstance(route, bytes):
-                assert self._router is not None, "only a ROUTER gives routing ids"
-                send_message(self._router, frame, content, route)
-            elif isinstance(route, Tunnelled):
-                assert self._tunnel_router is not None
-                send_message(self._tunnel_router, frame, content, route.routing_id)
+            if isinstance(route, zmq.Socket):
+                socket: Socket | None = route
+            elif isinstance(route, bytes):
+                send_part(socket := self._router, route, MORE)
             else:
-                send_message(route, frame, content)
+                send_part(socket := self._tunnel_router, route.routing_id, MORE)
+            if content:
+                send_part(socket, frame, MORE)
+                frame = content
+            send_part(socket, frame, DONTWAIT, len(frame) < COPIED_BYTES)
         except zmq.ZMQError:  # queue full, or the dialler is gone
             self.counts["lost"] += 1
             return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import zmq
 
@@ -11,25 +12,11 @@ from zlb.wire.codec import LARGE_BYTES, Frame
 
 COPIED_BYTES = 64 * 1024
 """Longer frames are handed to libzmq as they are; for shorter ones keeping track costs more than a copy."""
-DONTWAIT, SNDMORE = int(zmq.DONTWAIT), int(zmq.SNDMORE)
+DONTWAIT, MORE = int(zmq.DONTWAIT), int(zmq.DONTWAIT | zmq.SNDMORE)
 """Plain integers: pyzmq's enum flags cost more than a microsecond a call."""
 send_part: Callable[..., object] = zmq.backend.Socket.send
 """Without pyzmq's wrapper, which looks for options that we never give: that takes a microsecond a call."""
-
-
-def send_message(
-    socket: zmq.Socket[bytes], frame: Frame | zmq.Frame, content: Frame, routing_id: bytes = b""
-) -> None:
-    """Send `frame`, and `content` behind it unless that is empty; a ROUTER sends to `routing_id`.
-
-    Raise `ZMQError` if the queue is full, or the receiver has gone.
-    """
-    if routing_id:
-        send_part(socket, routing_id, DONTWAIT | SNDMORE)
-    if content:
-        send_part(socket, frame, DONTWAIT | SNDMORE)
-        frame = content
-    send_part(socket, frame, DONTWAIT, len(frame) < COPIED_BYTES)
+receive_part: Callable[..., Any] = zmq.backend.Socket.recv
 
 
 def view_frame(part: zmq.Frame) -> Frame:
