@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from zlb.cli.options.ranges import SUFFIXES, RangeError, merge, parse_integer, parse_range
 from zlb.core.limits import INTEGERS_MAX
+from zlb.core.range_syntax import SUFFIXES, RangeError, merge, parse_integer, parse_range
 
 INTEGERS = st.integers(0, INTEGERS_MAX)
 ALPHABET = "0123456789_xobaefXOBkMGTi.:+-*^ "

@@ -17,13 +17,13 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
-from zlb.cli.options.ranges import parse_range
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import EndpointSilent, Event, LoadHeard, TaskEnded
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND, TASK_FILE_BYTES_MAX
+from zlb.core.range_syntax import parse_range
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import name_input, read_chunks
 

@@ -77,12 +77,13 @@ def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...]) -> Jobs:
 
 def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
     """Print what is known now, and again every second unless `once`."""
+    from zlb.api.status_fields import peer_fields
     from zlb.cli.output import tables
 
     while not is_over.is_set():
         peers, open_jobs = watch.list_peers(), jobs()
         if as_json:
-            lines = [shared.as_json(as_fields(one)) for one in peers] + [
+            lines = [shared.as_json(peer_fields(one)) for one in peers] + [
                 tables.job_json(line) for line in open_jobs
             ]
         else:
@@ -90,22 +91,6 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
         click.echo("\n".join(lines))
         if once or is_over.wait(EVERY_S):
             return
-
-
-def as_fields(peer: PeerWatched) -> dict[str, object]:
-    """Return a peer as an object for programs."""
-    load = peer.load
-    return {
-        "event": "peer",
-        "node": peer.node,
-        "endpoint": peer.endpoint or None,
-        "slots": load.slots,
-        "hashrate": load.rate * load.slots,
-        "load_s": load.left_ns / SECOND,
-        "tasks_s": load.tasks_ns / SECOND,
-        "queue": load.queue,
-        "coordinates": peer.coordinates,
-    }
 
 
 def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:

@@ -8,8 +8,8 @@ import click
 from msgspec import Struct
 
 from zlb.cli.options.puzzle_types import HexType
-from zlb.cli.options.ranges import merge
 from zlb.core.ids import Span
+from zlb.core.range_syntax import merge
 from zlb.kernels.hashes.bitcoin import HEADER_BYTES, NBITS_AT, NONCE_AT, NONCES, Versions, nbits_to_target
 from zlb.kernels.interface import KernelError
 

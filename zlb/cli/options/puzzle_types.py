@@ -10,9 +10,9 @@ from pathlib import Path
 import click
 from click.shell_completion import CompletionItem
 
-from zlb.cli.options.ranges import parse_integer
 from zlb.cli.options.types import TextType
 from zlb.core.limits import PARAMS_BYTES_MAX
+from zlb.core.range_syntax import parse_integer
 from zlb.core.text_input import InputError, list_suspect_bytes
 from zlb.drivers.input_files import read_chunks
 from zlb.kernels.hashes.bitcoin import VERSIONS_MAX

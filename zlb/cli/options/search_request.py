@@ -6,12 +6,12 @@ import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
 from zlb.cli.options.kernel_params import merge_params
-from zlb.cli.options.ranges import merge
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.options.types import ONE_PER_CORE
 from zlb.core.config import Method, Scheme
 from zlb.core.ids import Span
 from zlb.core.limits import TEXT_BYTES_MAX
+from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target

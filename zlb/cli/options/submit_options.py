@@ -17,11 +17,11 @@ from zlb.cli.options.block_headers import HeaderType
 from zlb.cli.options.command import OutputOptions, option
 from zlb.cli.options.kernel_params import Given, ParamType
 from zlb.cli.options.puzzle_examples import print_examples
-from zlb.cli.options.ranges import RangeError, parse_integer
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX
+from zlb.core.range_syntax import RangeError, parse_integer
 from zlb.kernels.hashes.registry import describe_hashes
 from zlb.search.request import parse_verification
 

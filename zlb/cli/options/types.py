@@ -10,10 +10,10 @@ from typing import Any, TypeVar, cast
 import click
 from click.shell_completion import CompletionItem
 
-from zlb.cli.options.ranges import RangeError, parse_integer, parse_range
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint, NodeId, Span
 from zlb.core.limits import GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
+from zlb.core.range_syntax import RangeError, parse_integer, parse_range
 from zlb.drivers.lending import DAY_MINUTES, QuietHours
 from zlb.drivers.system import require_posix
 
@@ -75,7 +75,7 @@ class TextType(click.ParamType[T]):
 
 
 class RangeType(TextType[Span]):
-    """`A:B`, `A:+N` or `:B`, see `zlb.cli.options.ranges`."""
+    """`A:B`, `A:+N` or `:B`, see `zlb.core.range_syntax`."""
 
     name = "spec"
 

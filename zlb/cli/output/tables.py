@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
 
+from zlb.api.status_fields import format_submitted, job_fields, roster_fields
 from zlb.cli.options.command import as_json
 from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
@@ -91,7 +91,7 @@ def job_lines(line: JobLine, request: SearchRequest) -> list[str]:
         rows.append(("peer", who))
     if line.submitted_wall_ns:
         age = humanize.seconds(_age_ns(line, now_ns) / SECOND)
-        rows.append(("age", f"{age}, submitted {_show_submitted(line)}"))
+        rows.append(("age", f"{age}, submitted {format_submitted(line)}"))
     if line.status not in OPEN:
         rows.append(("took", humanize.seconds(line.elapsed_ns / SECOND)))
     elif request.options.within_ns:
@@ -124,24 +124,7 @@ def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
 
 def job_json(line: JobLine, request: SearchRequest | None = None) -> str:
     """A job as one JSON object; with what was asked for, if given."""
-    fields: dict[str, object] = {
-        "event": "job",
-        "job": line.job,
-        "name": line.name,
-        "kernel": line.kernel,
-        "status": line.status.value,
-        "detail": line.detail,
-        "priority": line.priority,
-        "coordinator": line.coordinator or None,
-        "epoch": line.epoch,
-        "size": str(line.size),
-        "done": str(line.done),
-        "hits": str(line.hits),
-        "tested": str(line.tested),
-        "recomputed": str(line.recomputed),
-        "elapsed_s": line.elapsed_ns / SECOND,
-        "submitted": _show_submitted(line) if line.submitted_wall_ns else None,
-    }
+    fields = job_fields(line)
     if request is not None:
         fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
         if request.rolled is not None:
@@ -153,20 +136,9 @@ def job_json(line: JobLine, request: SearchRequest | None = None) -> str:
 
 def peer_json(line: PeerLine, seen: PeerSeen | None) -> str:
     """A peer as one JSON object."""
-    fields = {"event": "peer"} | seen_fields(seen)
-    fields |= {"node": line.node, "endpoint": line.endpoint or None, "slots": line.slots}
-    return as_json(fields | {"member_s": line.member_ns / SECOND, "jobs": list(line.jobs)})
+    return as_json({"event": "peer"} | seen_fields(seen) | roster_fields(line))
 
 
 def _age_ns(line: JobLine, now_ns: int) -> int:
     """Since it was submitted, as far as two wall clocks agree."""
     return max(now_ns - line.submitted_wall_ns, 0) if line.submitted_wall_ns else line.elapsed_ns
-
-
-def _show_submitted(line: JobLine) -> str:
-    """By its submitter's wall clock, which may say anything."""
-    try:
-        when = datetime.fromtimestamp(line.submitted_wall_ns // SECOND, UTC)
-    except (OverflowError, ValueError, OSError):
-        return "at some time"
-    return when.strftime("%Y-%m-%dT%H:%M:%SZ")

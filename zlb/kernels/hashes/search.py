@@ -221,15 +221,17 @@ class HashSearch:
                 known = self._finders[segment.key] = self._make_finder(segment)
             return known
 
-    def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
+    def _make_layout(self, segment: Segment) -> Layout:
         puzzle = self._puzzle
         encoding, prefixes, digits = puzzle.encoding, [puzzle.prefix], segment.key
         if puzzle.versions is not None:
             first = segment.key * self._prefix_count
             prefixes = [puzzle.versions.prefix(first + number) for number in range(self._prefix_count)]
             digits = encoding.width or 0
-        layout = Layout(self._function, prefixes, encoding, digits, puzzle.suffix)
-        times = puzzle.algorithm.times
+        return Layout(self._function, prefixes, encoding, digits, puzzle.suffix)
+
+    def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
+        layout, times = self._make_layout(segment), self._puzzle.algorithm.times
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 

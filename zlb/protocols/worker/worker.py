@@ -104,6 +104,20 @@ class Worker(Core):
         return list(self._jobs)
 
     @property
+    def coordinators(self) -> list[NodeId]:
+        """The nodes that it holds jobs of directly, not as subleases."""
+        return list(dict.fromkeys(job.coordinator for job in self._jobs.values() if not job.ancestors))
+
+    def explain_idleness(self) -> str:
+        """Return why it would hold no lease while it is not resting."""
+        jobs = [job for job in self._jobs.values() if not job.silent]
+        if not self.ready:
+            return "measuring its speed"
+        if not jobs:
+            return "waiting for a coordinator" if self._jobs else "no job for it"
+        return "too far from the coordinator" if all(job.far for job in jobs) else "nothing left to lease"
+
+    @property
     def busy_with(self) -> dict[JobId, NodeId]:
         """The jobs of which it has leases, each with the node that gave them."""
         return {job.id: job.coordinator for job in self._jobs.values() if job.leases}

@@ -1,0 +1,67 @@
+"""Peers and jobs as JSON fields (docs/reference/json.md), for the command line and `zlb web`."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from zlb.core.limits import SECOND
+
+if TYPE_CHECKING:
+    from zlb.nodes.observer import PeerWatched
+    from zlb.protocols.tracker.queries import JobLine, PeerLine
+
+
+def peer_fields(peer: PeerWatched) -> dict[str, Any]:
+    load = peer.load
+    return {
+        "event": "peer",
+        "node": peer.node,
+        "endpoint": peer.endpoint or None,
+        "slots": load.slots,
+        "hashrate": load.rate * load.slots,
+        "load_s": load.left_ns / SECOND,
+        "tasks_s": load.tasks_ns / SECOND,
+        "queue": load.queue,
+        "coordinates": peer.coordinates,
+    }
+
+
+def roster_fields(line: PeerLine) -> dict[str, Any]:
+    return {
+        "node": line.node,
+        "endpoint": line.endpoint or None,
+        "slots": line.slots,
+        "member_s": line.member_ns / SECOND,
+        "jobs": list(line.jobs),
+    }
+
+
+def job_fields(line: JobLine) -> dict[str, Any]:
+    return {
+        "event": "job",
+        "job": line.job,
+        "name": line.name,
+        "kernel": line.kernel,
+        "status": line.status.value,
+        "detail": line.detail,
+        "priority": line.priority,
+        "coordinator": line.coordinator or None,
+        "epoch": line.epoch,
+        "size": str(line.size),
+        "done": str(line.done),
+        "hits": str(line.hits),
+        "tested": str(line.tested),
+        "recomputed": str(line.recomputed),
+        "elapsed_s": line.elapsed_ns / SECOND,
+        "submitted": format_submitted(line) if line.submitted_wall_ns else None,
+    }
+
+
+def format_submitted(line: JobLine) -> str:
+    """The time comes from the submitter's clock, so it may be out of range."""
+    try:
+        when = datetime.fromtimestamp(line.submitted_wall_ns // SECOND, UTC)
+    except (OverflowError, ValueError, OSError):
+        return "at some time"
+    return when.strftime("%Y-%m-%dT%H:%M:%SZ")
