@@ -35,7 +35,7 @@ import zmq
 from zlb.core.config import FeedConfig
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
-from zlb.drivers.frames import send_message
+from zlb.drivers.frames import DONTWAIT, MORE, send_part
 from zlb.drivers.system.file_descriptors import raise_limit
 from zlb.feeds.feed import FeedOptions, FeedPublisher, FeedReplica
 from zlb.wire import codec
@@ -108,7 +108,8 @@ def send_bare(every_ns: int, pipe: Connection) -> None:
             version += 1
             push = zmq.Frame(codec.encode(FeedPush("t", 1, version - 1, 1, version, 1, pack_now())))
             for sink in sinks:
-                send_message(router, push, b"", sink)
+                send_part(router, sink, MORE)
+                send_part(router, push, DONTWAIT)
 
 
 class ZlbSinks:

@@ -25,7 +25,7 @@ from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
 from zlb.core.timers import NEVER
 from zlb.drivers.dns import Resolver, resolve_now
-from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, receive_part, send_part, take_content, view_frame
+from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
 from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
 from zlb.drivers.tcp_buffers import choose_buffer_bytes
@@ -111,6 +111,8 @@ class Bus:
         self._newest: dict[bytes, bytes] = {}
         self.yields = False
         """Whether this process computes, too: then a flood must not take its time."""
+        self._was_quiet = True
+        """Whether the last message came alone, so that the next one probably does too."""
         self._busy_ns: dict[Socket, int] = {}
         """Time spent on sockets that have been full of messages of one link, since they were last empty."""
         self._resting: dict[Socket, int] = {}
@@ -336,18 +338,21 @@ class Bus:
             if size > most_bytes:
                 break
             try:
+                if count == 1 and self._was_quiet and not self._busy_ns and not is_readable(socket):
+                    return
                 if routed:
-                    routing_id = receive_part(socket, DONTWAIT)
+                    routing_id = socket.recv(DONTWAIT)
                     route = Tunnelled(routing_id) if is_tunnel else routing_id
-                part = receive_part(socket, DONTWAIT, False)  # An uncopied frame knows whether more follow.
+                part = socket.recv(DONTWAIT, False)  # An uncopied frame knows whether more follow.
             except zmq.ZMQError as error:
                 if error.errno not in DRAINED:
                     raise
+                self._was_quiet = count <= 1
                 if count >= limits.FLOOD_BURST:
                     break
                 self._busy_ns.pop(socket, None)
                 return
-            frame = view_frame(part)
+            frame = part.bytes if len(part) < codec.LARGE_BYTES else part.buffer
             size += len(frame)
             if not count % SAMPLED:
                 samples.append(route)
@@ -357,15 +362,15 @@ class Bus:
             try:
                 content = take_content(socket) if part.more else b""
                 size += len(content)
-                src, message = self._admit(route, part, frame, content)
-                if type(message) in NOT_FOR_NODES:
-                    paced += yield from self._on_own(route, part, src, message)
+                arrival = self._admit(route, part, frame, content)
+                if type(arrival[1]) in NOT_FOR_NODES:
+                    paced += yield from self._on_own(route, part, *arrival)
                     continue
             except RemoteProtocolError as error:
                 self._refuse(route, frame, error)
                 continue
             self.received += 1
-            yield src, message
+            yield arrival
         if 2 * paced > size:  # a transfer, not a flood
             self._busy_ns.pop(socket, None)
         else:

@@ -15,6 +15,8 @@ DELAY_GAIN = 1.25
 BASE_RTT_NS_MAX = SECOND
 """A longer round trip is a queue, even over a satellite."""
 BASE_RTT_AGE_NS = 10 * SECOND
+NEAR_WINDOW_BYTES, BYTES_PER_NS_MAX = FRAGMENTS_PER_WINDOW * limits.BULK_DATA_BYTES_MAX, 1
+"""Bound the window of a short, fast link, where a longer queue only costs page faults and cache misses."""
 DISTANT_NS = 10 * MS
 GROWTH_NEAR, GROWTH_DISTANT = 4, 8
 """Greatest growth per round trip. A traffic shaper's burst allowance looks like a fast link, hence the bound."""
@@ -50,7 +52,8 @@ class SendWindow:
             target = max(target, in_flight * BULK_QUEUE_NS / max(queued_ns, 1))
         if target > self.size:
             growth = GROWTH_DISTANT if self._base_rtt_ns > DISTANT_NS else GROWTH_NEAR
-            self.size = max(self.size, min(int(target), growth * in_flight, BULK_WINDOW_BYTES_MAX))
+            ceiling = min(NEAR_WINDOW_BYTES + self._base_rtt_ns * BYTES_PER_NS_MAX, BULK_WINDOW_BYTES_MAX)
+            self.size = min(max(self.size, min(int(target), growth * in_flight)), ceiling)
         elif (
             queued_ns > BULK_QUEUE_NS
         ):  # Without a queue, a low sample only means that there was little to send.
