@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from zlb.api.grid import Grid
     from zlb.calls.future import Future
     from zlb.calls.named_tasks import task
+    from zlb.calls.shared import Shared
     from zlb.core.errors import ZlbError
     from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
     from zlb.core.work import Hit
@@ -25,6 +26,7 @@ __all__ = [
     "Job",
     "JobFailed",
     "Refused",
+    "Shared",
     "Unreachable",
     "WorkerLost",
     "ZlbError",
@@ -39,6 +41,7 @@ _HOMES = {
     "Job": "zlb.search.job",
     "JobFailed": "zlb.core.grid_errors",
     "Refused": "zlb.core.grid_errors",
+    "Shared": "zlb.calls.shared",
     "Unreachable": "zlb.core.grid_errors",
     "WorkerLost": "zlb.core.grid_errors",
     "ZlbError": "zlb.core.errors",

@@ -16,13 +16,12 @@ import threading
 import time
 import tracemalloc
 from concurrent.futures import CancelledError, ThreadPoolExecutor
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import zlb
-from zlb.calls import mapping, printed_output, task_processes
+from zlb.calls import mapping, worker_handle
 
 pytestmark = pytest.mark.slow
 
@@ -186,17 +185,6 @@ def test_what_a_call_prints_is_shown_and_kept(grid, capsys):
     assert capsys.readouterr().out == "hello\n"
 
 
-def test_of_endless_output_some_lines_are_shown_each_second(monkeypatch, capsys):
-    now = itertools.count(1, 0.001)
-    monkeypatch.setattr(printed_output, "time", SimpleNamespace(monotonic=now.__next__))
-    printed = printed_output.PrintedOutput()
-    for _ in range(4_000):
-        printed.show(1, b"line\n")
-    shown, told = capsys.readouterr()
-    assert shown.count("line") < printed_output.BURST_LINES + 4 * printed_output.LINES_PER_S
-    assert 1 <= told.count("more lines") <= 4
-
-
 def test_calls_share_large_arguments_and_let_go_of_them(grid, tmp_path):
     def wait(path):
         while not path.exists():
@@ -295,7 +283,7 @@ def test_a_call_fails_if_no_process_can_be_started(monkeypatch):
 
 
 def test_a_process_that_holds_much_is_kept_while_there_is_memory(monkeypatch):
-    monkeypatch.setattr(task_processes, "memory_here", lambda: 1)
+    monkeypatch.setattr(worker_handle, "memory_here", lambda: 1)
     with zlb.Grid(1) as grid:
         assert grid.submit(os.getpid).result() == grid.submit(os.getpid).result()
 
@@ -370,12 +358,12 @@ def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(monkeypa
     kicks: list[None] = []
     calls = mapping.Mapping(zip(range(3)), 3, None, True, lambda: kicks.append(None), lambda: None)
     calls.read()
-    calls.deliver(calls.take(1, False, True), bytes(101), 1)
-    assert calls.take(1, False, True) is None
+    calls.deliver(calls.take(1, True), bytes(101), 1)
+    assert calls.take(1, True) is None
     kicks.clear()
     assert calls.wait(0, None)
     assert kicks
-    assert calls.take(1, False, True)
+    assert calls.take(1, True)
 
 
 def test_options_that_are_not_given_stay_as_they_are(grid):

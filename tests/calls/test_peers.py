@@ -122,7 +122,7 @@ def test_a_map_survives_a_killed_peer(start_peer):
 
 
 def test_calls_fail_once_all_peers_have_been_gone_for_long(start_peer, monkeypatch):
-    monkeypatch.setattr("zlb.calls.peer_runner.ALONE_S", 0.1)
+    monkeypatch.setattr("zlb.core.limits.NO_PEER_NS_MAX", 100_000_000)
     peer = start_peer("--slots", "1")
     with zlb.Grid(peer.endpoint) as grid:
         futures = [grid.submit(signal.pause) for _ in range(3)]

@@ -10,7 +10,7 @@ from contextlib import suppress
 import click
 import pytest
 
-from zlb.calls.printed_output import PrintedOutput
+from zlb.calls.printed_output import show_output
 from zlb.cli.output.console import SafeConsole
 from zlb.cli.output.terminal import filtered, highlight
 
@@ -71,7 +71,7 @@ def test_only_our_own_styles_pass():
 @pytest.mark.parametrize(("stream", "shown"), [(FakeTerminal, ESCAPED), (io.StringIO, TITLE)])
 def test_output_of_calls(stream, shown, monkeypatch):
     monkeypatch.setattr(sys, "stdout", stream())
-    PrintedOutput().show(1, f"\r{TITLE}".encode())
+    show_output(1, f"\r{TITLE}".encode())
     assert sys.stdout.getvalue() == f"\r{shown}"
 
 

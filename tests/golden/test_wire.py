@@ -29,6 +29,7 @@ from zlb.core.message import Message
 from zlb.core.replica import Entry, EntryKind
 from zlb.protocols.membership.admission import NEEDS
 from zlb.wire import balancing_messages as b
+from zlb.wire import call_messages as c
 from zlb.wire import feed_messages as feed
 from zlb.wire import file_messages as f
 from zlb.wire import function_messages as calls
@@ -49,6 +50,7 @@ HANDLE = Handle(TOP, 12, 1_500_000_000, b"d/f")
 NOOP, COMMAND, CONFIGURATION = EntryKind
 
 SIGNED = g.SignedByGrid(b"\x91\x01", b"\x02" * 64)
+TOKEN = b"\x07" * 16
 
 SAMPLES: list[Message] = [
     m.Hello("p1", 1, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002", "tcp://127.0.0.1:7003"),
@@ -147,6 +149,15 @@ SAMPLES: list[Message] = [
     raft.ReadIndex(TOP),
     raft.ReadIndexReply(1, 8),
     raft.ReadIndexReply(TOP, 0),
+    c.RunOpen(TOKEN, bytes(32), "3.11", bytes(64)),
+    c.RunOpened(TOKEN, TOKEN, c.RunStatus(4, "")),
+    c.RunClosed(TOKEN),
+    c.CallFrame(TOKEN, 0, 0, [c.SmallBlob(1, b"f"), c.RunSetup(1, 2, (3,)), c.CallBatch(1, -5, (1,), (), b"x")]),
+    c.CallFrame(TOKEN, 1, 0, [c.Recall((1,), True), c.ReleaseBlobs((1,)), c.BlobOffered(3, bytes(32))]),
+    c.CallFrame(TOKEN, 0, 2, [c.BlobWanted(3), c.CallOutput(1, 2, b"o"), c.BatchEnded(1, c.Finished(b"r", 9))]),
+    c.CallFrame(TOKEN, 1, 2, [c.BatchEnded(2, end) for end in (c.Died("SIGKILL"), c.NotRun("no"), c.Recalled())]),
+    c.BlobPiece(TOKEN, 0, 3, 4, 0, b"data"),
+    c.RunAck(TOKEN, 2, 1, (2,), (1, 3)),
     f.FileRequest("f-1", 1, 0, Lookup(b"d/\xff")),
     f.FileRequest("f-1", 2, 0, ReadFile(HANDLE, 1 << 32, 524_288)),
     f.FileRequest("f-1", 3, TOP, WriteFile(HANDLE, 0, b"data", True)),

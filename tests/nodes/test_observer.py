@@ -9,7 +9,7 @@ from zlb.core.config import QUIET_LINKS
 from zlb.core.effects import Send
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.load import Load
-from zlb.nodes.function_submitter import FunctionSubmitter
+from zlb.nodes.legacy_submitter import LegacySubmitter
 from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.observer import ADVERTISED_NS, FORGET_NS, Observer
 from zlb.wire.messages import Goodbye, Hearsay, Hello, JobAdvert, LoadUpdate, Welcome
@@ -73,7 +73,7 @@ def test_who_leaves_is_forgotten() -> None:
     "node",
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        FunctionSubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
+        LegacySubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
     ],
 )
 def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: LinkedNode) -> None:
@@ -90,7 +90,7 @@ def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: 
     "node",
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        FunctionSubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
+        LegacySubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
     ],
 )
 def test_peers_hear_from_who_only_watches_or_waits_before_they_take_it_for_dead(node: LinkedNode) -> None:

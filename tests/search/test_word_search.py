@@ -116,6 +116,8 @@ def test_three_peers_fetch_a_large_list_once_and_partly_from_each_other(three_pe
     words = tmp_path / "words.txt"
     words.write_bytes(b"".join(b"%099d\n" % n for n in range(LINES)))
     with zlb.Grid(three_peers[0].endpoint) as grid:
+        while grid.count_slots() < 3:
+            threading.Event().wait(0.01)
         digest = hashlib.md5(b"%099d" % (LINES - 1)).hexdigest()
         assert [hit.n for hit in grid.search(has_md5, words=words, digest=digest)] == [LINES]
     fetched, from_peers = zip(*(peer.end_and_read_input() for peer in three_peers), strict=True)

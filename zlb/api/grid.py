@@ -3,25 +3,34 @@
 from __future__ import annotations
 
 import copy
+import logging
 import os
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
-from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, NextBatch, OnOutput, Runner
+from zlb.calls.call_batch import NextBatch, OnOutput
+from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
 from zlb.calls.future import Future
+from zlb.calls.local_runner import LocalRunner
+from zlb.calls.map_calls import MapCalls
 from zlb.calls.mapping import Results
-from zlb.calls.own_modules import see_program
-from zlb.calls.pickled_calls import name_of
-from zlb.calls.task_processes import TaskProcesses, cores_here
+from zlb.calls.pickled_calls import name_of, pack_function
+from zlb.calls.program import ProgramTracker
+from zlb.calls.resources import call_depth, cores_here
+from zlb.calls.shared import Shared
+from zlb.calls.single_call import SingleCall
 from zlb.core.ids import JobId
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
 from zlb.tasks.named_calls import find_name, start_task, submit_task
+from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
     from zlb.calls.named_tasks import NamedTask
@@ -32,6 +41,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
+log = logging.getLogger("zlb")
 
 
 class Grid(Executor):
@@ -43,6 +53,9 @@ class Grid(Executor):
     `state_dir` (see `zlb-peer --functions-from`). Close a grid by `with` or `shutdown`; a forgotten one ends with the
     program, after what was submitted is done.
 
+    With peers, `max_workers` limits how many calls run at once. Each worker process first calls
+    `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls.
+
     With an `engine`, such as a `ProcessPoolExecutor` or a Dask client, all work runs there.
     """
 
@@ -52,8 +65,13 @@ class Grid(Executor):
         max_workers: int | None = None,
         state_dir: str | Path | None = None,
         engine: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        max_tasks_per_child: int | None = None,
     ) -> None:
         if len(where) == 1 and isinstance(where[0], int):
+            if max_workers not in (None, where[0]):
+                raise TypeError("max_workers was given twice")
             (max_workers,), where = where, ()  # type: ignore[assignment]
         if max_workers is not None and type(max_workers) is not int:
             raise TypeError(f"max_workers is a number of processes, not {max_workers!r}")
@@ -65,13 +83,19 @@ class Grid(Executor):
         if engine is not None:
             if where or not callable(getattr(engine, "submit", None)):
                 raise TypeError("an engine has a method submit, and is named instead of peers")
+            if initializer is not None or max_tasks_per_child is not None:
+                raise ValueError(
+                    "an engine starts its own workers: set initializer and max_tasks_per_child there"
+                )
             from zlb.calls.engine_runs import count_workers
 
             slots = max_workers or count_workers(engine)
             self._target = GridTarget(Path(state_dir or default_state_dir()), slots, engine=engine)
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
-        self._tasks = CallQueue(self._start)
+        self._tasks = CallQueue(
+            self._start, _track_program(initializer, tuple(initargs), max_tasks_per_child)
+        )
         self._owner = _Owner()
         weakref.finalize(self._owner, self._tasks.shutdown, False, False).atexit = False
 
@@ -82,6 +106,8 @@ class Grid(Executor):
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
         """Run `fn(*args, **kwargs)` in another process. All keywords are for `fn`: ours are those of `options`.
 
+        A future among the arguments is replaced by its result; the call waits for that without taking a slot.
+
         `fn` may be a named task, or its name: see `zlb.task`. Raises `TypeError` if the function or an argument cannot
         be sent there, `RuntimeError` after `shutdown`.
         """
@@ -89,7 +115,16 @@ class Grid(Executor):
         if (task := find_name(fn)) is not None:
             return submit_task(self._start_task(task, [[argument] for argument in args], kwargs, None))
         self._refuse_verify()
-        return self._tasks.submit(self._options, fn, args, kwargs)
+        return SingleCall(self._tasks, self._options, fn, args, kwargs).future
+
+    def put(self, value: T) -> Shared[T]:
+        """Take a snapshot of `value`, and return a handle to pass to calls in its place.
+
+        It is sent to each peer once, and the processes there share its arrays read-only. Dropping the handle frees it.
+        """
+        self._check_process()
+        self._check_open()
+        return Shared(value)
 
     @overload
     def map(  # type: ignore[overload-overlap]  # a named task is a function, too
@@ -120,13 +155,17 @@ class Grid(Executor):
 
         The input is read as results are taken, `buffersize` calls ahead, by default a few thousand. The result has a
         length if the input has one. `costs` says how long each call takes compared with the others: long ones start
-        first. With `ordered=False` results come as soon as they are there. `chunksize` is not needed: calls travel
-        together when they are short. Raises `TimeoutError` `timeout` seconds after the call of `map`.
+        first. With `ordered=False` results come as soon as they are there. Short calls travel together,
+        at least `chunksize` of them. Raises `TimeoutError` `timeout` seconds after the call of `map`.
 
         Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
         """
         self._check_process()
         if (task := find_name(fn)) is not None:
+            if (chunksize, buffersize, ordered) != (1, None, True) or costs is not None:
+                log.warning(
+                    "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
+                )
             return self._start_task(task, iterables, {}, timeout)
         self._refuse_verify()
         if chunksize < 1:
@@ -143,9 +182,8 @@ class Grid(Executor):
             order = [0] * len(rows)
             for position, number in enumerate(long_first):
                 order[number] = position
-        return self._tasks.map(
-            self._options, fn, iterables, timeout, buffersize, ordered, order if ordered else None
-        )
+        calls = MapCalls(self._tasks, self._options, fn, iterables, buffersize, ordered)
+        return calls.start(timeout, chunksize, order if ordered else None)
 
     def options(
         self,
@@ -303,7 +341,9 @@ class Grid(Executor):
 
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
-                return PeerRunner(target.endpoints, target.state_dir, feed, on_output, patience_s)
+                return PeerRunner(
+                    target.endpoints, target.state_dir, feed, on_output, patience_s, self._max_workers
+                )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.
                 if target.trackers and isinstance(error, Unreachable) and target.is_named:
@@ -312,7 +352,7 @@ class Grid(Executor):
                     ) from None
                 if target.is_named:
                     raise
-        return TaskProcesses(target.slots, feed, on_output, see_program=see_program)
+        return LocalRunner(target.slots, feed, on_output)
 
     def _start_task(
         self, task: str, iterables: Iterable[Iterable[Any]], keywords: dict[str, Any], timeout: float | None
@@ -328,8 +368,10 @@ class Grid(Executor):
         """Find out where this grid is, once."""
         if self._target is None:
             state_dir = Path(self._state_dir or default_state_dir())
-            if self._max_workers:
-                self._target = GridTarget(state_dir, self._max_workers)
+            if not self._where and (
+                self._max_workers or call_depth()
+            ):  # a call keeps to its share of the cores
+                self._target = GridTarget(state_dir, self._max_workers or cores_here())
             else:
                 self._target = find_target(self._where, state_dir, cores_here())
         return self._target
@@ -341,6 +383,23 @@ class Grid(Executor):
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise RuntimeError("this grid belongs to the process that was forked; make a new one here")
+
+
+def _track_program(
+    initializer: Callable[..., object] | None, initargs: tuple[Any, ...], max_tasks_per_child: int | None
+) -> ProgramTracker:
+    if initializer is not None and not callable(initializer):
+        raise TypeError("initializer must be a callable")
+    if initializer is None and initargs:
+        raise ValueError("initargs needs an initializer")
+    if max_tasks_per_child is not None and type(max_tasks_per_child) is not int:
+        raise TypeError("max_tasks_per_child must be an integer")
+    if max_tasks_per_child is not None and max_tasks_per_child <= 0:
+        raise ValueError("max_tasks_per_child must be >= 1")
+    setup = RunSetup(max_tasks_per_child=min(max_tasks_per_child or 0, sys.maxsize), depth=call_depth())
+    return ProgramTracker(
+        setup, None if initializer is None else pack_function(partial(initializer, *initargs))
+    )
 
 
 class _Owner:

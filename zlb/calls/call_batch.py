@@ -1,89 +1,84 @@
-"""Calls of a Python function that are sent to a child process together, and how they ended."""
+"""Calls of one Python function that go to a worker process together, and how they ended."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import NamedTuple
 
-FUNCTION_ID_MAX = (1 << 64) - 1
+from zlb.calls.blobs import Blob
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction, flatten_function
+from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+
+OUTPUT_KEPT = 64 * 1024
+"""The last bytes of a batch's output are kept with it."""
+
+
+class Program(NamedTuple):
+    """A run's set-up, and the blobs that it names, by id."""
+
+    setup: RunSetup
+    blobs: dict[int, Blob]
+    needs: str = ""
+    """The feature, if any, that peers of release 0.1.0 lack."""
 
 
 class Returned(NamedTuple):
-    """The batch has run. `results` are as `task_child` packs them; if `interrupted`, the last ones are missing."""
+    """A worker has answered. See `unpack_results`, and `wire.call_messages.Finished` for the flags."""
 
-    results: bytes
+    results: bytes | Blob
     busy_ns: int
     interrupted: bool
+    load_failed: bool = False
+    import_failed: bool = False
 
 
-class Died(NamedTuple):
-    """The process died: while it ran this batch (`guilty`), or while the batch waited for it."""
-
-    how: str
-    peak_bytes: int
-    guilty: bool
-    memory_bytes: int
-    """The memory of the machine."""
-
-
-class NotRun(NamedTuple):
-    """The batch cannot be run here nor elsewhere, and why."""
-
-    why: str
-
-
-BatchEnd = Returned | Died | NotRun
+BatchEnd = Returned | Died | NotRun | Recalled
+INTERRUPTED_END = Returned(b"", 0, interrupted=True)
+NO_PROGRAM = Program(RunSetup(), {})
 
 
 class Batch:
-    """Calls of one function for one child. `on_end` is called once, from another thread, with it and how it ended.
+    """One attempt at some calls. `on_end` is called exactly once, from any thread."""
 
-    `buffers` are large parts of the arguments, as of arrays. Others may wait behind it if it `is_short`. It is
-    interrupted after `timeout_ns` (0: never), and `expired` then. `where` names the peer that ran it, if one did.
-    `modules` is a ZIP file from which the child can import; other batches that it runs have the same one.
-    """
-
-    __slots__ = (
-        "_on_end",
-        "buffers",
-        "calls",
-        "expired",
-        "function",
-        "function_id",
-        "is_short",
-        "memory",
-        "modules",
-        "output",
-        "stopped",
-        "timeout_ns",
-        "where",
-    )
+    started = stopped = expired = False
+    where = ""
+    """The peer that ran it."""
+    output = b""
+    number = ticket = 0
+    """Its ids between submitter and peer, and between pool and worker."""
 
     def __init__(
         self,
-        function: bytes,
-        calls: bytes,
+        program: Program,
+        function: PackedFunction,
+        arguments: PackedArguments,
         on_end: Callable[[Batch, BatchEnd], None],
         memory: int = 0,
         timeout_ns: int = 0,
-        is_short: bool = False,
-        buffers: Sequence[bytes] = (),
-        modules: bytes = b"",
+        cost_ns: int = 0,
+        retries_left: int = 0,
+        needs: str = "",
     ) -> None:
-        self.buffers, self.modules = buffers, modules
-        self.function, self.calls = function, calls
-        self.function_id = hash(function) & FUNCTION_ID_MAX
-        """Children know the function by it, and keep what it has loaded into their memory."""
-        self._on_end, self.memory, self.timeout_ns, self.is_short = on_end, memory, timeout_ns, is_short
-        self.output = bytearray()
-        self.stopped = self.expired = False
-        self.where = ""
+        self.program, self.function, self.arguments = program, function, arguments
+        self._on_end, self.memory, self.timeout_ns = on_end, memory, timeout_ns
+        self.cost_ns = cost_ns
+        """The expected run time. If 0, it neither waits behind another batch nor has others behind it."""
+        self.retries_left, self.needs = retries_left, needs or program.needs
 
     def end(self, how: BatchEnd) -> None:
-        """Tell its owner how it ended."""
         self._on_end(self, how)
 
-    @property
-    def size(self) -> int:
-        """Bytes that are sent."""
-        return len(self.function) + len(self.calls) + sum(map(len, self.buffers))
+    def keep_output(self, data: bytes) -> None:
+        self.output = (self.output + data)[-OUTPUT_KEPT:]
+
+    def flatten(self) -> tuple[bytes, bytes, tuple[bytes, ...]]:
+        """Return the pickled function, the pickled arguments and their buffers, for runners without blobs."""
+        buffers = tuple(blob.to_bytes() for blob in self.arguments.buffers)
+        return flatten_function(self.function), self.arguments.join(), buffers
+
+
+NextBatch = Callable[[int], Batch | None]
+"""`next_batch(0)` returns a batch for a free slot. With a time in ns, it returns only one that may wait in a busy
+slot's queue and is expected to take no longer than that."""
+OnOutput = Callable[[int, bytes], None]
+"""Called with what calls print to stream 1 or 2."""

@@ -1,38 +1,25 @@
-"""Calls that were submitted: which runs next, what becomes of it, and who waits for the end."""
+"""The queue of a program's calls: which batch runs next, and who waits for the end.
+
+`single_call.py` and `map_calls.py` make the batches and count attempts. A `Runner` starts each batch at most once.
+"""
 
 from __future__ import annotations
 
-import math
 import os
-import pickle
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable
-from concurrent.futures import CancelledError
-from functools import partial
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from typing import Any, NamedTuple, Protocol
 
-from zlb.calls.call_batch import Batch, BatchEnd, Died, NotRun, Returned
-from zlb.calls.future import Future
-from zlb.calls.mapping import CallRows, Mapping, Results, Row, read_rows
-from zlb.calls.pickled_calls import (
-    BUFFER_BYTES_MIN,
-    count_equal,
-    describe_call,
-    name_of,
-    pack_calls,
-    pack_function,
-    unpack_results,
-)
-from zlb.calls.printed_output import PrintedOutput
-from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.calls.blobs import RecentBlobs
+from zlb.calls.call_batch import Batch, NextBatch, OnOutput, Program
+from zlb.calls.function_cache import FunctionCache
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.printed_output import show_output
+from zlb.calls.program import ProgramTracker
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND
-
-GIB = 1 << 30
-LINES_TOLD = 5
-"""Last lines that a lost process has printed, in the message about it."""
-
 
 _live: dict[CallQueue, None] = {}
 """Those that have processes."""
@@ -102,14 +89,11 @@ RULES: dict[str, tuple[type, float, float, str]] = {
 """What options may be: type, least, most, and in words."""
 
 
-NextBatch = Callable[[bool], Batch | None]
-"""`next_batch(ahead)` returns the next batch or None; with `ahead` only one that may wait until a slot is free."""
-OnOutput = Callable[[int, bytes], None]
-"""Called with what calls print, to stream 1 or 2."""
-
-
 class Runner(Protocol):
     """Something that runs batches: child processes of this one, or peers."""
+
+    is_remote: bool
+    """Whether its workers need copies of the program's modules."""
 
     @property
     def slots(self) -> int:
@@ -118,11 +102,11 @@ class Runner(Protocol):
     def kick(self) -> None:
         """Take from the feed what there is room for."""
 
-    def stop(self, batch: Batch) -> None:
-        """Interrupt a batch. `Batch.end` is called all the same."""
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        """End a batch early; one that has started only if `running`. `Batch.end` is called in any case."""
 
-    def close(self, kill: bool = False) -> None:
-        """End what runs batches, and wait for that; what still runs is cut off if `kill`, else it ends first."""
+    def close(self) -> None:
+        """Cut off what still runs, and release all processes and connections."""
 
 
 class BatchSource(Protocol):
@@ -130,8 +114,14 @@ class BatchSource(Protocol):
 
     options: Options
 
-    def take(self, ahead: bool) -> Batch | None:
-        """Return the next batch, None if there is none now."""
+    def can_wait(self, ahead_ns: int) -> bool:
+        """Return False if it needs a free slot. Nothing behind it is prefetched then."""
+
+    def take(self) -> Batch | None:
+        """Return a batch, if it has one. It has left the queue, and must call `enqueue` if it has more."""
+
+    def finish_input(self) -> None:
+        """Called at shutdown, unless it is cancelled."""
 
     def cancel(self, running: bool) -> None:
         """Run no more of it; what runs goes on unless `running`."""
@@ -140,14 +130,17 @@ class BatchSource(Protocol):
 class CallQueue:
     """Gives calls to a runner, urgent ones first, else in turns. `start` makes the runner when there is work."""
 
-    def __init__(self, start: Callable[[NextBatch, OnOutput], Runner]) -> None:
+    def __init__(self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker) -> None:
+        self.program = program
+        self.functions, self.recent = FunctionCache(), RecentBlobs()
+        self.durations_ns: dict[str, int] = {}
+        """How long recent calls took, by the name of the function."""
         self._start, self._pid = start, os.getpid()
         self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
         self._changed = threading.Condition()
         self._open: dict[BatchSource, None] = {}
         self._shut = False
         self._runner: Runner | None = None
-        self._printed = PrintedOutput()
 
     @property
     def is_shut(self) -> bool:
@@ -156,36 +149,26 @@ class CallQueue:
 
     def count_slots(self) -> int:
         """Return how many batches run at once."""
-        return max(1, self._start_runner().slots)
+        return max(1, (self._runner or self._start_runner()).slots)
 
-    def submit(
-        self, options: Options, function: Callable[..., Any], row: Row, keywords: dict[str, Any]
-    ) -> Future[Any]:
-        """Run one call as soon as there is room."""
+    def begin(
+        self, work: BatchSource, function: PackedFunction, arguments: PackedArguments | None = None
+    ) -> Program:
+        """Register new work, which must call `end` later. Return the state of the program for it."""
         with self._changed:
-            last = next(reversed(self._open), None)
-        call = _Call(self, options, function, row, keywords)
-        if isinstance(last, _Call):
-            call.share_data(last)
-        self._begin(call)
-        return call.future
+            if self._shut:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            if is_ending():
+                raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+            program = self.program.capture(
+                (self._runner or self._start_runner()).is_remote, function, arguments
+            )
+            self._open[work] = None
+        self.recent.keep(function.blobs + arguments.head + arguments.buffers if arguments else function.blobs)
+        return program
 
-    def map(
-        self,
-        options: Options,
-        function: Callable[..., Any],
-        iterables: tuple[Any, ...],
-        timeout: float | None,
-        read_ahead: int | None,
-        ordered: bool,
-        order: list[int] | None = None,
-    ) -> Results[Any]:
-        """Run a call for each row of arguments. See `Results` for `order`."""
-        work = _Map(self, options, function, iterables, read_ahead, ordered, alone=order is not None)
-        results: Results[Any] = Results(work.mapping, timeout, order)
-        self._begin(work)
-        work.mapping.read()
-        return results
+    def enqueue(self, work: BatchSource) -> None:
+        self._queues[work.options.priority].append(work)
 
     def offer(self, work: BatchSource, first: bool = False) -> None:
         """Put work into its queue, and give out what there is room for."""
@@ -197,19 +180,17 @@ class CallQueue:
         assert self._runner is not None
         self._runner.kick()
 
-    def stop(self, batch: Batch | None) -> None:
-        """Interrupt what runs; without a batch only look at the queues again."""
-        if self._runner is not None:
-            if batch is not None:
-                self._runner.stop(batch)
-            self._runner.kick()
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        assert self._runner is not None
+        self._runner.stop(batch, running)
 
     def end(self, work: BatchSource) -> None:
         """Nothing of this work is left to run."""
         with self._changed:
             self._open.pop(work, None)
             is_last = self._shut and not self._open
-            self._changed.notify_all()
+            if is_last:
+                self._changed.notify_all()
         if is_last:
             self._close()
 
@@ -220,11 +201,11 @@ class CallQueue:
         with self._changed:
             self._shut = True
             left = list(self._open)
-        for work in left:
+        for work in reversed(left):  # else cancelling one call would start the next
             if cancel_waiting or cancel_running:
                 work.cancel(cancel_running)
-            elif isinstance(work, _Map):
-                work.mapping.read_rest()
+            else:
+                work.finish_input()
         if not left:
             self._close()
         try:
@@ -232,243 +213,45 @@ class CallQueue:
                 while wait and self._open:
                     self._changed.wait()
         except KeyboardInterrupt:
-            self.kill()
+            self._close()
             raise
         if wait:
             self._close()
 
-    def kill(self) -> None:
-        """Cut off what runs."""
-        self._close(kill=True)
-
-    def _close(self, kill: bool = False) -> None:
+    def _close(self) -> None:
         if self._runner is not None:
-            self._runner.close(kill)
-        self._printed.tell_left_out()
+            self._runner.close()
+        self.functions, self.recent = FunctionCache(), RecentBlobs()
         _live.pop(self, None)
-
-    def _begin(self, work: BatchSource) -> None:
-        with self._changed:
-            if self._shut:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            if is_ending():
-                raise RuntimeError("cannot schedule new futures after interpreter shutdown")
-            self._start_runner()
-            self._open[work] = None
-        self.offer(work)
 
     def _start_runner(self) -> Runner:
         """Return the runner, which is started when it is first needed."""
         with self._changed:
             if self._runner is None:
-                self._runner = self._start(self._feed, self._printed.show)
+                self._runner = self._start(self._feed, show_output)
             _live[self] = None
             return self._runner
 
-    def _feed(self, ahead: bool) -> Batch | None:
-        """Return the next batch for a child. Called by one thread at a time."""
-        for queue in reversed(self._queues):
-            for _ in range(len(queue)):
-                if ahead and isinstance(queue[0], _Call):
-                    return None  # it could be stuck behind a long one while others are idle
-                work = queue.popleft()
-                if isinstance(work, _Map):
-                    work.queued = False
-                batch = work.take(ahead)
-                if isinstance(work, _Map) and (batch is not None or ahead) and not work.queued:
-                    work.queued = True
-                    queue.append(work)
-                if batch is not None:
+    def _feed(self, ahead_ns: int) -> Batch | None:
+        """See `NextBatch`. Called by one thread at a time."""
+        for queue in filter(None, reversed(self._queues)):
+            while queue:
+                if ahead_ns and not queue[0].can_wait(ahead_ns):
+                    return None
+                if (batch := queue.popleft().take()) is not None:
                     return batch
         return None
 
 
-def describe_death(died: Died, batch: Batch) -> str:
-    """Return how a process ended and what may have been the reason, in a line or a few."""
-    if not died.memory_bytes:  # it was lost with its machine
-        return f"by {died.how}"
-    peak, memory = died.peak_bytes / GIB, died.memory_bytes / GIB
-    on = f" on {batch.where}" if batch.where else ""
-    text = f"by {died.how}{on} with {peak:.1f} of {memory:.1f} GiB in use"
-    if died.how == "SIGKILL" and peak > memory / 2:
-        text += ": out of memory?"
-    printed = batch.output.decode(errors="replace").strip().splitlines()[-LINES_TOLD:]
-    return "\n  ".join([text, *printed])
+def when_done(futures: Iterable[Future[Any]], callback: Callable[[], None]) -> None:
+    """Call `callback` once, when all futures are done."""
+    left = iter(futures)
 
-
-class _Call:
-    """One submitted call."""
-
-    def __init__(
-        self,
-        tasks: CallQueue,
-        options: Options,
-        function: Callable[..., Any],
-        row: Row,
-        keywords: dict[str, Any],
-    ) -> None:
-        self.options, self._tasks = options, tasks
-        self._function = pack_function(function)
-        self._packed, self._buffers = pack_calls([row], keywords, name_of(function))
-        self._shared, self._rest = len(self._packed), b""
-        """The pickled arguments are `_packed[:_shared] + _rest`. Several calls may share one `_packed`."""
-        self._tries = 0
-        self._batch: Batch | None = None
-        self.future: Future[Any] = Future(self._stop)
-
-    def share_data(self, other: _Call) -> None:
-        """Keep no copy of a large function or argument that another call has, too: thousands may wait with it."""
-        known = other._function, *other._buffers
-        self._function, *self._buffers = (
-            next((old for old in known if old == new), new) for new in (self._function, *self._buffers)
-        )
-        if len(self._packed) < BUFFER_BYTES_MIN:
-            return
-        size = count_equal(other._packed, self._packed)
-        if size >= BUFFER_BYTES_MIN:
-            self._packed, self._shared, self._rest = other._packed, size, self._packed[size:]
-
-    def _join_arguments(self) -> bytes:
-        if not self._rest:
-            return self._packed
-        return b"".join((memoryview(self._packed)[: self._shared], self._rest))
-
-    def take(self, ahead: bool) -> Batch | None:
-        if self.future.cancelled():
-            self._tasks.end(self)
-            return None
-        self.future.begin()
-        limits = self.options.memory, self.options.timeout_ns
-        calls = self._join_arguments(), self._on_end
-        self._batch = Batch(self._function, *calls, *limits, buffers=self._buffers)
-        return self._batch
-
-    def cancel(self, running: bool) -> None:
-        if running or not self.future.running():
-            self.future.cancel()
-
-    def _stop(self, future: Future[Any]) -> None:
-        self._tasks.stop(self._batch)
-
-    def _on_end(self, batch: Batch, end: BatchEnd) -> None:
-        self._batch, future = None, self.future
-        future.output = batch.output.decode(errors="replace") if batch.output else ""
-        future.where = batch.where
-        if batch.expired:
-            why = f"{self._describe()} took longer than {self.options.timeout:g} s"
-            future.finish(None, TimeoutError(why))
-        elif isinstance(end, NotRun):
-            future.finish(None, JobFailed(f"{self._describe()} was not run: {end.why}"))
-        elif isinstance(end, Died) and not future.cancelled():
-            self._tries += end.guilty
-            if self._tries <= self.options.retries:
-                self._tasks.offer(self, first=True)
+    def wait_for_next(_done: object = None) -> None:
+        for future in left:
+            if not future.done():
+                future.add_done_callback(wait_for_next)
                 return
-            times = f"{self._tries} times, the last time " if self._tries > 1 else ""
-            future.finish(
-                None, WorkerLost(f"{self._describe()} ended its process {times}{describe_death(end, batch)}")
-            )
-        elif isinstance(end, Returned) and not future.cancelled():
-            if end.interrupted:  # not by us
-                future.finish(None, CancelledError(f"{self._describe()} was interrupted by SIGINT"))
-            else:
-                future.finish(*_unpack_one(end.results, batch.where))
-        self._tasks.end(self)
+        callback()
 
-    def _describe(self) -> str:
-        rows, keywords = pickle.loads(self._join_arguments(), buffers=self._buffers)
-        return describe_call(pickle.loads(self._function), rows[0], keywords)
-
-
-def _unpack_one(results: bytes, where: str) -> tuple[object, BaseException | None]:
-    try:
-        values, errors = unpack_results(results, where)
-    except Exception as error:  # noqa: BLE001 - a class of the result's cannot be had here
-        return None, error
-    return (None, next(iter(errors.values()))) if errors else (values[0], None)
-
-
-class _Map:
-    """The calls of one `map`."""
-
-    def __init__(
-        self,
-        tasks: CallQueue,
-        options: Options,
-        function: Callable[..., Any],
-        iterables: tuple[Any, ...],
-        read_ahead: int | None,
-        ordered: bool,
-        alone: bool,
-    ) -> None:
-        self.options, self._tasks = options, tasks
-        self.queued = False
-        self._function, self._name = pack_function(function), name_of(function)
-        self._running: dict[Batch, None] = {}
-        rows, size = read_rows(iterables)
-        self.mapping = Mapping(rows, size, read_ahead, ordered, self._kick, self._stop)
-        self._alone = alone or options.timeout is not None or options.retries == 0
-        """Whether each call travels alone: what was begun is known then."""
-        if alone:  # the result that is wanted next may be that of the last call
-            self.mapping.result_bytes_max = math.inf
-
-    def take(self, ahead: bool) -> Batch | None:
-        rows = self.mapping.take(self._tasks.count_slots(), ahead, self._alone)
-        while rows is not None:
-            try:
-                calls, buffers = pack_calls(rows.rows, {}, self._name)
-                break
-            except TypeError as error:
-                self.mapping.deliver(rows, error, 0)
-                rows = self.mapping.take(self._tasks.count_slots(), ahead, self._alone)
-        if rows is None:
-            self._end_if_over()
-            return None
-        limits = self.options.memory, self.options.timeout_ns
-        batch = Batch(
-            self._function, calls, partial(self._on_end, rows), *limits, self.mapping.is_quick, buffers
-        )
-        self._running[batch] = None
-        return batch
-
-    def cancel(self, running: bool) -> None:
-        self.mapping.close()
-
-    def _kick(self) -> None:
-        if self.mapping.is_over:
-            self._tasks.end(self)
-        elif not self.queued:
-            self.queued = True
-            self._tasks.offer(self)
-
-    def _stop(self) -> None:
-        for batch in list(self._running):
-            self._tasks.stop(batch)
-        self._end_if_over()
-
-    def _on_end(self, rows: CallRows, batch: Batch, end: BatchEnd) -> None:
-        del self._running[batch]
-        if batch.expired:
-            why = f"call {rows.first} of {self._name} took longer than {self.options.timeout:g} s"
-            self.mapping.deliver(rows, TimeoutError(why), 0)
-        elif isinstance(end, Returned):
-            results = CancelledError() if end.interrupted else end.results
-            self.mapping.deliver(rows, results, end.busy_ns, batch.where)
-        elif isinstance(end, NotRun):
-            self.mapping.deliver(
-                rows, JobFailed(f"call {rows.first} of {self._name} was not run: {end.why}"), 0
-            )
-        elif len(rows.rows) > 1 or not end.guilty:
-            self.mapping.put_back(rows, rows.tries)
-            self._kick()
-        elif rows.tries < self.options.retries:
-            self.mapping.put_back(rows, rows.tries + 1)
-            self._kick()
-        else:
-            why = f"call {rows.first} of {self._name} ended its process {describe_death(end, batch)}"
-            self.mapping.deliver(rows, WorkerLost(why), 0)
-        self._end_if_over()
-
-    def _end_if_over(self) -> None:
-        if self.mapping.is_over:
-            self._tasks.end(self)
+    wait_for_next()

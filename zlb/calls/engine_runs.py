@@ -10,17 +10,19 @@ import itertools
 import pickle
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import CancelledError
 from functools import lru_cache, partial
 from typing import Any
 
-from zlb.calls.call_batch import Batch, Died, NotRun, Returned
-from zlb.calls.task_child import describe_error, pack_values
-from zlb.calls.task_processes import cores_here
+from zlb.calls.call_batch import Batch, NextBatch, Returned
+from zlb.calls.resources import cores_here
+from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.ids import RunId
+from zlb.core.limits import PREFETCHED_CALL_NS_MAX
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
+from zlb.wire.call_messages import Died, NotRun
 
 FUNCTIONS_MAX = 32
 """Functions, and kernels, that a process of an engine keeps ready."""
@@ -78,9 +80,11 @@ class EngineRuns(RunExecutor):
 
 
 class EngineRunner:
-    """Gives batches of calls to an engine, one for each of its workers; see `api.call_queue.Runner`."""
+    """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`."""
 
-    def __init__(self, engine: Any, slots: int, feed: Callable[[bool], Batch | None]) -> None:
+    is_remote = False
+
+    def __init__(self, engine: Any, slots: int, feed: NextBatch) -> None:
         self.slots = slots
         self._engine, self._feed = engine, feed
         self._running: dict[Batch, Any] = {}
@@ -89,10 +93,10 @@ class EngineRunner:
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
         while (room := 2 * self.slots - len(self._running)) > 0:
-            batch = self._feed(room <= self.slots)
+            batch = self._feed(PREFETCHED_CALL_NS_MAX if room <= self.slots else 0)
             if batch is None:
                 return
-            calls = batch.function, batch.calls, tuple(batch.buffers)
+            calls, batch.started = batch.flatten(), True
             try:
                 future = self._engine.submit(call_all, next(self._numbers), *calls)
             except Exception as error:  # noqa: BLE001 - any error of any engine
@@ -101,13 +105,13 @@ class EngineRunner:
             self._running[batch] = future
             future.add_done_callback(partial(self._on_done, batch))
 
-    def stop(self, batch: Batch) -> None:
+    def stop(self, batch: Batch, running: bool = True) -> None:
         """Cancel a batch, if it has not begun."""
-        if (future := self._running.get(batch)) is not None:
+        if running and (future := self._running.get(batch)) is not None:
             batch.stopped = True
             future.cancel()
 
-    def close(self, kill: bool = False) -> None:
+    def close(self) -> None:
         """Cancel all batches. The engine stays open."""
 
     def _on_done(self, batch: Batch, future: Any) -> None:
@@ -129,7 +133,7 @@ class EngineRunner:
 
     def _on_cancelled(self, batch: Batch) -> None:
         """Treat a batch that the engine dropped like one whose peer was lost: it is retried."""
-        batch.end(Died("a restart or shutdown of the engine", 0, guilty=True, memory_bytes=0))
+        batch.end(Died("a restart or shutdown of the engine"))
         self.kick()
 
 
@@ -170,9 +174,9 @@ def _load(function: bytes) -> Any:
 
 
 def call_all(number: int, function: bytes, calls: bytes, buffers: Sequence[bytes]) -> tuple[bytes, int]:
-    """Call a function with each row of arguments in a process of an engine; see `drivers.task_child`."""
+    """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
     began = time.perf_counter_ns()
-    rows, keywords = pickle.loads(calls, buffers=list(buffers))
+    rows, keywords = pickle.loads(calls, buffers=map(bytearray, buffers))
     values: list[Any] = []
     errors: dict[int, tuple[bytes, str]] = {}
     for row in rows:

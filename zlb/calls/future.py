@@ -12,20 +12,20 @@ T = TypeVar("T")
 class Future(futures.Future[T]):
     """The result of one call. `output` is what the call printed, the last 64 KiB; `where` says which machine ran it."""
 
-    def __init__(self, stop: Callable[[Future[T]], None]) -> None:
+    def __init__(self, stop: Callable[[Future[T]], None], has_started: Callable[[], bool] = bool) -> None:
         super().__init__()
         self._stop: Callable[[Future[T]], None] | None = stop
-        self._begun = False
+        self._has_started = has_started
         self.output = ""
         self.where = ""
 
     def begin(self) -> None:
-        """Note that the call runs now. It can still be cancelled, so for the standard library it goes on to wait."""
-        self._begun = True
+        """Mark the call as running."""
+        self._has_started = lambda: True
 
     def running(self) -> bool:
-        """Return whether the call runs now."""
-        return self._begun and not self.done()
+        """Return whether the call runs now. It can still be cancelled, so the base class sees it as pending."""
+        return self._has_started() and not self.done()
 
     def cancel(self) -> bool:
         """Cancel the call, also while it runs: its process gets SIGINT, and a second later SIGKILL."""
@@ -34,14 +34,14 @@ class Future(futures.Future[T]):
         if not super().cancel():
             return False
         self.set_running_or_notify_cancel()
-        stop, self._stop = self._stop, None
+        stop, self._stop, self._has_started = self._stop, None, bool
         if stop is not None:
             stop(self)
         return True
 
     def finish(self, value: Any, error: BaseException | None) -> None:
         """Take in how the call has ended, unless it was cancelled."""
-        self._stop = None
+        self._stop, self._has_started = None, bool  # these refer to the arguments
         try:
             if error is None:
                 self.set_result(value)

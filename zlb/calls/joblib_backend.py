@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import copy
+import operator
+import pickle
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from functools import partial
 from typing import Any
 
 from joblib._parallel_backends import AutoBatchingMixin  # what all backends of joblib are made of
 from joblib.parallel import ParallelBackendBase
+
+from zlb.calls.pickled_calls import CallOnLoad, pack_value
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
 
 class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
@@ -32,7 +39,7 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Any], None] | None = None) -> Future[Any]:
         """Run a batch of calls."""
-        future = self.grid.submit(func)
+        future = self.grid.submit(operator.call, _split_arguments(func))
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
         if callback is not None:
@@ -49,3 +56,23 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         """Cancel what runs."""
         for future in list(self._futures):
             future.cancel()
+
+
+def _split_arguments(batch: Any) -> Any:
+    """Pickle large arguments one by one, so that lists and data frames travel once, as arrays do anyway."""
+    replacements: dict[int, object] = {}
+
+    def split(value: object) -> object:
+        if id(value) not in replacements and hasattr(value, "__len__"):
+            buffers: list[pickle.PickleBuffer] = []
+            packed = pack_value(value, buffers)
+            separate = CallOnLoad(partial(pickle.loads, buffers=buffers), pickle.PickleBuffer(packed))
+            replacements[id(value)] = separate if len(packed) >= BUFFER_BYTES_MIN else value
+        return replacements.get(id(value), value)
+
+    batch = copy.copy(batch)
+    batch.items = [
+        (function, tuple(map(split, arguments)), {name: split(value) for name, value in keywords.items()})
+        for function, arguments, keywords in batch.items
+    ]
+    return batch

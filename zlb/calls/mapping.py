@@ -12,15 +12,14 @@ from concurrent.futures import CancelledError
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
+from zlb.calls.blobs import Blob
 from zlb.calls.pickled_calls import unpack_results
-from zlb.calls.task_processes import memory_here
+from zlb.calls.resources import memory_here
 
 READ_AHEAD = 8_192
 """Calls whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
 BATCH_NS = 20_000_000
 """A batch is to take this long: some 0.2 ms are lost between batches."""
-AHEAD_NS_MAX = 100_000_000
-"""Longer calls do not wait at a busy process: another one may be free sooner, and 0.2 ms matter little to them."""
 RESULTS_SHARE = 1 / 8
 """No more calls begin while results that the program has not taken yet fill this part of the memory."""
 GROWTH = 8
@@ -63,7 +62,7 @@ class Mapping:
         """Number of the first call in `_rows`."""
         self._taken = 0
         """Results the consumer has taken."""
-        self._results: dict[int, tuple[int, bytes | BaseException, str]] = {}
+        self._results: dict[int, tuple[int, bytes | Blob | BaseException, str]] = {}
         """By the number of the first call: how many calls, what came of them, and on which peer."""
         self._result_bytes = 0
         self.result_bytes_max: float = memory_here() * RESULTS_SHARE
@@ -71,7 +70,9 @@ class Mapping:
         self._all_read = self._closed = self._cut = self._abandoned = False
         self._out = 0
         """Calls that are with somebody."""
-        self._call_ns = 0.0
+        self.call_ns = 0.0
+        self.chunksize = 1
+        """The smallest batch that the program wants."""
         self._batch = 0
 
     @property
@@ -79,19 +80,14 @@ class Mapping:
         """Whether nothing is left to run."""
         return not (self._rows or self._again or self._out) and (self._all_read or self._closed)
 
-    @property
-    def is_quick(self) -> bool:
-        """Whether calls are known to be short."""
-        return 0 < self._call_ns <= AHEAD_NS_MAX
-
     # -- for those who run calls
 
-    def take(self, slots: int, ahead: bool, alone: bool) -> CallRows | None:
+    def take(self, slots: int, alone: bool) -> CallRows | None:
         """Return the next calls to run together; None: there are none now. `alone`: one at a time."""
         with self._changed:
-            if self._again and not ahead:
+            if self._again:
                 rows = self._again.popleft()
-            elif not self._rows or self._is_full() or (ahead and not self._may_wait(slots, alone)):
+            elif not self._rows or self._is_full():
                 return None
             else:
                 count = min(self._batch_size(slots, alone), len(self._rows))
@@ -103,36 +99,35 @@ class Mapping:
     def _is_full(self) -> bool:
         return self._result_bytes > self.result_bytes_max
 
-    def _may_wait(self, slots: int, alone: bool) -> bool:
-        """Whether calls may be given to a busy process: they are short, and idle ones find others."""
-        is_last = self._all_read and len(self._rows) <= slots
-        return not alone and not is_last and self.is_quick
+    def may_wait(self, ahead_ns: int) -> bool:
+        """Whether new calls may queue at a busy slot. While some must be repeated, those need a free one."""
+        return not self._again and 0 < self.call_ns * self.chunksize <= ahead_ns
 
     def _batch_size(self, slots: int, alone: bool) -> int:
-        if alone or not self._call_ns:
-            return 1
-        count = min(self._batch * GROWTH, int(BATCH_NS / self._call_ns))
+        if alone or not self.call_ns:
+            return 1 if alone else self.chunksize
+        count = min(self._batch * GROWTH, int(BATCH_NS / self.call_ns))
         if self._all_read:  # leave some for the others
             count = min(count, len(self._rows) // (2 * slots))
-        self._batch = max(count, 1)
+        self._batch = max(count, self.chunksize)
         return self._batch
 
-    def deliver(self, rows: CallRows, results: bytes | BaseException, busy_ns: int, where: str = "") -> None:
+    def deliver(
+        self, rows: CallRows, results: bytes | Blob | BaseException, busy_ns: int, where: str = ""
+    ) -> None:
         """Take in what came of calls, on the peer `where`: their packed results, or why there are none."""
         with self._changed:
             count = len(rows.rows)
             self._out -= count
             if busy_ns:
-                self._call_ns = (
-                    busy_ns / count if not self._call_ns else (self._call_ns + busy_ns / count) / 2
-                )
+                self.call_ns = busy_ns / count if not self.call_ns else (self.call_ns + busy_ns / count) / 2
             if not (self._closed or self._abandoned):
                 self._results[rows.first] = count, results, where
                 self._result_bytes += _count_bytes(results)
             self._changed.notify_all()
 
     def put_back(self, rows: CallRows, tries: int) -> None:
-        """Run these again, one by one: one of them has ended its process."""
+        """Run these again, one by one, to find the call that has failed."""
         with self._changed:
             self._out -= len(rows.rows)
             if not self._closed:
@@ -176,7 +171,9 @@ class Mapping:
             self._all_read = not room or len(fresh) < room or self.size == self._next + len(self._rows)
         self._kick()
 
-    def wait(self, number: int, deadline: float | None) -> tuple[int, bytes | BaseException, str] | None:
+    def wait(
+        self, number: int, deadline: float | None
+    ) -> tuple[int, bytes | Blob | BaseException, str] | None:
         """Return the batch of results that begins with that call, or any if order does not matter; None: all done."""
         while True:
             self.read()
@@ -233,7 +230,9 @@ class Mapping:
         self._stop()
 
 
-def _count_bytes(results: bytes | BaseException) -> int:
+def _count_bytes(results: bytes | Blob | BaseException) -> int:
+    if isinstance(results, Blob):
+        return results.size
     return len(results) if isinstance(results, bytes) else 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import logging
 import os
 import pkgutil
 import re
@@ -16,6 +17,8 @@ from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
+from zlb.core.limits import PACKAGE_DATA_BYTES_MAX
+
 PEERS_HAVE = frozenset({"__main__", "zlb"})
 """What `__main__` defines travels with the function itself."""
 SITES = frozenset({"site-packages", "dist-packages"})
@@ -23,8 +26,9 @@ SITES = frozenset({"site-packages", "dist-packages"})
 STANDARD_LIBRARY = sysconfig.get_path("stdlib")
 LOOK_S = 5
 """New files are noticed after this time. Those that change are read again when the program loads a module anew."""
-FILES_MAX = 10_000
-"""Files of a program that are remembered."""
+MODULES_MAX = 256
+DATA_FILES_MAX = 10_000
+"""A package's directory may also hold a million pictures."""
 CODE_BYTES = 64 * 1024
 """The part of a pickled function in which names of modules are looked for: data that it comes with follows its code."""
 IMPORT_LINE = re.compile(rb"^.*import.*$", re.MULTILINE)
@@ -37,7 +41,7 @@ _reloaded: list[str] = []
 def see_program() -> tuple[tuple[str, ...], int]:
     """Return where modules are looked for, and how often one was loaded anew, as notebooks do after a change."""
     for name, changed_ns in _list_imported(len(sys.modules), _count_cells()).items():
-        spec = getattr(sys.modules.get(name), "__spec__", None)
+        spec = _get_spec(sys.modules.get(name))
         before = _loaded.setdefault(name, (spec, changed_ns))
         if before[0] is not spec or before[1] != changed_ns:
             _loaded[name] = spec, changed_ns
@@ -57,76 +61,99 @@ def _list_imported(_count: int, cells: int) -> dict[str, int]:
     """Return the names of imported modules of the program, and when their files were changed, if `cells` have run."""
     found = {}
     for name, module in list(sys.modules.items()):
-        spec = getattr(module, "__spec__", None)
+        spec = _get_spec(module)
         if name.partition(".")[0] in PEERS_HAVE or spec is None or not spec.has_location:
             continue
-        if not _is_installed(spec.origin):
+        if spec.origin and not is_installed(spec.origin):
             found[name] = 0
             with suppress(OSError):
                 found[name] = os.stat(spec.origin).st_mtime_ns if cells else 0
     return found
 
 
-def pack_own_modules(function: bytes) -> bytes:
-    """Return a ZIP file from which another process can import what a pickled function needs; empty if that is nothing.
+def pack_own_modules(function: bytes) -> dict[str, bytes]:
+    """Return a ZIP file for each top-level module of the program that a pickled function may need.
 
-    It has all such modules that this process has imported, as arguments may need them, those that the function names,
-    and those that these import. Packages are whole.
+    These are the modules that this process has imported, as arguments may need them, those that the function names,
+    and those that these import. Packages are whole, with their data files.
     """
     look = int(time.monotonic() / LOOK_S), len(sys.modules), see_program()
-    return _pack_modules(frozenset(_list_modules(look).keys() & _find_words(function[:CODE_BYTES])), look)
+    return _pack_modules(frozenset(_list_modules(look).keys() & _find_words(function)), look)
 
 
 @lru_cache(maxsize=8)
-def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> bytes:
+def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> dict[str, bytes]:
     """Pack the modules of these names, those that were imported, and those that their source imports."""
     specs = dict(_list_modules(look))
     wanted = specs.keys() & (sys.modules.keys() | named)
-    files: dict[str, bytes] = {}
+    archives: dict[str, bytes] = {}
     while wanted:
-        spec = specs.pop(wanted.pop())
-        for name, path in _find_sources(spec) if spec is not None else ():
-            files[name] = _read_source(path, look[-1])
-            wanted |= specs.keys() & _find_words(b"\n".join(IMPORT_LINE.findall(files[name])))
-    return _zip_files(files) if files else b""
+        name = wanted.pop()
+        spec = specs.pop(name)
+        if spec is not None and (files := _find_files(spec)):
+            archives[name], imported = _pack_files(files, look[-1])
+            wanted |= specs.keys() & imported
+    return archives
+
+
+@lru_cache(maxsize=MODULES_MAX)
+def _pack_files(files: tuple[tuple[str, Path], ...], _program: object) -> tuple[bytes, set[str]]:
+    """Return a ZIP file and the words in its imports. Files are read once, so that all calls run the same code."""
+    contents, room = {}, PACKAGE_DATA_BYTES_MAX
+    for size, name, path in sorted((path.stat().st_size, name, path) for name, path in files):
+        if path.suffix == ".py" or (room := room - size) >= 0:
+            contents[name] = path.read_bytes()
+    if omitted := [name for name, _ in files if name not in contents]:
+        text = "%d data files, such as %s, are not sent to peers: a package may have %d MiB of them"
+        logging.getLogger("zlb").warning(text, len(omitted), omitted[0], PACKAGE_DATA_BYTES_MAX >> 20)
+    sources = b"\n".join(content for name, content in contents.items() if name.endswith(".py"))
+    return zip_files(contents), _find_words(b"\n".join(IMPORT_LINE.findall(sources)))
 
 
 @lru_cache(maxsize=1)
 def _list_modules(_look: tuple[object, ...]) -> dict[str, ModuleSpec | None]:
     """Return the top-level modules that were imported, and those that could be from directories of the user's."""
-    directories = [path for path in sys.path if not _is_installed(path)]
+    directories = [path for path in map(str, sys.path) if not is_installed(path)]
     specs = {
         module.name: module.module_finder.find_spec(module.name, None)
         for module in pkgutil.iter_modules(directories)
     }
-    specs |= {name: module.__spec__ for name, module in list(sys.modules.items()) if "." not in name}
+    specs |= {name: _get_spec(module) for name, module in list(sys.modules.items()) if "." not in name}
     return {name: spec for name, spec in specs.items() if name not in PEERS_HAVE}
 
 
-def _find_sources(spec: ModuleSpec) -> list[tuple[str, Path]]:
-    """Return the files of a module, each with its place below the directory of all modules.
+def _get_spec(module: object) -> ModuleSpec | None:
+    """`sys.modules` may also hold None, mocks, and lazy modules that any attribute access would load."""
+    try:
+        spec = object.__getattribute__(module, "__spec__")
+    except AttributeError:
+        return None
+    return spec if isinstance(spec, ModuleSpec) else None
 
-    There are none if it is installed, or not only in Python.
+
+def _find_files(spec: ModuleSpec) -> tuple[tuple[str, Path], ...]:
+    """Return the files of a module with their names in an archive; none if it is installed or has compiled parts.
+
+    Hidden files, such as `.env`, stay on this machine.
     """
-    place = Path(next(iter(spec.submodule_search_locations or ()), spec.origin or ""))
-    if _is_installed(str(place)):
-        return []
-    files = [place]
-    if place.is_dir():  # which may also hold a million pictures
-        names = ((folder, name) for folder, _, found in os.walk(place) for name in found)
-        files = [Path(folder, name) for folder, name in names if name.endswith((".py", *EXTENSION_SUFFIXES))]
-    if any(path.name.endswith(tuple(EXTENSION_SUFFIXES)) for path in files):
-        return []
-    return [(path.relative_to(place.parent).as_posix(), path) for path in files if path.suffix == ".py"]
+    root = Path(next(iter(spec.submodule_search_locations or ()), spec.origin or ""))
+    if not root.name or is_installed(str(root)):
+        return ()
+    sources, data = [root] if root.suffix == ".py" else [], list[Path]()
+    for folder, folders, names in os.walk(root):
+        folders[:] = [name for name in folders if not name.startswith((".", "__pycache__"))]
+        for name in names:
+            if name.endswith(tuple(EXTENSION_SUFFIXES)):
+                return ()
+            if name.endswith(".py"):
+                sources.append(Path(folder, name))
+            elif len(data) < DATA_FILES_MAX and not name.startswith("."):
+                data.append(Path(folder, name))
+    readable = (path for path in sources + data if path.is_file() and os.access(path, os.R_OK))
+    return tuple((path.relative_to(root.parent).as_posix(), path) for path in readable)
 
 
-@lru_cache(maxsize=FILES_MAX)
-def _read_source(path: Path, _program: object) -> bytes:
-    """Read a file once, so that all calls run the same code, though somebody works on it meanwhile."""
-    return path.read_bytes()
-
-
-def _is_installed(path: str) -> bool:
+def is_installed(path: str) -> bool:
     """Whether a directory or file belongs to Python, or to a package that peers can install, too."""
     return path.startswith(STANDARD_LIBRARY) or not SITES.isdisjoint(Path(path).parts)
 
@@ -135,7 +162,7 @@ def _find_words(data: bytes) -> set[str]:
     return {word.decode() for word in re.findall(rb"[A-Za-z_]\w*", data)}
 
 
-def _zip_files(files: Mapping[str, bytes]) -> bytes:
+def zip_files(files: Mapping[str, bytes]) -> bytes:
     """Pack files under their names, and the directories that these lie in. Equal files make equal bytes."""
     directories = {f"{parent}/" for name in files for parent in Path(name).parents} - {"./"}
     packed = io.BytesIO()

@@ -14,5 +14,7 @@ def become_child() -> None:
         return
     del sys.argv[: 3 if sys.argv[2] == "-m" else 2]
     name = sys.argv[0]
-    runpy.run_module("zlb.calls.task_child" if os.sep in name else name, run_name="__main__", alter_sys=True)
+    runpy.run_module(
+        "zlb.calls.worker.start" if os.sep in name else name, run_name="__main__", alter_sys=True
+    )
     sys.exit()

@@ -1,73 +1,70 @@
-"""Runs batches of calls on peers that let us: what `TaskProcesses` is for this machine, for a grid."""
+"""Runs batches of calls on peers: the driver of `CallSubmitter`. Only its own thread touches the node."""
 
 from __future__ import annotations
 
 import logging
 import random
+import socket
 import threading
 import time
-from itertools import count
+import weakref
+from collections import deque
+from functools import partial
+from itertools import count, islice
 from pathlib import Path
-from typing import NamedTuple
 
-import msgspec
 import zmq
 
-from zlb.calls.call_batch import Batch, BatchEnd, Died, NotRun, Returned
-from zlb.calls.call_queue import NextBatch, OnOutput
-from zlb.calls.function_runs import PYTHON
-from zlb.calls.own_modules import pack_own_modules
+from zlb.calls import legacy
+from zlb.calls.blobs import Blob
+from zlb.calls.call_batch import Batch, BatchEnd, NextBatch, OnOutput, Returned
+from zlb.calls.function_owners import PYTHON
+from zlb.calls.watchdog import start_watchdog
+from zlb.calls.worker.buffers import allocate
+from zlb.core import endpoints as endpoint_syntax
+from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
-from zlb.core.events import Event, FunctionsAnswered, NeighbourLost, NeighbourRefused, TaskEnded
+from zlb.core.events import SILENT, Event, FunctionsAnswered, NeighbourLost, NeighbourRefused, TaskEnded
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import MS, TASK_DATA_BYTES_MAX
-from zlb.core.work import SearchRange, Task
+from zlb.core.timers import NEVER
 from zlb.drivers.random_names import draw_node_id
-from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.drivers.reactor import Reactor
 from zlb.membership.grid_membership import open_bus
 from zlb.membership.signing_key import own_key
-from zlb.nodes.function_submitter import LOST, FunctionSubmitter
-from zlb.protocols.balancing.task_queue import CANCELLED
-from zlb.wire.function_messages import (
-    KERNEL,
-    CallsEnded,
-    ProcessDied,
-    PythonCalls,
-    SignedCalls,
-    name_data,
-    write_manifest,
+from zlb.nodes.call_submitter import CallSubmitter
+from zlb.protocols.calls.session import CallAttempt
+from zlb.protocols.calls.submitter import (
+    AttemptEnded,
+    CallsWait,
+    DataReceived,
+    ResultsDropped,
+    RunSigner,
+    SendToLegacy,
 )
+from zlb.wire.call_messages import BatchEnded, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
 
 CONNECT_S = 5.0
 """How long the first call waits for a peer that runs functions."""
 UNNAMED_S = 1.0
-"""The same, if the user has not named the grid: this machine can do it, too."""
-ALONE_S = 30
-"""So long after the last peer was lost, calls wait for one to come back."""
+"""The same if the user has not named the grid, in which case local processes are the fallback."""
+DISTANT_S = 3.0
+"""The least wait for another machine: a link with keys takes five round trips."""
 REFUSED_S = 0.5
-"""So long after a peer has refused, others may still agree."""
-INLINE_BYTES_MAX = 64 * 1024
-"""Longer functions and arguments do not travel with their task: peers that lack them fetch them."""
-COST_NS = 100 * MS
-"""What a batch is taken for: peers learn what it really takes."""
+"""How long other peers may still accept after a refusal."""
+RELAYED_S = 10.0
+"""How much longer to wait while peers behind a relay are being dialled."""
 
-_pack = msgspec.msgpack.Encoder().encode
-_read_end = msgspec.msgpack.Decoder(CallsEnded).decode
-
-
-class _Given(NamedTuple):
-    """A batch that a peer has, and what travels apart from it, with its manifests."""
-
-    batch: Batch
-    data: list[tuple[bytes, bytes]]
+log = logging.getLogger("zlb")
 
 
 class PeerRunner:
-    """Gives batches to the peers at `endpoints`, and to those that these know, signed with the key in `state_dir`.
+    """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
 
     Raise `Unreachable` if none answers within `patience_s`, `Refused` if none runs our functions.
     """
+
+    is_remote = True
 
     def __init__(
         self,
@@ -76,167 +73,220 @@ class PeerRunner:
         feed: NextBatch,
         on_output: OnOutput,
         patience_s: float = CONNECT_S,
+        batches_max: int | None = None,
     ) -> None:
-        self._endpoints, self._feed, self._on_output = endpoints, feed, on_output
+        self._feed, self._on_output = feed, on_output
         self._key = own_key(state_dir)
-        self._lock = threading.RLock()
-        self._answered = threading.Condition(self._lock)
-        self._slots: dict[NodeId, int] = {}
+        self._answered = threading.Condition()
+        self._accepted: dict[NodeId, str] = {}
+        """Where each peer that runs our functions listens."""
         self._refusals: list[str] = []
-        self._has_warned = False
-        """Whether our user knows that some peers refuse while others agree."""
-        self._given: dict[str, _Given] = {}
-        self._long = 0
-        """Batches given that may take long."""
+        self._has_warned = self._is_kicked = False
+        self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
-        self._closing = False
-        bus = open_bus(draw_node_id("g"), zmq.Context.instance(), endpoints, state_dir=state_dir)
-        self._name = me = bus.me
-        self._node = FunctionSubmitter(
-            me, time.time_ns(), endpoints, self._key.public, PYTHON, random.Random()
+        self._results: dict[NodeId, dict[int, memoryview]] = {}
+        self._watched: dict[int, weakref.ref[Blob]] = {}
+        self._released: deque[int] = deque()
+        name = draw_node_id("g")
+        self._context = zmq.Context()
+        bus = open_bus(name, self._context, endpoints, state_dir=state_dir)
+        self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
+        self._node = CallSubmitter(
+            bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
         )
-        self._thread = ReactorThread(Reactor(self._node, bus, self._on_event), "zlb-grid")
+        self._calls = self._node.calls
+        self._calls.batches_max = batches_max or NEVER
+        self._reactor = Reactor(self._node, bus, self._on_event)
+        self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
+        self._failure = ""
+        self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
+        self._thread.start()
         try:
-            self._wait_for_peer(patience_s)
+            self._wait_for_peer(endpoints, patience_s)
         except BaseException:
             self.close()
             raise
 
     @property
     def slots(self) -> int:
-        """How many batches run at once."""
-        return sum(self._slots.values())
+        return self._calls.count_slots()
 
     def kick(self) -> None:
-        """Take from the feed a batch for each slot, and one more that waits there."""
-        with self._lock:
-            while not self._closing:
-                room = self.slots - len(self._given)
-                may_wait = (
-                    room > -self.slots and not self._long
-                )  # else it could be stuck while others are idle
-                batch = self._feed(room <= 0) if room > 0 or may_wait else None
-                if batch is None:
-                    return
-                self._give(batch)
+        if self._failure:
+            while batch := self._feed(0):
+                batch.end(NotRun(self._failure))
+        elif not self._is_kicked:
+            self._is_kicked = True
+            self._reactor.call(self._dispatch)
 
-    def stop(self, batch: Batch) -> None:
-        """Interrupt a batch. `Batch.end` is called all the same."""
-        with self._lock:
-            for name, given in self._given.items():
-                if given.batch is batch:
-                    self._thread.reactor.call(lambda now, name=name: self._node.cancel(now, name))  # type: ignore[misc]
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        def step(now: int) -> list[Effect]:
+            self._calls.withdraw(batch.number, running)
+            self.kick()
+            return self._node.cancel(now, f"{self._me}/{batch.number}") if running else []
 
-    def close(self, kill: bool = False) -> None:
-        """Leave the peers, which end what still runs."""
-        self._closing = True
-        if self._thread.is_current:
-            self._thread.reactor.stop()
-        else:
+        self._reactor.call(step)
+
+    def close(self) -> None:
+        self._reactor.stop()
+        if threading.current_thread() is not self._thread:
             self._thread.join()
 
-    def _wait_for_peer(self, patience_s: float) -> None:
-        deadline = time.monotonic() + patience_s
-        relayed_by = deadline + 2 * CONNECT_S
+    def _run(self) -> None:
+        try:
+            self._reactor.run()
+            self._failure = "the grid was shut down"
+        except BaseException as error:
+            self._failure = f"the connection to the grid has failed: {error!r}"
+            raise
+        finally:
+            self._context.term()  # delivers the goodbyes
+            self._dismiss_watchdog()
+            while self._batches:
+                self._batches.popitem()[1].end(Died(f"the loss of its peer ({self._failure})"))
+            if self._accepted:
+                self.kick()
+
+    def _wait_for_peer(self, endpoints: tuple[Endpoint, ...], patience_s: float) -> None:
+        if not all(map(endpoint_syntax.is_local, endpoints)):
+            patience_s = max(patience_s, DISTANT_S)
         with self._answered:
-            while not self._slots:
-                if self._node.neighbours.awaits_relayed and time.monotonic() < relayed_by:
-                    self._answered.wait(REFUSED_S)
-                    deadline = max(deadline, time.monotonic() + REFUSED_S)
-                    continue
-                left = deadline - time.monotonic()
-                if left <= 0 or self._thread.failure is not None:
-                    break
-                known = len(self._refusals)
-                self._answered.wait(min(left, REFUSED_S) if known else left)
-                if known and len(self._refusals) == known:
-                    break
-            if self._slots:
+            if self._answered.wait_for(lambda: self._accepted or self._refusals, patience_s):
+                self._answered.wait_for(lambda: self._accepted, REFUSED_S)
+            deadline = time.monotonic() + RELAYED_S
+            while not self._accepted and self._node.calls.is_discovering() and time.monotonic() < deadline:
+                self._answered.wait(REFUSED_S)
+            if self._accepted:
                 return
         if self._refusals:
             raise Refused(self._refusals[-1])
-        raise Unreachable(str(NobodyAnswers("peer", self._endpoints)))
+        raise Unreachable(str(NobodyAnswers("peer", endpoints)))
 
-    def _give(self, batch: Batch) -> None:
-        """Sign a batch and have a peer run it."""
-        large = [part for part in (batch.function, batch.calls) if len(part) > INLINE_BYTES_MAX]
-        modules = pack_own_modules(batch.function)
-        apart = [*large, *batch.buffers, *([modules] if modules else ())]
-        if (size := max(map(len, apart), default=0)) > TASK_DATA_BYTES_MAX:
-            why = f"an argument takes {size:,} bytes, at most {TASK_DATA_BYTES_MAX:,} can be sent"
-            batch.end(NotRun(why))
-            return
-        data = [(self._find_manifest(part), part) for part in apart]
-        function, arguments = (None if part in large else part for part in (batch.function, batch.calls))
-        names = tuple(name_data(manifest) for manifest, _ in data)
-        calls = _pack(PythonCalls(function, arguments, batch.memory, batch.timeout_ns, names, bool(modules)))
-        params = _pack(SignedCalls(self._key.public, self._key.sign(calls), calls))
-        name = f"{self._name}/{next(self._numbers)}"
-        self._given[name] = _Given(batch, data)
-        self._long += not batch.is_short
-        task = Task(name, SearchRange(KERNEL, params, 0, 1, 1), COST_NS, stays=True)
-        self._thread.reactor.call(lambda now: self._node.submit(now, task, dict(data)))
+    # -- sending
 
-    def _find_manifest(self, part: bytes) -> bytes:
-        """Return the manifest of data that comes with many calls; it is hashed once."""
-        known = (manifest for given in self._given.values() for manifest, one in given.data if one is part)
-        return next(known, None) or write_manifest(part)
+    def _dispatch(self, now: int) -> list[Effect]:
+        self._is_kicked = False
+        if self._released:
+            self._node.release([self._released.popleft() for _ in range(len(self._released))])
+        return self._node.dispatch(now)
+
+    def _take(self, ahead_ns: int) -> CallAttempt | None:
+        batch = self._feed(ahead_ns)
+        if batch is None:
+            return None
+        number = batch.number = next(self._numbers)
+        self._batches[number] = batch
+        batch.started = not ahead_ns and self.slots > 0
+        (key, code), (head, tail, buffers) = batch.function, batch.arguments
+        blobs, setup_blobs = code + head + buffers, batch.program.blobs.values()
+        for blob in (*blobs, *setup_blobs):
+            if blob.id not in self._watched:
+                self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
+        data = _list_ids(code), _list_ids(head), tail, _list_ids(buffers)
+        sent = CallBatch(number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns)
+        return CallAttempt(sent, blobs, batch.program.setup, setup_blobs, not batch.retries_left, batch.needs)
+
+    def _release(self, blob: int, _reference: object) -> None:
+        """Tell the peers about a blob that was garbage collected, in whichever thread."""
+        del self._watched[blob]
+        if not self._failure:
+            self._released.append(blob)
+            self.kick()
+
+    def _send_to_legacy(self, number: int) -> None:
+        task = legacy.write_task(self._batches[number], f"{self._me}/{number}", self._key)
+        if isinstance(task, NotRun):
+            self._end_legacy(number, task)
+        else:
+            self._reactor.call(lambda now: self._node.submit(now, *task))
+
+    # -- receiving
 
     def _on_event(self, event: Event) -> None:
         match event:
-            case FunctionsAnswered(node, slots, why):
-                with self._answered:
-                    if slots:
-                        self._slots[node] = slots
-                    else:
-                        self._refusals.append(f"{node}: {why}")
-                    if self._slots and self._refusals and not self._has_warned:
-                        self._has_warned = True
-                        logging.getLogger("zlb").warning("no functions run on %s", self._refusals[0])
-                    self._answered.notify_all()
-                self.kick()
-            case NeighbourLost(node) if self._slots.pop(node, 0) and not self._slots:
-                alarm = threading.Timer(ALONE_S, self._give_up)
-                alarm.daemon = True
-                alarm.start()
+            case AttemptEnded():
+                self._on_ended(event.node, event.ended)
+            case DataReceived(node, BlobPiece() as piece):
+                results = self._results.setdefault(node, {})
+                if not piece.offset:
+                    results[piece.blob] = allocate(piece.size)
+                results[piece.blob][piece.offset : piece.offset + len(piece.data)] = piece.data
+            case DataReceived(_, CallOutput(number, stream, data)):
+                if number in self._batches:
+                    self._batches[number].keep_output(data)
+                self._on_output(stream, data)
+            case ResultsDropped(node, 0):
+                self._results.pop(node, None)
+            case ResultsDropped(node, blob):
+                del self._results[node][blob]
+            case CallsWait(reason):
+                log.warning("calls are waiting for %s", reason)
+            case FunctionsAnswered(node, _, why):
+                self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
-                with self._answered:
-                    self._refusals.append(f"{where} refused: {detail}")
-                    self._answered.notify_all()
+                self._on_answer(NodeId(where), f"{where} refused: {detail}")
+            case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
+                threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
+            case SendToLegacy(number):
+                self._send_to_legacy(number)
             case TaskEnded():
-                self._on_ended(event)
+                batch = self._batches[int(event.task.rpartition("/")[2])]
+                self._end_legacy(batch.number, legacy.read_end(event, batch))
 
-    def _give_up(self) -> None:
-        """Fail all calls if there is still no peer that could run them."""
-        while not self._slots and not self._closing:
-            with self._lock:
-                batch = self._feed(False)
-            if batch is None:
-                return
-            batch.end(NotRun(f"all peers have been gone for {ALONE_S} s"))
+    def _on_answer(self, node: NodeId, refusal: str) -> None:
+        with self._answered:
+            if refusal:
+                self._refusals = [refusal]
+            else:
+                self._accepted[node] = self._node.neighbours.listen_of(node)
+            if self._accepted and self._refusals and not self._has_warned:
+                self._has_warned = True
+                log.warning("no functions run on %s", self._refusals[0])
+            self._answered.notify_all()
 
-    def _on_ended(self, event: TaskEnded) -> None:
-        with self._lock:
-            batch = self._given.pop(event.task).batch
-            self._long -= not batch.is_short
-        batch.where = event.worker
-        end = self._read(event, batch)
+    def _check_if_dead(self, node: NodeId) -> None:
+        """Skip the grace period of a silent peer whose machine says that nothing listens there any more."""
+
+        def give_up(now: int) -> list[Effect]:
+            if not self._node.neighbours.is_linked(node):
+                self._calls.on_gone(node)
+            return self._node.dispatch(now)
+
+        if _refuses_connections(self._accepted[node]):
+            self._reactor.call(give_up)
+
+    def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
+        batch, outcome = self._batches.pop(ended.number), ended.outcome
+        batch.where, batch.expired = node, ended.expired
+        if session := self._calls.sessions.get(node):
+            for number in islice(session.attempts, session.slots):
+                self._batches[number].started = True
+        if isinstance(outcome, Finished):
+            packed = outcome.results
+            results = packed if isinstance(packed, bytes) else Blob(self._results[node][packed])
+            batch.end(Returned(results, outcome.busy_ns, outcome.interrupted))
+        else:
+            batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
+
+    def _end_legacy(self, number: int, end: BatchEnd) -> None:
+        batch = self._batches.pop(number)
+        self._calls.legacy_batches -= 1
         if batch.output:
-            self._on_output(1, bytes(batch.output))
+            self._on_output(1, batch.output)
         batch.end(end)
         self.kick()
 
-    def _read(self, event: TaskEnded, batch: Batch) -> BatchEnd:
-        """Return how a batch ended, and note what it printed."""
-        if event.error == CANCELLED:
-            return Returned(b"", 0, interrupted=True)
-        if event.error == LOST:
-            return Died("the loss of its peer", 0, guilty=True, memory_bytes=0)
-        if event.error:
-            return NotRun(f"{event.worker}: {event.error}")
-        end = _read_end(event.value)
-        batch.output += end.output
-        batch.expired = end.expired
-        if isinstance(end, ProcessDied):
-            return Died(end.how, end.peak_bytes, guilty=True, memory_bytes=end.memory_bytes)
-        return Returned(event.data or end.results, event.busy_ns, end.interrupted)
+
+def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
+    return tuple([blob.id for blob in blobs]) if blobs else ()
+
+
+def _refuses_connections(endpoint: str) -> bool:
+    if not endpoint.startswith("tcp://"):
+        return False
+    host, _, port = endpoint_syntax.shown(endpoint).removeprefix("tcp://").rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False

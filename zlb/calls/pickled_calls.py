@@ -6,19 +6,24 @@ import io
 import pickle
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from enum import EnumType
 from functools import cache, cached_property, lru_cache, partial
+from importlib import import_module
 from importlib.machinery import PathFinder
-from types import CodeType, MethodType
-from typing import Any
+from types import CodeType, MethodType, ModuleType
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from zlb.calls.task_child import ClassUnpickler
+from zlb.calls.blobs import Blob, intern
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
+from zlb.calls.worker.loading import ClassUnpickler, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
+from zlb.core.limits import BATCH_BUFFERS_MAX
 
-BUFFER_BYTES_MIN = 64 * 1024
-"""Smaller parts of arguments are pickled with the rest."""
+HEAD_STEP = 128 * 1024
+"""A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
 DEPTH_MAX = 4
 """Attributes and items of an argument are looked through to this depth for what cannot be pickled."""
 
@@ -32,6 +37,49 @@ _by_value = {b"__main__"}
 
 _sent: WeakValueDictionary[str, type] = WeakValueDictionary()
 """Classes that other processes have copies of, by cloudpickle's name for each."""
+
+
+class PackedFunction(NamedTuple):
+    key: int
+    """Workers cache the function under it."""
+    blobs: tuple[Blob, ...]
+    """The pickle, then its buffers."""
+
+
+class PackedArguments(NamedTuple):
+    """The pickle of `(rows, keywords)` is `head` followed by `tail`."""
+
+    head: tuple[Blob, ...]
+    tail: bytes
+    buffers: tuple[Blob, ...]
+
+    def join(self) -> bytes:
+        return b"".join([*map(Blob.view, self.head), self.tail])
+
+
+class CallOnLoad:
+    """Is unpickled as `function(*arguments)`."""
+
+    def __init__(self, function: Callable[..., object], *arguments: object) -> None:
+        self._call = function, arguments
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return self._call
+
+
+class _FutureBuffer(bytearray):
+    """Keeps a place among the buffers for the pickled result of a future."""
+
+    future: Future[Any]
+
+
+def is_importable(value: Any) -> bool:
+    """Return whether a module, class or function is certainly pickled by its name."""
+    name = value.__name__ if isinstance(value, ModuleType) else value.__module__
+    module = sys.modules.get(name)
+    if module is None or name.encode() in _by_value:
+        return False
+    return module is value or getattr(module, getattr(value, "__qualname__", ""), None) is value
 
 
 @cache
@@ -94,6 +142,12 @@ def _load_pickler() -> type[pickle.Pickler]:
         )
 
         def reducer_override(self, value: object) -> Any:
+            if isinstance(value, Future):
+                place = _FutureBuffer(1)
+                place.future = value
+                return pickle.loads, (pickle.PickleBuffer(place),)
+            if isinstance(value, ModuleType) and type(value) is not ModuleType and is_importable(value):
+                return import_module, (value.__name__,)
             reduced = super().reducer_override(value)
             if isinstance(value, type):
                 # it travels by its name, or a newer cloudpickle does it in another way
@@ -110,8 +164,8 @@ def _load_pickler() -> type[pickle.Pickler]:
 class _ResultUnpickler(ClassUnpickler):
     """Reads what another process has pickled with its copies of our classes, and leaves these as they are here."""
 
-    def __init__(self, packed: bytes) -> None:
-        super().__init__(io.BytesIO(packed))
+    def __init__(self, packed: bytes | memoryview, buffers: Sequence[memoryview]) -> None:
+        super().__init__(open_pickle(packed), buffers=buffers)
         self._ours: set[type] = set()
 
     def make_class(self, make: Callable[..., type], *given: Any) -> type:
@@ -125,37 +179,64 @@ class _ResultUnpickler(ClassUnpickler):
             set_state(kind, state)
 
 
-def _unpack(packed: bytes) -> Any:
-    """Return what another process has pickled."""
-    return _ResultUnpickler(packed).load()
+def _unpack(packed: bytes | Blob) -> Any:
+    """Return what another process has pickled. A blob holds the pickle and its buffers."""
+    if isinstance(packed, bytes):
+        return _ResultUnpickler(packed, ()).load() if b"cloudpickle" in packed else pickle.loads(packed)
+    view = packed.view()
+    first, *buffers = (view[part] for part in locate_parts(view))
+    return _ResultUnpickler(first, buffers).load()
 
 
-def pack(value: object, buffers: list[bytes] | None = None) -> bytes:
+def pack(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFFER_BYTES_MIN) -> bytes:
     """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
 
-    Large parts of it, as of arrays, are put into `buffers`, if there is such a list.
+    Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
     """
-    put = None if buffers is None else partial(_put_buffer, buffers)
+
+    def stays_inside(buffer: pickle.PickleBuffer) -> bool:
+        view = memoryview(buffer)
+        if type(view.obj) is not _FutureBuffer and (
+            view.nbytes < smallest or len(buffers) >= BATCH_BUFFERS_MAX
+        ):
+            return True
+        buffers.append(buffer)
+        return False
+
     try:
-        packed = pickle.dumps(value, 5, buffer_callback=put)
-        if not any(module in packed for module in _by_value):
+        buffers.clear()
+        packed = pickle.dumps(value, 5, buffer_callback=stays_inside)
+        if not any(map(packed.__contains__, _by_value)):
             return packed
     except Exception:  # noqa: BLE001 - cloudpickle can do more
         pass
-    if buffers is not None:
-        buffers.clear()
+    buffers.clear()
     packed_by_value = io.BytesIO()
-    _load_pickler()(packed_by_value, 5, buffer_callback=put).dump(value)
+    _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside).dump(value)
     return packed_by_value.getvalue()
 
 
-def _put_buffer(buffers: list[bytes], buffer: pickle.PickleBuffer) -> bool:
-    """Copy a buffer, as its owner may change it meanwhile; return whether it is to be pickled with the rest instead."""
-    view = buffer.raw()
-    if view.nbytes < BUFFER_BYTES_MIN:
-        return True
-    buffers.append(view.obj if type(view.obj) is bytes and len(view.obj) == view.nbytes else bytes(view))
-    return False
+def pack_value(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFFER_BYTES_MIN) -> bytes:
+    """Like `pack`, but without futures. Raises a `TypeError` that names the part which cannot be pickled."""
+    try:
+        packed = pack(value, buffers, smallest)
+    except Exception as error:
+        what = _find_unpicklable(value) or str(error)
+        raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
+    if _find_futures(buffers):
+        raise TypeError(
+            f"cannot send {name_of(value)} to another process: pass its futures as arguments of a call"
+        )
+    return packed
+
+
+def _find_futures(buffers: list[pickle.PickleBuffer]) -> dict[int, Future[Any]]:
+    owners = enumerate(memoryview(buffer).obj for buffer in buffers)
+    return {index: owner.future for index, owner in owners if type(owner) is _FutureBuffer}
+
+
+def _snapshot(buffers: list[pickle.PickleBuffer]) -> tuple[Blob, ...]:
+    return tuple(intern(buffer.raw()) for buffer in buffers)
 
 
 class _LongArgument:
@@ -175,33 +256,33 @@ def _encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass")
 
 
-def _set_long_apart(row: Sequence[object], seen: dict[int, _LongArgument]) -> list[object]:
+def _split_texts(rows: Sequence[Sequence[Any]], keywords: Mapping[str, Any]) -> tuple[object, object]:
     """Replace long texts and bytes, so that they travel to each machine once, and not with each call."""
-    for value in row:
-        if isinstance(value, bytes | str) and type(value) in (bytes, str) and len(value) >= BUFFER_BYTES_MIN:
-            seen.setdefault(id(value), _LongArgument(value))
-    return [seen.get(id(value), value) for value in row]
+    long = {
+        id(value): _LongArgument(value)
+        for row in (*rows, keywords.values())
+        for value in row
+        if type(value) in (bytes, str) and len(value) >= BUFFER_BYTES_MIN
+    }
+    if not long:
+        return rows, keywords
+    rows = [[long.get(id(value), value) for value in row] for row in rows]
+    return rows, {name: long.get(id(value), value) for name, value in keywords.items()}
 
 
 def pack_calls(
     rows: Sequence[Sequence[object]], keywords: Mapping[str, object], name: str
-) -> tuple[bytes, list[bytes]]:
-    """Pickle the arguments of calls, and return large parts of them by themselves.
+) -> tuple[PackedArguments, dict[int, Future[Any]]]:
+    """Pickle the arguments of calls. Also return the futures among them, for `insert_results`.
 
     Raises `TypeError` that names the argument, and what in it cannot travel.
     """
-    buffers: list[bytes] = []
+    buffers: list[pickle.PickleBuffer] = []
     try:
-        packed = pack((rows, keywords), buffers)
-        if len(packed) < BUFFER_BYTES_MIN:
-            return packed, buffers
-        seen: dict[int, _LongArgument] = {}
-        rows = [_set_long_apart(row, seen) for row in rows]
-        keywords = dict(zip(keywords, _set_long_apart(list(keywords.values()), seen), strict=True))
-        if seen:
-            buffers.clear()
-            packed = pack((rows, keywords), buffers)
-        return packed, buffers
+        is_single = len(rows) == 1  # else searching all rows first would cost more than pickling twice
+        packed = pack(_split_texts(rows, keywords) if is_single else (rows, keywords), buffers)
+        if len(packed) >= BUFFER_BYTES_MIN and not is_single:
+            packed = pack(_split_texts(rows, keywords), buffers)
     except Exception as error:
         for row in rows:
             for key, value in [*enumerate(row, 1), *keywords.items()]:
@@ -210,29 +291,41 @@ def pack_calls(
                         f"cannot send argument {key} of {name} to another process: {what}"
                     ) from error
         raise TypeError(f"cannot send the arguments of {name} to another process: {error}") from error
+    head: tuple[Blob, ...] = ()
+    if len(packed) >= BUFFER_BYTES_MIN:
+        cut = (len(packed) - BUFFER_BYTES_MIN) // HEAD_STEP * HEAD_STEP
+        view, packed = memoryview(packed), b""
+        head = tuple(intern(part) for part in (view[:cut], view[cut:]) if part)
+    if not buffers:
+        return PackedArguments(head, packed, ()), {}
+    return PackedArguments(head, packed, _snapshot(buffers)), _find_futures(buffers)
 
 
-def count_equal(one: bytes, other: bytes) -> int:
-    """Return how many bytes two pickles have in common before they differ, as those of calls with one large table."""
-    low, high = 0, min(len(one), len(other))
-    view = memoryview(other)
-    while low < high:
-        middle = (low + high + 1) // 2
-        if one.startswith(view[low:middle], low):
-            low = middle
-        else:
-            high = middle - 1
-    return low
+def insert_results(arguments: PackedArguments, futures: dict[int, Future[Any]]) -> PackedArguments:
+    """Replace futures, which are done, by their results. Raise the exception of the first that has failed."""
+    buffers = list(arguments.buffers)
+    for index, future in futures.items():
+        buffers[index] = intern(pack_value(future.result(), [], smallest=sys.maxsize))
+    return arguments._replace(buffers=tuple(buffers))
 
 
-def pack_function(function: Callable[..., object]) -> bytes:
+def pack_function(function: Callable[..., object]) -> PackedFunction:
     """Pickle a function; raises `TypeError` that names what it refers to and cannot travel."""
-    _see_whether_importable(getattr(function, "__module__", None) or "")
-    try:
-        return pack(function)
-    except Exception as error:
-        what = _find_unpicklable(function) or str(error)
-        raise TypeError(f"cannot send {name_of(function)} to another process: {what}") from error
+    _see_whether_importable(
+        getattr(function.func if type(function) is partial else function, "__module__", None) or ""
+    )
+    buffers: list[pickle.PickleBuffer] = []
+    packed = pack_value(function, buffers)
+    blobs = _snapshot(buffers)
+    return PackedFunction(hash((packed, *(blob.id for blob in blobs))), (intern(packed), *blobs))
+
+
+def flatten_function(function: PackedFunction) -> bytes:
+    """Return one pickle that includes the function's buffers."""
+    packed, *buffers = map(Blob.to_bytes, function.blobs)
+    if not buffers:
+        return packed
+    return pickle.dumps(CallOnLoad(partial(pickle.loads, buffers=list(map(bytearray, buffers))), packed), 5)
 
 
 def name_of(function: object) -> str:
@@ -240,17 +333,19 @@ def name_of(function: object) -> str:
     return str(getattr(function, "__qualname__", None) or type(function).__name__)
 
 
-def describe_call(
-    function: Callable[..., object], row: Sequence[object], keywords: Mapping[str, object]
-) -> str:
+def describe_call(name: str, packed: PackedArguments) -> str:
     """Return a call as it was written, long arguments cut."""
+    try:
+        (row,), keywords = _ResultUnpickler(packed.join(), list(map(Blob.view, packed.buffers))).load()
+    except Exception:  # noqa: BLE001 - this only decorates another error
+        return f"{name}(...)"
     arguments = [_shorten(value) for value in row] + [
         f"{key}={_shorten(value)}" for key, value in keywords.items()
     ]
-    return f"{name_of(function)}({', '.join(arguments)})"
+    return f"{name}({', '.join(arguments)})"
 
 
-def unpack_results(packed: bytes, where: str = "") -> tuple[list[Any], dict[int, BaseException]]:
+def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], dict[int, BaseException]]:
     """Return the values of a batch of calls, and its exceptions by the index of the call; -1: all have failed.
 
     Exceptions say `where` they were raised, if that is a peer.
@@ -293,7 +388,7 @@ def _find_unpicklable(value: object, depth: int = DEPTH_MAX) -> str:
 
 def _can_travel(value: object) -> bool:
     try:
-        pack(value)
+        pack(value, [])
     except Exception:  # noqa: BLE001
         return False
     return True

@@ -2,6 +2,8 @@
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec import Struct
+
 from zlb.core.ids import Endpoint, JobId, NodeId, Span
 from zlb.core.load import Load
 from zlb.core.work import Hit, Row
@@ -14,6 +16,8 @@ SILENT = "silent"
 """Why a neighbour was lost that does not answer any more."""
 RESTARTED = "restarted"
 """Why a neighbour was lost whose new process has said HELLO already."""
+ENDED_FOR_GOOD = RESTARTED, "stopped", "was removed from the grid"
+"""Reasons for a loss after which the same process does not return."""
 
 
 class NeighbourUp(NamedTuple):
@@ -298,6 +302,10 @@ class FeedTableChanged(NamedTuple):
     feed: str
 
 
+class CallEvent(Struct, frozen=True, gc=False):
+    """Base of what the cores in `protocols/calls` tell their drivers."""
+
+
 class Stopped(NamedTuple):
     """The node has ended, and its driver may."""
 
@@ -320,6 +328,7 @@ Event = (
     | TaskEnded
     | FunctionsAnswered
     | DataFetched
+    | CallEvent
     | RoleChanged
     | CommandApplied
     | ReadConfirmed

@@ -175,6 +175,47 @@ ROWS_BYTES_PER_TRACKER_MAX = 64 << 20
 """Rows that a tracker keeps of a job and of all jobs, in every snapshot, too. Of a job with more there is no
 certificate, nor of the oldest ones if all together have more."""
 
+# Python calls.
+
+RUN_GRACE_NS = 600 * SECOND
+"""A peer keeps the calls and results of a silent submitter this long: a laptop may be closed for a break."""
+PEER_GRACE_NS = 120 * SECOND
+"""A submitter waits this long for a silent peer whose calls cannot move. It covers a router's restart."""
+NO_PEER_NS_MAX = 30 * SECOND
+"""After the last peer is gone for good, calls wait this long for a new one."""
+RUNS_MAX = 256
+"""Programs that one peer serves at once. Others wait."""
+RUN_BACKLOG_BYTES_MAX = 16 << 20
+"""Undelivered output of a run on a peer. Beyond it, calls block when they print."""
+CALL_FRAME_BYTES = 128 * 1024
+"""A frame takes items until it has this size, which keeps it well below `MESSAGE_BYTES_MAX`."""
+CALL_FRAMES_MAX = 512
+"""Unacknowledged frames, or pieces, of one run on one peer. It bounds the receiver's reordering buffer."""
+CALL_BYTES_IN_FLIGHT_MAX = 32 << 20
+"""The same in bytes. The bus paces them; this only bounds what can no longer be cancelled."""
+CALL_UNPACED_BYTES_MAX = 32 * 1024
+"""Unacknowledged bytes beyond which small frames, which the bus does not pace, are merged: 1 s at 256 kbit/s."""
+BATCH_BUFFERS_MAX = 4_096
+"""Separate buffers of one batch, whose ids must fit a frame. Further ones stay inside the pickle."""
+PREFETCHED_CALL_NS_MAX = 100 * MS
+"""Longer calls wait for a free slot, unless the peer is distant: the gap between them hardly matters."""
+PREFETCHED_BATCHES_MAX = 1_024
+"""Batches of one run on one peer beyond which none is prefetched."""
+UNPLACED_BATCHES_MAX = 16
+"""Batches that may wait for a suitable peer while later ones overtake them."""
+WORKER_QUEUE_MAX = 64
+"""Batches in one worker process. Their tickets must fit one atomic write to a pipe."""
+WORKERS_PER_SLOT_MAX = 2
+"""Worker processes that are kept per slot, so that two programs can take turns without restarts."""
+WORKER_IDLE_NS = 600 * SECOND
+"""A peer's idle worker ends after this time, to free the memory of the lent machine."""
+RECENT_BLOBS_MAX = 256
+"""Functions and large arguments that are kept after their calls, in case the next calls use them too."""
+RECENT_BLOB_BYTES_MAX = 128 << 20
+"""The same in bytes. `Grid.put` keeps data of any size."""
+PACKAGE_DATA_BYTES_MAX = 32 << 20
+"""Data files of one of the program's packages that are sent to peers, smallest first."""
+
 # Who belongs to a grid.
 REVOKED_MAX = 4_096
 """Machines that a grid remembers as revoked: 128 KiB, sent over each new link. Expired certificates need no entry."""

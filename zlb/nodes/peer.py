@@ -11,6 +11,7 @@ from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Run, Send, Stop
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
+    ENDED_FOR_GOOD,
     SILENT,
     Answered,
     DataFetched,
@@ -43,6 +44,7 @@ from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
+from zlb.protocols.calls.peer import CallHost
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
@@ -63,6 +65,7 @@ from zlb.wire.balancing_messages import (
     TasksMoved,
     TasksWanted,
 )
+from zlb.wire.call_messages import CALL_MESSAGES
 from zlb.wire.function_messages import (
     KERNEL,
     DataAsk,
@@ -138,6 +141,7 @@ class Peer(LinkedNode):
         policy = find_policy(BALANCING_POLICY)
         self.tasks = TaskQueue(me, slots, policy, BalancingConfig(), run_ids, rng)
         self.data = TaskData(rng, self.neighbours.is_linked)
+        self.calls = CallHost(me, slots, self.data, rng)
         self.inputs = FunctionInputs(self.data)
         self._trust = {} if trust is None else trust
         self.tracker_client = TrackerClient(config.trackers)
@@ -149,6 +153,7 @@ class Peer(LinkedNode):
             self.worker,
             self.tasks,
             self.data,
+            self.calls,
             self.coordinators,
             self.registration,
             self.tracker_client,
@@ -193,7 +198,9 @@ class Peer(LinkedNode):
         if now >= self.gossip.deadline():
             load = self._measure_load(now)
             self._absorb(now, self.gossip.on_tick(now, load))
-            self._stop_if_idle(now, load.queue > 0 or bool(self.coordinators.jobs))
+            self._stop_if_idle(
+                now, load.queue > 0 or bool(self.coordinators.jobs) or self.calls.check_activity()
+            )
         self._settle(now)
         return self.flush()
 
@@ -215,6 +222,7 @@ class Peer(LinkedNode):
         """Give leases back, say goodbye, emit `Stopped`: within a second, acknowledged or not."""
         self._stop_at = min(self._stop_at, now + SECOND)
         self._absorb(now, self.tasks.on_rest(now))
+        self._absorb(now, self.calls.on_pause(now, "it is stopping"))
         self._absorb(now, self.worker.on_stop(now))
         self._absorb(now, self.coordinators.on_stop(now))
         if self._measuring is not None:
@@ -227,6 +235,7 @@ class Peer(LinkedNode):
         if not self.worker.resting:
             self._emit(Notice(f"resting: {why}"))
             self._absorb(now, self.tasks.on_rest(now))
+            self._absorb(now, self.calls.on_pause(now, f"it is resting: {why}"))
             self._absorb(now, self.worker.on_rest(now))
         self._settle(now)
         return self.flush()
@@ -236,6 +245,7 @@ class Peer(LinkedNode):
         if self.worker.resting and self._stop_at == NEVER:
             self._emit(Notice("working again"))
             self._absorb(now, self.tasks.on_resume(now))
+            self._absorb(now, self.calls.on_pause(now, ""))
             self._absorb(now, self.worker.on_resume(now))
         self._settle(now)
         return self.flush()
@@ -260,10 +270,14 @@ class Peer(LinkedNode):
         jobs, tasks_ns = self.worker.load(self.config.measure_kernel), self.tasks.estimate_wait_ns(now)
         left_ns = min(jobs.left_ns + tasks_ns, LOAD_NS_MAX)
         slots = 0 if self.worker.resting else jobs.slots
-        return Load(left_ns, jobs.rate, jobs.queue + self.tasks.unfinished, slots, tasks_ns)
+        return Load(
+            left_ns, jobs.rate, jobs.queue + self.tasks.unfinished + self.calls.unfinished, slots, tasks_ns
+        )
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
+            case _ if type(message) in CALL_MESSAGES:
+                self._out += self.calls.on_message(now, src, message)
             case JobAdvert() | LoadUpdate() if message.node != src:
                 pass  # a claim to be somebody else
             case LoadUpdate():
@@ -387,7 +401,9 @@ class Peer(LinkedNode):
         self._deliver_own(now)
         if self._stop_at == NEVER or self._stopped:
             return
-        if now < self._stop_at and not (self.worker.drained and self.coordinators.drained):
+        if now < self._stop_at and not (
+            self.worker.drained and self.calls.drained and self.coordinators.drained
+        ):
             return
         if now < self._stop_at and self.registration.roster is not None and self._leaving >= 0:
             if not self._leaving:
@@ -427,9 +443,13 @@ class Peer(LinkedNode):
             case NeighbourUp(node):
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
+                self._absorb(now, self.calls.on_link(now, node, is_up=True))
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)
+                self._absorb(now, self.calls.on_link(now, node, is_up=False))
+                if reason in ENDED_FOR_GOOD:
+                    self._absorb(now, self.calls.on_gone(node))
                 self._absorb(now, self.data.on_lost(now, node))
                 self._absorb(now, self.tasks.on_lost(now, node))
                 self._adverts.forget(node)
@@ -443,6 +463,7 @@ class Peer(LinkedNode):
                 self._on_roster(now, self.registration.roster)
             case DataFetched(name, is_here, _, _):
                 self._absorb(now, self.inputs.on_fetched(now, name, is_here))
+                self._absorb(now, self.calls.on_fetched(now, name))
             case Answered(number):
                 if number == self._leaving:
                     self._leaving = -1

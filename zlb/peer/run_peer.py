@@ -33,11 +33,12 @@ from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
 from zlb.protocols.balancing.policy import Policy
+from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.verification.trust import read_standing
 from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
-    from zlb.calls.function_runs import FunctionOwners
+    from zlb.calls.function_owners import FunctionOwners
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +118,9 @@ def make_peer_reactor(
     The peer is called `bus.me`. It dials `endpoints`, and `hints` if no tracker answers. It runs Python functions of
     `owners`. Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
     """
-    from zlb.calls.function_runs import FunctionOwners, FunctionRuns
+    from zlb.calls.function_owners import FunctionOwners
+    from zlb.calls.function_runs import FunctionRuns
+    from zlb.calls.hosted_runs import HostedRuns
     from zlb.drivers.kernel_threads import Workers
 
     assert bus.listen is not None
@@ -139,7 +142,11 @@ def make_peer_reactor(
     slots = config.worker.slots
     workers = FunctionRuns(Workers(slots, lending), slots, owners, lending.nice)
     node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1 and not config.searches_only)
-    return Reactor(node, bus, on_event, workers, state.save)
+    node.calls.check_opening = owners.check_opening
+    reactor = Reactor(node, bus, on_event, workers, state.save)
+    runs = HostedRuns(node.calls, workers.get_pool, reactor.call)
+    reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
+    return reactor
 
 
 def _knows_kernel(runs_tasks: bool, kernel: str) -> bool:
@@ -243,7 +250,7 @@ def _configure(options: PeerOptions, slots: int) -> PeerConfig:
 
 def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
     """Say whose Python functions run here."""
-    from zlb.calls.function_runs import FunctionOwners
+    from zlb.calls.function_owners import FunctionOwners
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")

@@ -161,7 +161,8 @@ def _choose_executor(slots: int, engine: object, runs_tasks: bool) -> RunExecuto
     workers = Workers(slots)
     if not runs_tasks:
         return workers
-    from zlb.calls.function_runs import FunctionOwners, FunctionRuns
+    from zlb.calls.function_owners import FunctionOwners
+    from zlb.calls.function_runs import FunctionRuns
     from zlb.drivers.lending import DEFAULT_LENDING
 
     owners = FunctionOwners(refusal="it runs no functions of others")

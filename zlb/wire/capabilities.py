@@ -23,6 +23,7 @@ class Capability(StrEnum):
     """Protocol extensions since release 0.1.0. A node announces all of them. Never rename or reuse a value."""
 
     BULK_LANE = "bulk-lane"
+    CALLS = "calls"
 
 
 class Software(Struct, array_like=True, frozen=True, gc=False):

@@ -13,6 +13,7 @@ from zlb.core.limits import BULK_DATA_BYTES_MAX, MESSAGE_BYTES_MAX
 from zlb.core.message import Message
 from zlb.wire import (
     balancing_messages,
+    call_messages,
     feed_messages,
     file_messages,
     function_messages,
@@ -39,7 +40,7 @@ LARGE_BYTES = 16 * 1024
 PIECES = (FileRequest, DataPiece)
 """Messages that may have half a megabyte: behind their header they are encoded in place, as copies cost most there."""
 WITH_DATA: frozenset[type[Message]] = frozenset(
-    (FileReply, transport_messages.Fragment, transport_messages.CircuitData)
+    (FileReply, call_messages.BlobPiece, transport_messages.Fragment, transport_messages.CircuitData)
 )
 """Messages whose `data: memoryview` travels in a second frame, without a copy. A FILE_REPLY has it in its result."""
 
@@ -104,6 +105,12 @@ KINDS: dict[int, type[Message]] = {
     85: balancing_messages.TasksCancel,
     88: feed_messages.FeedPush,
     89: feed_messages.FeedTable,
+    96: call_messages.RunOpen,
+    97: call_messages.RunOpened,
+    98: call_messages.RunClosed,
+    99: call_messages.CallFrame,
+    100: call_messages.BlobPiece,
+    101: call_messages.RunAck,
     120: transport_messages.Fragment,
     121: transport_messages.FragmentAck,
     122: transport_messages.CircuitOpen,

@@ -27,6 +27,7 @@ from zlb.wire import function_messages as p
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as r
 from zlb.wire import tracker_messages as t
+from zlb.wire.call_messages import CALL_MESSAGES
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
 from zlb.wire.membership_messages import (
     Credential,
@@ -96,7 +97,7 @@ NEEDS: dict[type[Message], GridRole] = {
             *(feed.FeedSubscribed, feed.FeedPush, feed.FeedTable, GatewayLoad, ServerLoad),
             *(t.TrackerRequest, b.TasksMove, b.TasksCancel, p.FunctionsAsk),
             # Who runs functions sends pickles back, which can run any code where they are read.
-            p.FunctionsAnswer,
+            *(p.FunctionsAnswer, *CALL_MESSAGES),
         ),
         GridRole.SUBMITTER,
     ),

@@ -1,4 +1,4 @@
-"""A node that has peers run Python functions. It finds peers that do, and gives each as many tasks as it has slots."""
+"""Sends Python calls to peers of release 0.1.0, as tasks of the balancer. `call_submitter.py` builds on it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ LOST = "lost"
 """The error of a task whose peer is gone: it may have run, or not."""
 
 
-class FunctionSubmitter(LinkedNode):
+class LegacySubmitter(LinkedNode):
     """Links with the peers at `endpoints` and those they name, and gives tasks to those that run functions of `key`.
 
     `python` is the version that these are written for. Each task gets one `TaskEnded`; if its peer is lost, with the

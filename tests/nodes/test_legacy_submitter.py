@@ -7,7 +7,7 @@ from zlb.core.events import FunctionsAnswered, TaskEnded
 from zlb.core.ids import Connection, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchRange, Task
-from zlb.nodes.function_submitter import LOST, FunctionSubmitter
+from zlb.nodes.legacy_submitter import LOST, LegacySubmitter
 from zlb.wire.balancing_messages import TaskResult, TasksDone, TasksMove
 from zlb.wire.function_messages import KERNEL, FunctionsAnswer, FunctionsAsk
 from zlb.wire.messages import Goodbye, Hello
@@ -28,9 +28,9 @@ def task(number: int) -> Task:
     return Task(f"t{number}", SearchRange(KERNEL, b"", 0, 1, 1), SECOND, stays=True)
 
 
-def make_submitter(**slots: int) -> FunctionSubmitter:
+def make_submitter(**slots: int) -> LegacySubmitter:
     """One that is linked with peers of that many slots."""
-    node = FunctionSubmitter(NodeId("me"), 1, (), KEY, "3.11", random.Random(1))
+    node = LegacySubmitter(NodeId("me"), 1, (), KEY, "3.11", random.Random(1))
     node.on_start(0)
     for name, count in slots.items():
         effects = node.on_message(0, Connection(f"from {name}"), Hello(name, 1, "tcp://me:1", "", ""))
@@ -55,7 +55,7 @@ def test_results_count_only_from_peers_that_run_functions() -> None:
 
 
 def test_a_peer_that_does_not_answer_is_asked_again() -> None:
-    node = FunctionSubmitter(NodeId("me"), 1, (), KEY, "3.11", random.Random(1))
+    node = LegacySubmitter(NodeId("me"), 1, (), KEY, "3.11", random.Random(1))
     node.on_message(0, Connection("from a"), Hello("a", 1, "tcp://me:1", "", ""))
     assert receivers(node.on_tick(node.deadline()), FunctionsAsk) == ["a"]
 

@@ -1,0 +1,86 @@
+"""The worker pool with real processes."""
+
+import os
+import pickle
+import signal
+import threading
+from contextlib import closing
+from queue import SimpleQueue
+
+import pytest
+
+from zlb.calls.call_batch import NO_PROGRAM, Batch
+from zlb.calls.pickled_calls import PackedArguments, pack_function, unpack_results
+from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.wire.call_messages import Died, Recalled
+
+pytestmark = pytest.mark.slow
+DEADLINE_S = 60
+
+
+class Call(Batch):
+    def __init__(self, function, *row, cost_ns=0):
+        self.ends = SimpleQueue()
+        arguments = PackedArguments((), pickle.dumps(([row], {})), ())
+        super().__init__(
+            NO_PROGRAM, pack_function(function), arguments, lambda _, end: self.ends.put(end), cost_ns=cost_ns
+        )
+
+    def wait(self):
+        return self.ends.get(timeout=DEADLINE_S)
+
+    def result(self):
+        return unpack_results(self.wait().results)[0][0]
+
+
+def run(pool, group, *call):
+    pool.submit(group, [batch := Call(*call)])
+    return batch.result()
+
+
+@pytest.fixture
+def pool():
+    with closing(WorkerPool(1)) as pool:
+        yield pool
+
+
+def test_an_idle_worker_ends():
+    with closing(WorkerPool(1, idle_ns=1)) as pool:
+        assert run(pool, WorkerGroup(), len, "word") == 4
+        while pool.pids():
+            threading.Event().wait(0.01)
+
+
+def test_a_worker_that_is_slow_to_read_does_not_block_submit(pool):
+    pid = run(pool, group := WorkerGroup(), os.getpid)
+    os.kill(pid, signal.SIGSTOP)
+    pool.submit(group, [call := Call(len, bytes(8 << 20))])
+    os.kill(pid, signal.SIGCONT)
+    assert call.result() == 8 << 20
+
+
+def test_a_batch_taken_back_from_a_worker_never_starts(pool, tmp_path):
+    pid = run(pool, group := WorkerGroup(), os.getpid)
+    os.kill(pid, signal.SIGSTOP)
+    calls = [Call(os.mkdir, tmp_path / name, cost_ns=1) for name in "abc"]
+    pool.submit(group, calls)
+    pool.stop(group, [calls[1]], running=False)
+    os.kill(pid, signal.SIGCONT)
+    assert (calls[0].result(), calls[1].wait(), calls[2].result()) == (None, Recalled(), None)
+    assert sorted(os.listdir(tmp_path)) == ["a", "c"]
+
+
+def test_batches_behind_a_crash_are_unaffected(pool):
+    run(pool, group := WorkerGroup(), abs, 1)
+    pool.submit(group, calls := [Call(os._exit, 3, cost_ns=1), Call(abs, -2, cost_ns=1)])
+    assert isinstance(calls[0].wait(), Died)
+    assert calls[1].result() == 2
+
+
+def test_a_run_is_told_why_it_waits_and_gets_the_slot_of_a_detached_run(pool):
+    reasons = SimpleQueue()
+    pool.submit(first := WorkerGroup(), [Call(signal.pause)])
+    pool.submit(WorkerGroup(on_wait=reasons.put), [call := Call(abs, -1)])
+    assert reasons.get(timeout=DEADLINE_S) == "its slots are busy with other programs"
+    first.is_detached = True
+    assert call.result() == 1

@@ -1,0 +1,130 @@
+"""Runs of Python calls in the simulator."""
+
+import random
+
+import pytest
+
+from tests.simulated.calls import FUNCTION, SLOTS, Call, CallsScenario, Data
+from tests.simulated.fault_mixes import draw_faults
+from zlb.calls.function_owners import PYTHON, FunctionOwners
+from zlb.core.limits import MS, RUN_GRACE_NS, SECOND
+from zlb.membership.signing_key import own_key
+from zlb.protocols.balancing.task_data import TaskData
+from zlb.protocols.calls.peer import CallHost
+from zlb.protocols.calls.submitter import CallScheduler
+from zlb.wire.call_messages import (
+    CallFrame,
+    Died,
+    Finished,
+    RunAck,
+    RunClosed,
+    RunOpen,
+    derive_token,
+    describe_opening,
+)
+
+
+def run_chaos(seed):
+    rng = random.Random(seed)
+    arguments = [FUNCTION] * 8 + [Data(2, 70_000), Data(3, 1_200_000)]
+    calls = [
+        Call(
+            rng.choice([1, 20, 20, 500, 9000]) * MS,
+            rng.choice([0, 1, 99]),
+            rng.choice(arguments),
+            rng.choice([0, 0, 0, 20_000]),
+        )
+        for _ in range(60)
+    ]
+    scenario = CallsScenario(seed, calls, draw_faults(seed))
+    scenario.cause_chaos()
+    scenario.finish()
+    assert all(isinstance(call.outcome, Finished) for call in calls if call.retries == 99)
+
+
+def start(count, duration_ns, retries=0, **options):
+    scenario = CallsScenario(1, [Call(duration_ns, retries) for _ in range(count)], **options)
+    scenario.world.run(SECOND)
+    return scenario
+
+
+def finish_without_repeats(scenario):
+    scenario.finish()
+    assert {(type(call.outcome), call.starts, call.attempts) for call in scenario.calls} == {(Finished, 1, 1)}
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
+    run_chaos(seed)
+
+
+def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
+    monkeypatch.setattr(
+        CallScheduler, "_end", lambda self, attempt, *_: self.unplaced.update({attempt.batch.number: attempt})
+    )
+    with pytest.raises(AssertionError, match="started twice"):
+        list(map(run_chaos, range(25)))
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+@pytest.mark.parametrize("is_suspended", [True, False])
+def test_a_submitter_reattaches(retries, is_suspended):
+    scenario = start(12, 30 * SECOND, retries)
+    if is_suspended:
+        scenario.world.machines["s"].paused_until = 200 * SECOND
+    scenario.isolate("s")
+    scenario.world.run((205 if is_suspended else 90) * SECOND)
+    finish_without_repeats(scenario)
+
+
+def test_a_peer_forgets_a_run_after_the_grace_period():
+    scenario = start(1, 2 * RUN_GRACE_NS, peers=1)
+    scenario.world.machines["s"].paused_until = RUN_GRACE_NS + 10 * SECOND
+    scenario.world.run(RUN_GRACE_NS)
+    assert scenario.pools["p0"].running
+    scenario.world.run(RUN_GRACE_NS + 10 * SECOND)
+    assert not scenario.pools["p0"].running
+    scenario.finish()
+    assert isinstance(scenario.calls[0].outcome, Died)
+
+
+def test_prefetching_keeps_a_distant_peer_busy():
+    scenario = CallsScenario(1, [Call(20 * MS, 2) for _ in range(1000)], peers=1)
+    scenario.world.network.get_latency_ns = lambda *_: 50 * MS
+    finish_without_repeats(scenario)
+    assert scenario.world.now < 1000 * 20 * MS / SLOTS / 0.95
+
+
+def test_calls_avoid_a_peer_that_cannot_load_them_without_using_an_attempt():
+    scenario = CallsScenario(1, [Call(SECOND, 0) for _ in range(40)])
+    scenario.broken = ["p0", "p1"]
+    finish_without_repeats(scenario)
+
+
+def test_a_waiting_call_says_why_within_ten_seconds():
+    scenario = start(1, 5 * SECOND, 1, peers=1)
+    scenario.world.call(SECOND, "p0", lambda node, now: node.on_rest(now, "quiet hours"))
+    scenario.world.run(11 * SECOND)
+    assert scenario.reasons == ["p0: it is resting: quiet hours"]
+
+
+def test_a_run_is_bound_to_its_submitter_and_peer(tmp_path):
+    key, secret, rng = own_key(tmp_path), bytes(16), random.Random(1)
+    host = CallHost("peer", 1, TaskData(rng, bool), rng)
+    host.check_opening = FunctionOwners([tmp_path]).check_opening
+
+    def ask(sender, message):
+        return host.on_message(0, sender, message)[0].message
+
+    def request(peer):
+        return RunOpen(secret, key.public, PYTHON, key.sign(describe_opening(secret, "s", peer)))
+
+    assert (
+        ask("other", request("peer")).refusal
+        == ask("s", request("other")).refusal
+        == "the signature is wrong"
+    )
+    token = derive_token(secret + ask("s", request("peer")).nonce)
+    assert isinstance(ack := ask("s", CallFrame(token, 0, 0, [])), RunAck)
+    assert isinstance(ask("other", CallFrame(token, 0, 0, [])), RunClosed)
+    assert isinstance(ask("s", CallFrame(ack.token, 0, 0, [])), RunClosed)

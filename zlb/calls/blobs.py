@@ -1,0 +1,169 @@
+"""Immutable data that many calls may share: pickled functions, array contents, modules.
+
+Equal data becomes the same `Blob`, so it is stored once and sent to each peer once. Candidates are found by a sample of
+their bytes and then compared, which is several times as fast as hashing. A blob lives as long as it is referenced.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import threading
+import weakref
+from collections.abc import Iterable
+from contextlib import suppress
+
+from zlb.calls.scratch import scratch_directory
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, allocate, open_source
+from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
+
+SAMPLES = 1021
+COMPARED_BYTES = 64 * 1024
+"""Data is compared in steps that fit the CPU cache."""
+COPIED_BYTES = 16 << 20
+"""Data is copied in steps, between which other threads can run."""
+
+_ids = itertools.count(1)
+_by_sample: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
+_by_memory: weakref.WeakValueDictionary[int, Blob] = weakref.WeakValueDictionary()
+
+
+class Blob:
+    """Data in memory, or in a file that the blob owns."""
+
+    __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "size")
+
+    def __init__(self, data: bytes | memoryview) -> None:
+        self.id, self.size = next(_ids), len(data)
+        self._data: bytes | memoryview | None = data
+        self._path = ""
+        self.is_lent = False
+        """Whether a handle of the program decides how long it lives."""
+
+    @classmethod
+    def from_file(cls, path: str, size: int) -> Blob:
+        blob = cls(b"")
+        blob.size = size
+        blob._own_file(path)
+        return blob
+
+    def append(self, data: memoryview) -> None:
+        with open(self._path, "ab") as file:
+            file.write(data)
+
+    def view(self) -> memoryview:
+        data = self._data
+        if data is None:
+            data = self._data = open_source(self._path)
+        return memoryview(data)
+
+    def lend(self) -> memoryview:
+        """Return a read-only view that `intern` recognises without reading it."""
+        view = self.view()
+        _by_memory[id(view.obj)], self.is_lent = self, True
+        return view.toreadonly()
+
+    def to_bytes(self) -> bytes:
+        data = self._data
+        if not isinstance(data, bytes):
+            data = self._data = bytes(self.view())
+        return data
+
+    def to_source(self) -> Source:
+        """Return what a worker process needs to read it. Large data moves to a file, which may raise `OSError`."""
+        if self.size < BUFFER_BYTES_MIN:
+            return self.to_bytes()
+        if not self._path:
+            path = _new_path()
+            try:
+                with open(path, "wb") as file:
+                    file.write(self.view())
+            except OSError:
+                _remove(os.getpid(), path)
+                raise
+            self._own_file(path)
+        return self._path
+
+    def _own_file(self, path: str) -> None:
+        self._path, self._data = path, None
+        weakref.finalize(self, _remove, os.getpid(), path)
+
+
+def create_file_blob(size: int) -> Blob:
+    """Return a blob that the caller must fill with `append`."""
+    return Blob.from_file(_new_path(), size)
+
+
+def concatenate(parts: Iterable[bytes | memoryview]) -> Blob:
+    """Return a blob with a copy of the parts."""
+    views = [memoryview(part) for part in parts]
+    copy, end = allocate(sum(map(len, views))), 0
+    for view in views:
+        for start in range(0, len(view), COPIED_BYTES):
+            piece = view[start : start + COPIED_BYTES]
+            copy[end : end + len(piece)] = piece
+            end += len(piece)
+    return Blob(copy)
+
+
+def intern(data: bytes | memoryview) -> Blob:
+    """Return a blob with the content that `data` has now."""
+    if isinstance(data, bytes) and len(data) < BUFFER_BYTES_MIN:
+        return _by_sample.get(data) or _by_sample.setdefault(data, Blob(data))
+    view = memoryview(data)
+    whole: object = view
+    while isinstance(whole, memoryview):  # a PickleBuffer adds a level
+        whole = whole.obj
+    blob = _by_memory.get(id(whole))
+    if blob is not None and blob.size == len(view) and blob.view().obj is whole:
+        return blob
+    sample = len(view), bytes(view[:: len(view) // SAMPLES | 1])
+    blob = _by_sample.get(sample)
+    if blob is None or not _is_equal(blob.view(), view):
+        blob = Blob(whole) if type(whole) is bytes and len(whole) == len(view) else concatenate([view])
+        _by_sample[sample] = blob
+    return blob
+
+
+def _is_equal(known: memoryview, new: memoryview) -> bool:
+    # Comparing memoryviews goes byte by byte; `startswith` uses memcmp.
+    return (known.obj is new.obj and type(new.obj) is bytes) or all(
+        bytes(known[start : start + COMPARED_BYTES]).startswith(new[start : start + COMPARED_BYTES])
+        for start in range(0, len(new), COMPARED_BYTES)
+    )
+
+
+class RecentBlobs:
+    """Keeps the blobs of recent calls alive, so that consecutive calls with the same data send it once."""
+
+    def __init__(self) -> None:
+        self._blobs: dict[Blob, None] = {}
+        self._size = 0
+        self._lock = threading.Lock()
+
+    def keep(self, blobs: Iterable[Blob]) -> None:
+        with self._lock:
+            for blob in blobs:
+                if blob in self._blobs:
+                    self._blobs[blob] = self._blobs.pop(blob)
+                elif blob.size <= RECENT_BLOB_BYTES_MAX and not blob.is_lent:
+                    self._blobs[blob] = None
+                    self._size += blob.size
+            while self._size > RECENT_BLOB_BYTES_MAX or len(self._blobs) > RECENT_BLOBS_MAX:
+                oldest = next(iter(self._blobs))
+                self._size -= oldest.size
+                del self._blobs[oldest]
+
+
+def _new_path() -> str:
+    return os.path.join(scratch_directory(), f"blob-{next(_ids)}")
+
+
+def _remove(pid: int, path: str) -> None:
+    if pid == os.getpid():
+        with suppress(OSError):  # removed with its directory
+            os.unlink(path)
+
+
+if hasattr(os, "register_at_fork"):  # the files belong to the parent
+    os.register_at_fork(after_in_child=_by_sample.clear)

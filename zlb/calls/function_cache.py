@@ -1,0 +1,76 @@
+"""Avoids pickling a script's function again at every `submit`, which would cost more than the rest of a short call.
+
+A call must see the globals and closure variables as they were at `submit`. So a pickle is reused only if the function
+refers to nothing mutable, and still refers to the same objects.
+"""
+
+from __future__ import annotations
+
+import operator
+import sys
+from collections.abc import Callable
+from functools import lru_cache
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType
+
+from zlb.calls.pickled_calls import PackedFunction, is_importable, pack_function
+
+IMMUTABLE = frozenset((NoneType, bool, int, float, complex, str, bytes, range, object))
+REFERENCES_MAX = 256
+FUNCTIONS_MAX = 32
+UNDEFINED = object()
+
+
+class FunctionCache:
+    def __init__(self) -> None:
+        self._packed: dict[CodeType, tuple[list[object], int, PackedFunction]] = {}
+
+    def pack(self, function: Callable[..., object]) -> PackedFunction:
+        references: list[object] = []
+        if type(function) is not FunctionType or not _collect(function, references):
+            return pack_function(function)
+        if cached := self._packed.get(function.__code__):
+            known, modules, packed = cached  # the pickle also lists the submodules that were imported
+            is_same = len(known) == len(references) and all(map(operator.is_, known, references))
+            if is_same and modules == len(sys.modules):
+                return packed
+        if len(self._packed) >= FUNCTIONS_MAX:
+            self._packed.clear()
+        packed = pack_function(function)
+        self._packed[function.__code__] = references, len(sys.modules), packed
+        return packed
+
+
+def _collect(value: object, references: list[object]) -> bool:
+    """Append `value` and everything that is pickled with it. Return False if any of that is mutable."""
+    references.append(value)
+    if type(value) in IMMUTABLE:
+        return True
+    if len(references) > REFERENCES_MAX:
+        return False
+    if type(value) is FunctionType:
+        if is_importable(value):
+            return True
+        try:
+            parts = [cell.cell_contents for cell in value.__closure__ or ()]
+        except ValueError:  # an empty cell
+            return False
+        parts += [value.__globals__.get(name, UNDEFINED) for name in _list_names(value.__code__)]
+        parts += value.__defaults__, *(value.__kwdefaults__ or {}).values(), *vars(value).values()
+        references.append(value.__code__)
+        return all(_collect(UNDEFINED if part is value else part, references) for part in parts)
+    if type(value) is tuple:
+        return len(value) < REFERENCES_MAX and all(_collect(part, references) for part in value)
+    if type(value) is BuiltinFunctionType:
+        return isinstance(value.__self__, ModuleType)
+    return isinstance(value, type | ModuleType) and is_importable(value)
+
+
+@lru_cache(REFERENCES_MAX)
+def _list_names(code: CodeType) -> tuple[str, ...]:
+    nested = (
+        name
+        for constant in code.co_consts
+        if isinstance(constant, CodeType)
+        for name in _list_names(constant)
+    )
+    return tuple({*code.co_names, *nested})

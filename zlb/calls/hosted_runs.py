@@ -1,0 +1,137 @@
+"""The driver of a peer's `CallHost`: it stores blobs in files, and runs batches in the worker pool."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from zlb.calls.blobs import Blob, create_file_blob
+from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.core.effects import Effect
+from zlb.drivers.reactor import Step
+from zlb.protocols.calls.peer import (
+    CallHost,
+    DiscardRun,
+    HostEvent,
+    Report,
+    StartBatches,
+    StopBatches,
+    ThrottleRun,
+    UpdateBlobs,
+)
+from zlb.wire.call_messages import (
+    BatchEnded,
+    BlobPiece,
+    CallBatch,
+    CallOutput,
+    Finished,
+    NotRun,
+    ReleaseBlobs,
+    RunSetup,
+    SmallBlob,
+)
+
+
+@dataclass
+class _RunResources:
+    group: WorkerGroup
+    program: Program = NO_PROGRAM
+    blobs: dict[int, Blob] = field(default_factory=dict)
+    batches: dict[int, Batch] = field(default_factory=dict)
+    storage_error: str = ""
+
+
+class HostedRuns:
+    """`call` has the peer's thread take a step. `handle` runs in that thread, the `_on` methods in the pool's."""
+
+    def __init__(
+        self, host: CallHost, get_pool: Callable[[], WorkerPool], call: Callable[[Step], None]
+    ) -> None:
+        self._host, self._get_pool, self._call = host, get_pool, call
+        self._runs: dict[int, _RunResources] = {}
+        self._reports: deque[Report] = deque()
+        self._is_due = False
+
+    def handle(self, event: HostEvent) -> None:
+        pool, number = self._get_pool(), event.run
+        if (run := self._runs.get(number)) is None:
+            group = WorkerGroup(partial(self._on_output, number), partial(self._report, number))
+            run = self._runs[number] = _RunResources(group)
+        match event:
+            case StartBatches():
+                batches = [self._make_batch(number, run, *pair) for pair in event.batches]
+                pool.submit(run.group, filter(None, batches))
+            case UpdateBlobs():
+                _update_blobs(run, event.change)
+            case StopBatches(_, recall):
+                pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
+            case ThrottleRun():
+                run.group.is_detached = event.is_detached
+                pool.mute(run.group, event.is_congested)
+            case DiscardRun():
+                pool.close_group(self._runs.pop(number).group)
+
+    def _make_batch(self, number: int, run: _RunResources, setup: RunSetup, sent: CallBatch) -> Batch | None:
+        find = run.blobs.__getitem__
+        try:
+            if setup is not run.program.setup:
+                run.program = Program(setup, {blob: find(blob) for blob in setup.blobs})
+                run.group.level = setup.depth
+            function = PackedFunction(sent.function_key, tuple(map(find, sent.function)))
+            arguments = PackedArguments(
+                tuple(map(find, sent.head)), sent.tail, tuple(map(find, sent.buffers))
+            )
+        except KeyError:
+            why = f"its data could not be stored in the temporary directory: {run.storage_error}"
+            self._report(number, BatchEnded(sent.number, NotRun(why)))
+            return None
+        on_end = partial(self._on_end, number, run.batches)
+        batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
+        batch.number = sent.number
+        run.batches[sent.number] = batch
+        return batch
+
+    def _on_output(self, run: int, batch: Batch | None, stream: int, data: bytes) -> None:
+        self._report(run, CallOutput(batch.number if batch else 0, stream, data))
+
+    def _on_end(self, run: int, batches: dict[int, Batch], batch: Batch, end: BatchEnd) -> None:
+        batches.pop(batch.number, None)
+        if not isinstance(end, Returned):
+            self._report(run, BatchEnded(batch.number, end, batch.expired))
+        elif isinstance(end.results, bytes):
+            self._report(run, BatchEnded(batch.number, Finished(end.results, *end[1:]), batch.expired))
+        else:
+            self._report(
+                run, BatchEnded(batch.number, Finished(end.results.id, *end[1:]), batch.expired), end.results
+            )
+
+    def _report(self, run: int, report: BatchEnded | CallOutput | str, blob: Blob | None = None) -> None:
+        self._reports.append((run, report, blob))
+        if not self._is_due:
+            self._is_due = True
+            self._call(self._deliver)
+
+    def _deliver(self, now: int) -> list[Effect]:
+        self._is_due = False
+        return self._host.on_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
+
+
+def _update_blobs(run: _RunResources, change: SmallBlob | BlobPiece | ReleaseBlobs) -> None:
+    if isinstance(change, SmallBlob):
+        run.blobs[change.blob] = Blob(change.data)
+    elif isinstance(change, ReleaseBlobs):
+        for blob in change.blobs:
+            run.blobs.pop(blob, None)
+    else:
+        try:
+            if not change.offset:
+                run.blobs[change.blob] = create_file_blob(change.size)
+            if change.blob in run.blobs:
+                run.blobs[change.blob].append(change.data)
+        except OSError as error:
+            run.blobs.pop(change.blob, None)
+            run.storage_error = str(error)

@@ -1,0 +1,85 @@
+"""Captures the state of the submitter's program that its workers need. `worker/program.py` applies it."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+
+from msgspec.structs import replace
+
+from zlb.calls.blobs import Blob, intern
+from zlb.calls.call_batch import NO_PROGRAM, Program
+from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, see_program
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.worker.program import Settings
+from zlb.calls.worker.system import identify_machine
+from zlb.wire.call_messages import RunSetup
+
+SCANNED_MAX = 1024
+
+
+class ProgramTracker:
+    """`setup` holds what stays the same for the whole run. One thread at a time may call `capture`."""
+
+    def __init__(self, setup: RunSetup, initializer: PackedFunction | None) -> None:
+        self.setup = setup
+        self._initializer = initializer.blobs if initializer else ()
+        self._needs = (
+            "initializer" if initializer else "max_tasks_per_child" if setup.max_tasks_per_child else ""
+        )
+        self._program = NO_PROGRAM
+        self._code: object = None
+        self._path: tuple[str, ...] = ()
+        self._settings: Settings | None = None
+        self._generation = 0
+        self._modules: dict[str, Blob] = {}
+        self._scanned: set[tuple[int, int]] = set()
+
+    def capture(
+        self, is_remote: bool, function: PackedFunction, arguments: PackedArguments | None
+    ) -> Program:
+        """Return the program as it is now: the same object as before, unless something has changed."""
+        if (code := see_program()) != self._code:
+            self._code, self._settings = code, None
+            self._path = tuple(path for path in map(str, sys.path) if not (is_remote and is_installed(path)))
+            self._generation += 1
+            self._modules.clear()
+            self._scanned.clear()
+        has_new_modules = is_remote and self._add_modules(function, arguments)
+        settings = Settings(
+            identify_machine(), _find_directory(), self._path, tuple(sys.argv), sys.getrecursionlimit()
+        )
+        if has_new_modules or settings != self._settings:
+            self._settings, pickled = settings, intern(pickle.dumps(settings._asdict()))
+            setup = replace(
+                self.setup,
+                generation=self._generation,
+                settings=pickled.id,
+                modules=tuple(blob.id for blob in self._modules.values()),
+                initializer=tuple(blob.id for blob in self._initializer),
+            )
+            blobs = pickled, *self._modules.values(), *self._initializer
+            self._program = Program(setup, {blob.id: blob for blob in blobs}, self._needs)
+        return self._program
+
+    def _add_modules(self, function: PackedFunction, arguments: PackedArguments | None) -> bool:
+        """Pack the modules that this call may import. Return whether any is new."""
+        callbacks = arguments.tail if arguments and b"_make_function" in arguments.tail else b""
+        scan = function.key, len(sys.modules)
+        if scan in self._scanned and not callbacks:
+            return False
+        if len(self._scanned) >= SCANNED_MAX:
+            self._scanned.clear()
+        self._scanned.add(scan)
+        pickles = [blob.view()[:CODE_BYTES] for blob in (function.blobs[0], *self._initializer[:1])]
+        before, found = dict(self._modules), pack_own_modules(b" ".join([callbacks, *pickles]))
+        self._modules |= {name: intern(archive) for name, archive in found.items()}
+        return self._modules != before
+
+
+def _find_directory() -> str:
+    try:
+        return os.getcwd()
+    except FileNotFoundError:  # deleted
+        return ""

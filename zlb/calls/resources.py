@@ -1,0 +1,48 @@
+"""The cores and memory that calls may use."""
+
+from __future__ import annotations
+
+import os
+
+from zlb.drivers.system.cores import count_cores
+
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+)
+"""Variables that numerical libraries read: n children with n threads each would only be in each other's way."""
+CORES_VARIABLE = "ZLB_CORES"
+"""The number of cores that a call may use, for grids that are created within calls."""
+DEPTH_VARIABLE = "ZLB_CALL_DEPTH"
+
+
+def call_depth() -> int:
+    """Return 0 in a program, 1 in one of its calls, 2 in a call that this has submitted, and so on."""
+    return int(os.environ.get(DEPTH_VARIABLE) or 0)
+
+
+def make_worker_environment(slots: int, depth: int) -> dict[str, str]:
+    """Return the environment variables for one of `slots` workers of a submitter at that call depth."""
+    cores = str(max(1, cores_here() // slots))
+    return (
+        dict.fromkeys(THREAD_VARIABLES, cores)
+        | os.environ
+        | {CORES_VARIABLE: cores, DEPTH_VARIABLE: str(depth + 1)}
+    )
+
+
+def cores_here() -> int:
+    """Return how many cores this process, or the call that it is part of, may use."""
+    if given := os.environ.get(CORES_VARIABLE, ""):
+        return int(given)
+    return count_cores()
+
+
+def memory_here() -> int:
+    """Return the bytes of memory of this machine."""
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

@@ -1,0 +1,44 @@
+"""Objects that are pickled once for many calls: the handles of `Grid.put`."""
+
+from __future__ import annotations
+
+import operator
+import pickle
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from zlb.calls.blobs import concatenate
+from zlb.calls.pickled_calls import CallOnLoad, pack_value
+from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
+
+T = TypeVar("T")
+
+
+class Shared(Generic[T]):
+    """A snapshot of an object. Wherever it appears in a call's arguments, the call receives the object.
+
+    Its arrays are read-only, and calls must not change its other parts: a worker may reuse them.
+    """
+
+    def __init__(self, value: T) -> None:
+        buffers: list[pickle.PickleBuffer] = []
+        packed = pack_value(value, buffers, smallest=0)
+        self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
+        self._parts = list(locate_parts(self._blob.view()))
+        self._type = type(value).__name__
+
+    def __reduce__(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
+        # Only names of the standard library, so that engines and legacy peers can load it too.
+        view = CallOnLoad(memoryview, pickle.PickleBuffer(self._blob.lend()))
+        packed, *buffers = (CallOnLoad(operator.getitem, view, part) for part in self._parts)
+        return partial(pickle.loads, buffers=buffers), (packed,)
+
+    def __deepcopy__(self, memo: object) -> Shared[T]:
+        return self
+
+    def __copy__(self) -> Shared[T]:
+        return self
+
+    def __repr__(self) -> str:
+        return f"<Shared {self._type}, {self._blob.size:,} bytes>"

@@ -1,0 +1,71 @@
+"""Large buffers pass between processes as files, which the reader maps into memory."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from weakref import WeakSet
+
+BUFFER_BYTES_MIN = 64 * 1024
+"""Smaller data stays inside its pickle or message."""
+HUGE_PAGE_BYTES = 2 << 20
+MAPPED_FILES_MAX = 96
+"""Each mapping holds a file descriptor, and macOS allows 256 by default. Further files are read instead."""
+ALIGNMENT = 64
+SHARED_MARK = b"zlb-put\0"
+"""The first bytes of an object from `Grid.put`."""
+
+Source = bytes | str
+"""Data, or the path of a file that holds it."""
+
+
+class MappedFile(mmap.mmap):
+    path: str
+
+
+_mapped: WeakSet[MappedFile] = WeakSet()
+
+
+def allocate(size: int) -> memoryview:
+    """Return writable memory. Huge pages make filling it four times as fast."""
+    if size < HUGE_PAGE_BYTES or not hasattr(mmap, "MADV_HUGEPAGE"):
+        return memoryview(bytearray(size))
+    memory = mmap.mmap(-1, size, access=mmap.ACCESS_COPY)
+    with suppress(OSError):  # the kernel has no huge pages
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return memoryview(memory)
+
+
+def open_source(source: Source) -> memoryview:
+    """Return a private, writable view. Pages of a file are shared with other processes until they are written."""
+    if isinstance(source, bytes):
+        return memoryview(bytearray(source))
+    with open(source, "rb") as file:
+        if len(_mapped) >= MAPPED_FILES_MAX:
+            view = allocate(os.fstat(file.fileno()).st_size)
+            file.readinto(view)
+            return view
+        mapped = MappedFile(file.fileno(), 0, access=mmap.ACCESS_COPY)
+    mapped.path = source
+    _mapped.add(mapped)
+    return memoryview(mapped)
+
+
+def join_parts(parts: Sequence[bytes | memoryview], mark: bytes = bytes(8)) -> Iterator[bytes | memoryview]:
+    """Yield the pieces of a container: the mark, a table of sizes, and each part at an aligned offset."""
+    for part in (mark + struct.pack(f"<{len(parts) + 1}Q", len(parts), *map(len, parts)), *parts):
+        yield part
+        yield bytes(-len(part) % ALIGNMENT)
+
+
+def locate_parts(container: memoryview) -> Iterator[slice]:
+    """Yield where `join_parts` has put each part."""
+    (count,) = struct.unpack_from("<Q", container, 8)
+    end = 16 + 8 * count
+    for size in struct.unpack_from(f"<{count}Q", container, 16):
+        start = end + -end % ALIGNMENT
+        end = start + size
+        yield slice(start, end)

@@ -1,0 +1,159 @@
+"""The main loop of a worker process: receive a batch of calls, run it, send its results.
+
+The pool sends short batches ahead, and must be able to take them back while the worker is busy. So each batch has a
+ticket in a queue that both processes read: whoever gets the ticket owns the batch.
+"""
+
+from __future__ import annotations
+
+import io
+import marshal
+import os
+import signal
+import struct
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from types import FrameType, ModuleType
+from typing import Any
+
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
+from zlb.calls.worker.loading import CallLoader
+from zlb.calls.worker.program import WorkerProgram
+from zlb.calls.worker.results import describe_error, pack_values
+from zlb.calls.worker.system import ParentLink, is_memory_short, limit_memory, lower_priority, measure_memory
+
+LENGTH = struct.Struct("<Q")
+"""Precedes each marshalled request."""
+REPLY = struct.Struct("<BQQ")
+"""Flags, run time in ns, and the size of the results."""
+INTERRUPTED, GROWN, IN_FILE, LOAD_FAILED, IMPORT_FAILED = 1, 2, 4, 8, 16
+"""SIGINT cut the batch short; the process should be replaced to free memory; the results are in `result_path`; no
+call has started; a call could not import a module."""
+READY = 32
+"""An extra reply that ends no batch: the set-up is done."""
+MEMORY_CHECK_NS = 1_000_000_000
+
+
+def result_path(scratch: str, ticket: int) -> str:
+    """Beside the run's directory, because the results of a `map` can be read after the run has ended."""
+    return f"{scratch}-result-{ticket}"
+
+
+class WorkerLoop:
+    def __init__(self, parent: ParentLink) -> None:
+        self._parent = parent
+        self._scratch, generation, path, self._uses_files, self._memory_kept, nice = self._receive()
+        lower_priority(nice)
+        self._program = WorkerProgram(self._scratch, generation, path)
+        self._loader = CallLoader()
+        self._setup: tuple[Source, list[Source], list[Source]] | None = None
+        """Settings, modules and initializer that have not been applied yet."""
+        self._pid = os.getpid()
+        self._running = False
+        self._memory_limit = self._check_memory_at = self._began = 0
+        parent.handle_interrupts(self._on_interrupt)
+
+    def run(self) -> None:
+        claimed = 0
+        while True:
+            ticket, setup, *batch = self._receive()
+            self._setup = setup or self._setup
+            if claimed < ticket:
+                claimed = self._parent.claim_ticket()
+            if claimed == ticket:
+                self._answer(ticket, batch)
+
+    def _receive(self) -> Any:
+        header = self._parent.read(LENGTH.size)
+        if len(header) < LENGTH.size:
+            raise EOFError
+        return marshal.loads(self._parent.read(*LENGTH.unpack(header)))
+
+    def _on_interrupt(self, number: int, frame: FrameType | None) -> None:
+        if self._running:
+            self._running = False
+            raise KeyboardInterrupt
+
+    def _answer(self, ticket: int, batch: list[Any]) -> None:
+        began = self._began = time.perf_counter_ns()
+        large: list[memoryview] | None = [] if self._uses_files else None
+        flags, results = self._call_all(large, *batch)
+        if os.getpid() != self._pid:  # a call has forked, and the copy has returned
+            os._exit(0)
+        size = len(results)
+        if large is not None and (large or size >= BUFFER_BYTES_MIN):
+            try:
+                with open(result_path(self._scratch, ticket), "wb") as file:
+                    size = sum(map(file.write, join_parts([results, *large])))
+                flags, results = flags | IN_FILE, b""
+            except OSError as error:
+                with suppress(FileNotFoundError):
+                    os.unlink(result_path(self._scratch, ticket))
+                error.add_note(f"the result could not be stored in {self._scratch}: set TMPDIR")
+                results = pack_values([], {-1: describe_error(error)})
+                size = len(results)
+        spent = time.perf_counter_ns() - self._began
+        if began > self._check_memory_at:
+            self._check_memory_at = began + MEMORY_CHECK_NS
+            del large
+            flags |= GROWN * (measure_memory() > self._memory_kept and is_memory_short())
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(ValueError, AttributeError):  # a call has closed or replaced it
+                stream.flush()
+        self._parent.wait_until_output_is_read()
+        self._parent.write(REPLY.pack(flags, spent, size) + results)
+
+    def _call_all(
+        self, large: list[memoryview] | None, memory: int, key: int, code: list[Source], *arguments: Any
+    ) -> tuple[int, bytes]:
+        """Return flags and packed results. A function that `returns_packed` packs its single result itself."""
+        values: list[Any] = []
+        errors: dict[int, tuple[bytes, str]] = {}
+        flags, function = 0, None
+        try:
+            self._running = True
+            if self._memory_limit:
+                limit_memory(0)
+            if self._setup is not None:
+                self._program.apply(*self._setup[:2])
+                self._loader.initialize(self._setup[2])
+                self._parent.write(REPLY.pack(READY, 0, 0))
+                self._setup = None
+            function = self._loader.load_function(key, code)
+            self._began = time.perf_counter_ns()  # imports say nothing about the next call
+            rows, keywords = self._loader.load_arguments(*arguments)
+            self._memory_limit = memory
+            if memory:
+                limit_memory(memory)
+            for row in rows:
+                try:
+                    values.append(function(*row, **keywords))
+                except BaseException as error:
+                    if not self._running:  # raised by `_on_interrupt`
+                        raise
+                    flags |= IMPORT_FAILED * isinstance(error, ImportError)
+                    errors[len(values)] = describe_error(error)
+                    values.append(None)
+            self._running = False
+        except BaseException as error:  # noqa: BLE001 - raised in the submitter
+            flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
+            errors[-1] = describe_error(error)
+        if getattr(function, "returns_packed", False) is True:
+            return flags, values[0] if values and not errors else b""
+        return flags, pack_values(values, errors, large)
+
+
+def serve(arguments: Sequence[str]) -> None:
+    """Run batches until the parent closes the connection."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    parent = ParentLink(arguments)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(
+                encoding="utf-8", errors="backslashreplace", line_buffering=True, write_through=False
+            )
+    sys.modules["__main__"] = ModuleType("__main__")  # for the submitter's classes
+    with suppress(EOFError, ConnectionError):
+        WorkerLoop(parent).run()

@@ -1,0 +1,70 @@
+"""Makes a worker process resemble the submitter's program: its directory, modules and settings."""
+
+from __future__ import annotations
+
+import importlib
+import io
+import os
+import pickle
+import sys
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.system import identify_machine
+
+
+class Settings(NamedTuple):
+    """State of the submitter's process. It travels as a pickled dict, so fields with defaults can be added."""
+
+    machine: str
+    directory: str
+    path: tuple[str, ...]
+    """Where the program's modules are on `machine`."""
+    argv: tuple[str, ...]
+    recursion_limit: int
+
+
+class WorkerProgram:
+    """`scratch` is the run's directory on this machine. `path` replaces `sys.path` unless it is empty."""
+
+    def __init__(self, scratch: str, generation: int, path: Sequence[str]) -> None:
+        self._scratch = scratch
+        self._modules = os.path.join(scratch, f"modules-{generation}")
+        self._directory = ""
+        sys.path[:] = path or sys.path
+
+    def apply(self, pickled_settings: Source, archives: Sequence[Source]) -> None:
+        """Called before the first call, and again whenever the submitter's state has changed."""
+        for archive in archives:
+            self._extract(archive)
+        if not pickled_settings:  # named tasks and legacy calls
+            return
+        fields = pickle.loads(open_source(pickled_settings))
+        settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
+        if settings.machine == identify_machine() and os.access(settings.directory, os.X_OK):
+            directory = settings.directory
+            sys.path[:] = dict.fromkeys((*settings.path, *sys.path))
+        else:
+            directory = os.path.join(self._scratch, "work")
+            os.makedirs(directory, exist_ok=True)
+        if directory != self._directory:  # else an initializer's chdir stays in effect
+            os.chdir(directory)
+            self._directory = directory
+        sys.argv[:] = settings.argv
+        sys.setrecursionlimit(settings.recursion_limit)
+
+    def _extract(self, source: Source) -> None:
+        """Unpack a ZIP file of modules. Other workers of the run do the same concurrently."""
+        from zipfile import ZipFile
+
+        with ZipFile(io.BytesIO(source) if isinstance(source, bytes) else source) as archive:
+            for member in archive.infolist():
+                target = os.path.join(self._modules, member.filename)
+                if member.is_dir() or os.path.exists(target):
+                    continue
+                os.makedirs(os.path.dirname(target), exist_ok=True)
+                os.replace(archive.extract(member, f"{self._modules}-{os.getpid()}"), target)
+        if self._modules not in sys.path:
+            sys.path.insert(0, self._modules)
+        importlib.invalidate_caches()

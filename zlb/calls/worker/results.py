@@ -1,0 +1,100 @@
+"""Pickles the results and exceptions of calls."""
+
+from __future__ import annotations
+
+import os
+import pickle
+from collections.abc import Callable
+from contextlib import suppress
+from types import MemberDescriptorType
+from typing import Any
+
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
+
+
+def pack_values(
+    values: list[Any], errors: dict[int, tuple[bytes, str]], large: list[memoryview] | None = None
+) -> bytes:
+    """Pickle `(values, errors by index, whether each value is a pickle)`. Large buffers go to `large`, if given."""
+    with suppress(Exception):  # it needs cloudpickle
+        together, buffers = _dump(pickle.dumps, (values, errors, False), large is not None)
+        if b"__main__" not in together:
+            if large is not None:
+                large += buffers
+            return together
+    import cloudpickle
+
+    with suppress(Exception):  # some value cannot be pickled at all
+        together, buffers = _dump(cloudpickle.dumps, (values, errors, False), large is not None)
+        if large is not None:
+            large += buffers
+        return together
+    packed: list[Any] = []
+    for index, value in enumerate(values):
+        try:
+            packed.append(cloudpickle.dumps(value, 5))
+        except Exception as error:  # noqa: BLE001
+            why = (
+                f"the result, a {type(value).__name__}, cannot be sent back: {type(error).__name__}: {error}"
+            )
+            errors[index] = describe_error(TypeError(why))
+            packed.append(None)
+    return pickle.dumps((packed, errors, True), 5)
+
+
+def _dump(dumps: Callable[..., bytes], value: object, splits: bool) -> tuple[bytes, list[memoryview]]:
+    buffers: list[memoryview] = []
+
+    def stays_inside(buffer: pickle.PickleBuffer) -> bool:
+        if len(buffer.raw()) < BUFFER_BYTES_MIN:
+            return True
+        buffers.append(buffer.raw())
+        return False
+
+    return dumps(value, 5, buffer_callback=stays_inside if splits else None), buffers
+
+
+def describe_error(error: BaseException) -> tuple[bytes, str]:
+    """Return an exception, pickled, and its traceback without the worker's own frames."""
+    import traceback
+
+    trace = error.__traceback__
+    while trace is not None and os.path.dirname(trace.tb_frame.f_code.co_filename) == os.path.dirname(
+        __file__
+    ):
+        trace = trace.tb_next
+    try:
+        text = "".join(traceback.format_exception(type(error), error, trace))
+        message = f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - a stranger's exception that cannot be printed
+        text = message = type(error).__name__
+    from copy import copy
+
+    import cloudpickle
+
+    with suppress(Exception):
+        # otherwise it, or one of its group, could not be unpickled either
+        if str(copy(error)) == str(error) and not isinstance(error, BaseExceptionGroup):
+            return cloudpickle.dumps(error.with_traceback(None), 5), text
+    with suppress(Exception):
+        return cloudpickle.dumps(_WithoutInit(error), 5), text
+    return pickle.dumps(RuntimeError(message), 5), text
+
+
+class _WithoutInit:
+    """Becomes that exception in another process, where its `__init__` is not called again.
+
+    Pickle would call it with what it has passed to its base class, such as a message, and not with its own arguments.
+    """
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = error
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        error, kind = self._error, type(self._error)
+        if isinstance(error, BaseExceptionGroup):
+            return kind, (error.message, list(map(_WithoutInit, error.exceptions)))
+        names = [name for name in dir(kind) if isinstance(getattr(kind, name), MemberDescriptorType)]
+        state = {name: getattr(error, name, None) for name in names}
+        state = {name: value for name, value in state.items() if value is not None}
+        return kind.__new__, (kind,), {"args": error.args, **state, **error.__dict__}

@@ -1,0 +1,159 @@
+"""The pool's view of one worker process: its batches, and the requests and replies of `worker/loop.py`."""
+
+from __future__ import annotations
+
+import codecs
+import itertools
+import marshal
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+
+from zlb.calls.blobs import Blob
+from zlb.calls.call_batch import Batch, Program, Returned
+from zlb.calls.resources import make_worker_environment, memory_here
+from zlb.calls.worker import loop
+from zlb.calls.worker.loop import LENGTH, REPLY
+from zlb.calls.worker_process import READ_BYTES, REPLIES, STDERR, STDOUT, WorkerProcess
+from zlb.core.limits import MS, WORKER_QUEUE_MAX
+from zlb.core.timers import NEVER
+from zlb.wire.call_messages import RunSetup
+
+MEMORY_SHARE = 0.5
+"""A worker that keeps more than this part of its share of the memory is replaced when memory is short."""
+LEAD_NS = 5 * MS
+"""Work that waits in a busy worker. The pool's thread may have to wait this long for the GIL."""
+OVERDUE_NS = 20 * MS
+
+_tickets = itertools.count(1)
+
+
+class WorkerHandle(WorkerProcess):
+    """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
+
+    def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
+        super().__init__(python or sys.executable, make_worker_environment(slots, setup.depth))
+        self.generation = setup.generation
+        self.batches: deque[Batch] = deque()
+        """The running one first."""
+        self.since = time.monotonic_ns()
+        """When the running batch began, or the worker became idle."""
+        self.kill_at = NEVER
+        self.answered = 0
+        self.is_ready = False
+        """Whether its set-up, including the initializer, is done."""
+        self.is_retired = False
+        """It gets no more batches, and is killed once it has none."""
+        self._tasks_max = setup.max_tasks_per_child or NEVER
+        self._scratch = scratch
+        self._program: Program | None = None
+        self._unissued: list[int] = []
+        self._received = bytearray()
+        self._decoders = {
+            stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
+        }
+        path = [] if python else list(map(str, sys.path))
+        memory_kept = int(memory_here() / slots * MEMORY_SHARE)
+        uses_files = bool(setup.settings)  # named tasks and legacy calls need their results as bytes
+        self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice))
+
+    @property
+    def overdue_at(self) -> int:
+        """When the running batch has turned out to be too slow for others to wait behind it."""
+        return self.since + 2 * self.batches[0].cost_ns + OVERDUE_NS
+
+    def has_room(self, now: int) -> bool:
+        """Return whether another batch may wait behind the running one."""
+        count = len(self.batches)
+        return (
+            0 < count < WORKER_QUEUE_MAX
+            and 0 < self.answered < self._tasks_max - count
+            and (cost_ns := self.batches[-1].cost_ns) > 0
+            and (count - 1) * cost_ns < LEAD_NS
+            and now < self.overdue_at
+            and self.kill_at == NEVER
+            and not self.is_retired
+        )
+
+    def add(self, batch: Batch) -> None:
+        """Queue a batch for the next `flush`. Raise `OSError` if its data cannot be stored."""
+        update = None
+        if batch.program is not self._program:
+            setup = batch.program.setup
+            sources = {number: blob.to_source() for number, blob in batch.program.blobs.items()}
+            lists = ([sources[number] for number in ids] for ids in (setup.modules, setup.initializer))
+            update = sources.get(setup.settings, b""), *lists
+        key, code = batch.function
+        head, tail, buffers = batch.arguments
+        data = _list_sources(code), head and _list_sources(head), tail, buffers and _list_sources(buffers)
+        batch.ticket, self._program = next(_tickets), batch.program
+        self._queue((batch.ticket, update, batch.memory, key, *data))
+        self._unissued.append(batch.ticket)
+        if not self.batches:
+            self.since, batch.started = time.monotonic_ns(), True
+        self.batches.append(batch)
+
+    def flush(self) -> None:
+        self._issue()
+        super().flush()
+
+    def take_back(self) -> list[Batch]:
+        """Remove and return the batches that have not started, the last one first."""
+        self._issue()
+        batches = [self.batches.pop() for _ in range(self.revoke_tickets())]
+        for batch in batches:
+            batch.started = False
+        return batches
+
+    def read_replies(self, on_end: Callable[[Batch, Returned], None]) -> bool:
+        """Pass all answered batches to `on_end`. Return False if the connection is closed."""
+        received = self._received
+        while data := self.read(REPLIES):
+            received += data
+            if len(data) < READ_BYTES:
+                break
+        while len(received) >= REPLY.size:
+            flags, busy_ns, size = REPLY.unpack_from(received)
+            end = REPLY.size + (0 if flags & loop.IN_FILE else size)
+            if len(received) < end:
+                break
+            if flags == loop.READY:
+                del received[:end]
+                self.is_ready, self.since = True, time.monotonic_ns()
+                continue
+            batch = self.batches.popleft()
+            results: bytes | Blob = bytes(received[REPLY.size : end])
+            del received[:end]
+            if flags & loop.IN_FILE:
+                results = Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+            failures = (
+                flags & loop.INTERRUPTED > 0,
+                flags & loop.LOAD_FAILED > 0,
+                flags & loop.IMPORT_FAILED > 0,
+            )
+            on_end(batch, Returned(results, busy_ns, *failures))
+            self.answered += 1
+            self.is_retired |= flags & loop.GROWN > 0 or self.answered >= self._tasks_max
+            self.since, self.kill_at = time.monotonic_ns(), NEVER
+        if self.batches:
+            self.batches[0].started = True
+        return data is not None
+
+    def read_output(self, stream: int) -> bytes | None:
+        """Like `read`, but never split a UTF-8 character."""
+        data = self.read(stream)
+        return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
+
+    def _issue(self) -> None:
+        if self._unissued:
+            self.issue_tickets(self._unissued)
+            self._unissued = []
+
+    def _queue(self, request: tuple[object, ...]) -> None:
+        packed = marshal.dumps(request)  # type: ignore[arg-type]
+        self.unsent += LENGTH.pack(len(packed)) + packed
+
+
+def _list_sources(blobs: tuple[Blob, ...]) -> list[bytes | str]:
+    return list(map(Blob.to_source, blobs))

@@ -1,0 +1,375 @@
+"""Runs batches of calls in worker processes, for a local `Grid` and for a peer alike.
+
+Each run of a program has its own group of workers, so no state leaks from one run to the next. The groups share the
+slots. One thread watches all workers and makes all callbacks. Nothing is unpickled here.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
+from zlb.calls.resources import memory_here
+from zlb.calls.scratch import scratch_directory
+from zlb.calls.worker_handle import WorkerHandle
+from zlb.calls.worker_process import EXITED, REPLIES, STDERR, STDOUT, ProcessEvents
+from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
+from zlb.core.timers import NEVER
+from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+
+KILL_NS = SECOND
+"""A call that goes on for this long after an interrupt is killed with its process."""
+SLOW_START_NS = 5 * SECOND
+CHECK_NS = 20 * MS
+"""The period of checks while a batch is being interrupted, or has others behind it. Otherwise it is a second."""
+
+FindInterpreter = Callable[[RunSetup], Future[str] | None]
+"""Returns the path of the Python for a run's workers, once that is prepared; None for this interpreter."""
+
+
+@dataclass(eq=False)
+class WorkerGroup:
+    """The workers and waiting batches of one run."""
+
+    on_output: Callable[[Batch | None, int, bytes], None] = lambda batch, stream, data: None
+    on_wait: Callable[[str], None] = lambda reason: None
+    """Told why batches cannot start, and an empty text when they can again."""
+    feed: NextBatch = lambda ahead_ns: None
+    """Asked for batches when `queue` is empty."""
+    level: int = 0
+    """Each level has its own slots, so that calls which wait for nested calls cannot starve these."""
+    is_detached: bool = False
+    """Its submitter is silent and may never return, so its calls do not keep other runs waiting."""
+    is_muted: bool = False
+    is_closed: bool = False
+    queue: deque[Batch] = field(default_factory=deque)
+    workers: list[WorkerHandle] = field(default_factory=list)
+    scratch: str = ""
+    interpreter: Future[str] | None = None
+    served_at: int = field(default_factory=time.monotonic_ns)
+    wait_reason: str = ""
+
+    @property
+    def is_preparing(self) -> bool:
+        return self.interpreter is not None and not self.interpreter.done()
+
+    def count_busy(self) -> int:
+        return len([worker for worker in self.workers if worker.batches])
+
+
+class WorkerPool:
+    """Runs `slots` batches at once. Workers get the nice value `nice`, and end after `idle_ns` without work."""
+
+    def __init__(
+        self,
+        slots: int,
+        nice: int = 0,
+        idle_ns: int = NEVER,
+        find_interpreter: FindInterpreter = lambda setup: None,
+    ) -> None:
+        self._find_interpreter = find_interpreter
+        self.slots, self._nice, self._idle_ns = slots, nice, idle_ns
+        self._lock = threading.RLock()
+        self._groups: dict[WorkerGroup, None] = {}
+        self._workers: dict[WorkerHandle, WorkerGroup] = {}
+        self._callbacks: deque[tuple[Any, ...]] = deque()
+        """Functions with their arguments, to be called in order and without the lock."""
+        self._check_at = NEVER
+        self._closing = False
+        self._events = ProcessEvents()
+        self.wake = self._events.wake
+        self._thread = threading.Thread(target=self._watch, name="zlb-workers", daemon=True)
+        self._thread.start()
+
+    def submit(self, group: WorkerGroup, batches: Iterable[Batch]) -> None:
+        with self._lock:
+            self._groups[group] = None
+            group.queue.extend(batches)
+            self._dispatch()
+        if self._callbacks:
+            self.wake()
+
+    def stop(self, group: WorkerGroup, batches: Iterable[Batch], running: bool = True) -> None:
+        """End batches that have not started as `Recalled`. With `running`, interrupt the others."""
+        unwanted = set(batches)
+        with self._lock:
+            for worker in group.workers:
+                if not unwanted.isdisjoint(worker.batches):
+                    group.queue.extendleft(worker.take_back())
+            for batch in [batch for batch in group.queue if batch in unwanted]:
+                group.queue.remove(batch)
+                self._end(batch, Recalled())
+            for batch in unwanted:
+                batch.stopped |= running
+            self._check_at = 0
+        self.wake()
+
+    def mute(self, group: WorkerGroup, is_muted: bool) -> None:
+        """Pause or resume reading a group's output. Meanwhile its calls block when they print."""
+        with self._lock:
+            group.is_muted = is_muted
+            for worker in group.workers:
+                (self._events.ignore if is_muted else self._events.watch)(worker, STDOUT, STDERR)
+        self.wake()
+
+    def close_group(self, group: WorkerGroup) -> None:
+        """Kill its workers and remove its files."""
+        with self._lock:
+            group.is_closed = True
+            for worker in group.workers:
+                self._retire(worker)
+            self._check_at = 0
+        self.wake()
+
+    def pids(self) -> list[int]:
+        with self._lock:
+            return [worker.pid for worker in self._workers]
+
+    def close(self) -> None:
+        """Close all groups and wait for that."""
+        with self._lock:
+            self._closing = True
+            for group in self._groups:
+                self.close_group(group)
+        self.wake()
+        if threading.current_thread() is not self._thread:
+            self._thread.join()
+
+    # -- starting batches
+
+    def _dispatch(self) -> None:
+        groups = [group for group in self._groups if not group.is_closed]
+        while any(map(self._fill_slot, groups if len(groups) < 2 else sorted(groups, key=_rank))):
+            pass
+        for group in groups:
+            if len(groups) < 2 or not any(other.queue for other in groups if other is not group):
+                self._send_ahead(group)
+        for worker in self._workers:
+            if worker.unsent:
+                worker.flush()
+                self._events.watch(worker, REPLIES)
+                if worker.unsent:
+                    self._check_by(time.monotonic_ns() + MS)
+
+    def _fill_slot(self, group: WorkerGroup) -> bool:
+        """Start or fail one batch if the group has a free slot. Return whether to go on."""
+        if self._count_busy(group) >= self.slots or group.is_closed:
+            return False
+        batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
+        if batch is None:
+            return False
+        try:
+            worker = self._find_worker(group, batch.program.setup)
+        except OSError as error:
+            if not group.count_busy():
+                self._end(batch, NotRun(f"no process could be started: {error.strerror or error}"))
+                return True
+            worker = None  # until a busy one is free
+        if worker is None:
+            group.queue.appendleft(batch)
+            self._check_by(time.monotonic_ns() + SECOND)
+            return False
+        self._give(worker, batch)
+        group.served_at = worker.since
+        self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND))
+        return True
+
+    def _count_busy(self, group: WorkerGroup) -> int:
+        """Return how many of the slots that `group` could use are taken."""
+        count = 0
+        for worker, other in self._workers.items():
+            if worker.batches and other.level == group.level and (group.is_detached or not other.is_detached):
+                count += 1
+        return count
+
+    def _steal(self, group: WorkerGroup) -> Batch | None:
+        for worker in group.workers:
+            if len(worker.batches) > 1 and worker.batches[0].cost_ns > MS:
+                group.queue.extendleft(worker.take_back())
+                break
+        return group.queue.popleft() if group.queue else None
+
+    def _find_worker(self, group: WorkerGroup, setup: RunSetup) -> WorkerHandle | None:
+        """Return an idle or new worker; None while the interpreter is being prepared."""
+        for worker in group.workers:
+            if not (worker.batches or worker.is_retired):
+                if worker.generation == setup.generation:
+                    return worker
+                self._retire(worker)
+        if not group.scratch:
+            group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
+            group.interpreter = self._find_interpreter(setup)
+            if group.interpreter is not None:
+                group.interpreter.add_done_callback(lambda _: self.wake())
+        if group.is_preparing:
+            return None
+        if group.interpreter is not None and (error := group.interpreter.exception()):
+            raise OSError(str(error))
+        python = "" if group.interpreter is None else group.interpreter.result()
+        alive = [worker for worker in self._workers if not worker.is_retired]
+        idle = [worker for worker in alive if not worker.batches]
+        if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
+            self._retire(min(idle, key=lambda worker: worker.since))
+        worker = WorkerHandle(python, setup, group.scratch, self.slots, self._nice)
+        self._workers[worker] = group
+        group.workers.append(worker)
+        self._events.watch(worker, REPLIES, EXITED)
+        self.mute(group, group.is_muted)
+        return worker
+
+    def _send_ahead(self, group: WorkerGroup) -> None:
+        """Queue short batches in busy workers, which then never wait for this process."""
+        now, workers = time.monotonic_ns(), group.workers
+        while workers := [worker for worker in workers if worker.has_room(now)]:
+            for worker in workers:
+                batch = group.queue.popleft() if group.queue else group.feed(PREFETCHED_CALL_NS_MAX)
+                if batch is None:
+                    return
+                is_short = 0 < batch.cost_ns <= PREFETCHED_CALL_NS_MAX
+                if not is_short or batch.program.setup.generation != worker.generation:
+                    group.queue.appendleft(batch)
+                    return
+                self._give(worker, batch)
+            self._check_by(now + CHECK_NS)
+
+    def _give(self, worker: WorkerHandle, batch: Batch) -> None:
+        if batch.stopped:
+            self._end(batch, Recalled())
+            return
+        try:
+            worker.add(batch)
+        except OSError as error:
+            self._end(batch, NotRun(f"its data could not be stored in the temporary directory: {error}"))
+
+    # -- watching workers
+
+    def _watch(self) -> None:
+        while not self._closing or self._groups:
+            wait_ns = max(0, self._check_at - time.monotonic_ns())
+            ready = self._events.wait(-(-wait_ns // MS) if wait_ns <= SECOND else None)
+            with self._lock:
+                for worker, events in ready.items():
+                    self._read(cast("WorkerHandle", worker), events)
+                if (now := time.monotonic_ns()) >= self._check_at:
+                    self._check(now)
+            self._call_back()
+            with self._lock:
+                self._dispatch()
+            self._call_back()
+        self._events.close()
+
+    def _call_back(self) -> None:
+        while self._callbacks:
+            function, *arguments = self._callbacks.popleft()
+            function(*arguments)
+
+    def _end(self, batch: Batch, how: BatchEnd) -> None:
+        self._callbacks.append((batch.end, how))
+
+    def _read(self, worker: WorkerHandle, events: list[int]) -> None:
+        # A worker replies only once its output was read. So after the replies, any output is the running batch's.
+        if not worker.read_replies(self._end):
+            self._events.ignore(worker, REPLIES)
+            self._retire(worker)
+        for stream in (STDOUT, STDERR):
+            if stream in events or EXITED in events:
+                self._read_output(worker, stream)
+        if EXITED in events:
+            self._on_exit(worker)
+        elif worker.is_retired and not worker.batches:
+            worker.kill()
+
+    def _read_output(self, worker: WorkerHandle, stream: int) -> None:
+        data = worker.read_output(stream)
+        if data is None:
+            self._events.ignore(worker, stream)
+        elif data:
+            batch = worker.batches[0] if worker.batches else None
+            if batch is not None:
+                batch.keep_output(data)
+            self._callbacks.append((self._workers[worker].on_output, batch, stream, data))
+
+    def _on_exit(self, worker: WorkerHandle) -> None:
+        group = self._workers.pop(worker)
+        group.workers.remove(worker)
+        if worker.answered:  # else workers may be unable to start at all, which must not repeat for ever
+            group.queue.extendleft(worker.take_back())
+        self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
+        died = Died(*worker.reap(), memory_here())
+        for batch in worker.batches:
+            self._end(batch, INTERRUPTED_END if group.is_closed else died)
+        self._check_at = 0
+
+    def _retire(self, worker: WorkerHandle) -> None:
+        worker.is_retired = True
+        worker.kill()
+
+    def _check_by(self, at: int) -> None:
+        if at < self._check_at:
+            self._check_at = at
+            if threading.current_thread() is not self._thread:
+                self.wake()
+
+    def _check(self, now: int) -> None:
+        self._check_at = NEVER
+        for worker, group in self._workers.items():
+            self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
+        for group in list(self._groups):
+            if group.is_closed and not group.workers:
+                del self._groups[group]
+                while group.queue:
+                    self._end(group.queue.popleft(), INTERRUPTED_END)
+                if group.scratch:
+                    self._callbacks.append((shutil.rmtree, group.scratch, True))
+            elif (reason := self._explain_wait(now, group)) != group.wait_reason:
+                group.wait_reason = reason
+                self._callbacks.append((group.on_wait, reason))
+
+    def _check_worker(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> int:
+        """Enforce time limits. Return when to check again."""
+        if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
+            group.queue.extendleft(worker.take_back())
+        if not worker.batches:
+            if now - worker.since >= self._idle_ns:
+                self._retire(worker)
+            return NEVER
+        if len(worker.batches) > 1:  # a signal might hit the wrong one
+            return now + CHECK_NS
+        batch = worker.batches[0]
+        began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
+        expires_at = began + batch.timeout_ns if batch.timeout_ns else NEVER
+        if now >= expires_at and not batch.stopped:
+            batch.expired = batch.stopped = True
+        if not batch.stopped:
+            return expires_at
+        worker.kill_at = min(worker.kill_at, now + KILL_NS)
+        if now >= worker.kill_at:
+            self._retire(worker)
+        else:
+            worker.interrupt()  # repeatedly, because a worker ignores it before the call begins
+        return now + CHECK_NS
+
+    def _explain_wait(self, now: int, group: WorkerGroup) -> str:
+        if group.is_preparing:
+            return "it is preparing the Python environment"
+        if any(
+            worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
+            for worker in group.workers
+        ):
+            return "a worker process is still being set up"
+        is_stalled = (group.queue or group.wait_reason) and now - group.served_at > SECOND
+        if is_stalled and group.count_busy() < self.slots <= self._count_busy(group):
+            return "its slots are busy with other programs"
+        return ""
+
+
+def _rank(group: WorkerGroup) -> tuple[int, int]:
+    return group.count_busy(), group.served_at

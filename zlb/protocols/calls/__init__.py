@@ -1,0 +1,1 @@
+"""Python calls on peers: a run of a program outlives connections, and only its submitter ever repeats a call."""

@@ -1,0 +1,310 @@
+"""A peer's side of Python calls. It starts each batch at most once, and reports how it ended.
+
+```
+ RUN_OPEN ──► attached ◄──link──► detached ──grace period──► forgotten ◄── GOODBYE
+```
+
+A detached run goes on, and its results and output are kept. Workers and blobs are the driver's: see `HostEvent`.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from zlb.core import limits
+from zlb.core.effects import Effect
+from zlb.core.events import CallEvent
+from zlb.core.ids import NodeId
+from zlb.core.message import Message
+from zlb.core.node import Core
+from zlb.core.timers import NEVER
+from zlb.protocols.balancing.task_data import TaskData
+from zlb.protocols.calls.channel import BlobData, CallChannel
+from zlb.wire.call_messages import (
+    TOKEN_BYTES,
+    BatchEnded,
+    BlobOffered,
+    BlobPiece,
+    BlobWanted,
+    CallBatch,
+    CallFrame,
+    CallOutput,
+    ChannelMessage,
+    Died,
+    Finished,
+    Recall,
+    Recalled,
+    ReleaseBlobs,
+    RunAck,
+    RunClosed,
+    RunOpen,
+    RunOpened,
+    RunSetup,
+    RunStatus,
+    SmallBlob,
+    derive_token,
+    describe_opening,
+)
+
+CheckOpening = Callable[[RunOpen, bytes], str]
+"""Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not."""
+Report = tuple[int, BatchEnded | CallOutput | str, BlobData | None]
+"""From the driver: a run; an end, output or the reason why batches wait; and the blob with the results."""
+
+
+class HostEvent(CallEvent, frozen=True):
+    """Base of the instructions for the driver."""
+
+    run: int
+
+
+class StartBatches(HostEvent, frozen=True):
+    """Queue these for the run's workers, and report one `BatchEnded` for each."""
+
+    batches: list[tuple[RunSetup, CallBatch]]
+
+
+class StopBatches(HostEvent, frozen=True):
+    recall: Recall
+
+
+class UpdateBlobs(HostEvent, frozen=True):
+    change: SmallBlob | BlobPiece | ReleaseBlobs
+
+
+class ThrottleRun(HostEvent, frozen=True):
+    is_detached: bool
+    is_congested: bool
+    """Report no more output for now."""
+
+
+class DiscardRun(HostEvent, frozen=True):
+    """Kill the run's workers and delete its data."""
+
+
+@dataclass(eq=False)
+class _HostedRun:
+    number: int
+    submitter: NodeId
+    secret: bytes
+    nonce: bytes
+    token: bytes
+    channel: CallChannel
+    expires_at: int = NEVER
+    """NEVER while it is attached."""
+    setup: RunSetup = field(default_factory=RunSetup)
+    blobs: set[int] = field(default_factory=set)
+    """Those that have arrived completely."""
+    fetching: dict[int, bytes] = field(default_factory=dict)
+    """The names of offered blobs."""
+    waiting: dict[int, tuple[RunSetup, CallBatch]] = field(default_factory=dict)
+    """Batches that lack a blob."""
+    started: dict[int, str] = field(default_factory=dict)
+    """Batches that the driver has. The text says why this peer has interrupted one."""
+    throttle: tuple[bool, bool] = (False, False)
+    wait_reason: str = ""
+
+
+class CallHost(Core):
+    def __init__(self, me: NodeId, slots: int, data: TaskData, rng: random.Random) -> None:
+        super().__init__()
+        self.check_opening: CheckOpening = lambda request, signed: "it runs no functions"
+        self._me, self._slots, self._data, self._rng = me, slots, data, rng
+        self._numbers = itertools.count(1)
+        self._runs: dict[int, _HostedRun] = {}
+        self._by_token: dict[bytes, _HostedRun] = {}
+        self._pause_reason = ""
+        self._was_active = False
+
+    @property
+    def unfinished(self) -> int:
+        return sum(len(run.waiting) + len(run.started) for run in self._runs.values())
+
+    @property
+    def drained(self) -> bool:
+        """Whether all submitters know how their batches have ended."""
+        channels = [run.channel for run in self._runs.values()]
+        return not (
+            self.unfinished or any(channel.backlog_bytes or channel.is_sending_blobs for channel in channels)
+        )
+
+    def check_activity(self) -> bool:
+        """Return whether a batch has ended since the last check, or results are still undelivered."""
+        was_active, self._was_active = self._was_active, False
+        return was_active or not self.drained
+
+    def deadline(self) -> int:
+        at = NEVER
+        for run in self._runs.values():
+            at = min(at, run.channel.deadline() if run.expires_at == NEVER else run.expires_at)
+        return at
+
+    def on_tick(self, now: int) -> list[Effect]:
+        for run in [run for run in self._runs.values() if now >= run.expires_at]:
+            self._discard(run)
+        return self._transmit(now)
+
+    def on_link(self, now: int, node: NodeId, is_up: bool) -> list[Effect]:
+        for run in self._runs.values():
+            if run.submitter == node:
+                run.expires_at = NEVER if is_up else now + limits.RUN_GRACE_NS
+                run.channel.probe(now)
+        return self._transmit(now)
+
+    def on_gone(self, node: NodeId) -> list[Effect]:
+        """Discard the run of a submitter that has exited."""
+        self._discard_runs_of(node)
+        return self.flush()
+
+    def on_pause(self, now: int, reason: str) -> list[Effect]:
+        """Return or interrupt all batches, and take none until this is called with an empty reason."""
+        self._pause_reason = reason
+        for run in self._runs.values():
+            self._send_status(run)
+            if reason:
+                run.started = dict.fromkeys(run.started, reason)
+                self._recall(run, Recall((*run.waiting, *run.started), running=True))
+        return self._transmit(now)
+
+    def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
+        if isinstance(message, CallFrame | BlobPiece | RunAck):
+            run = self._by_token.get(message.token)
+            if run is None or run.submitter != src:
+                self._send(src, RunClosed(derive_token(message.token)))
+            else:
+                self._receive(now, run, message)
+        elif isinstance(message, RunOpen):
+            self._open(src, message)
+        return self._transmit(now)
+
+    def on_fetched(self, now: int, name: bytes) -> list[Effect]:
+        """Handle the end of a fetch, whether it has succeeded or not."""
+        for run in self._runs.values():
+            for blob in [blob for blob, wanted in run.fetching.items() if wanted == name]:
+                self._store_fetched(now, run, blob)
+            self._start_ready(run)
+        return self._transmit(now)
+
+    def on_reports(self, now: int, reports: Iterable[Report]) -> list[Effect]:
+        for number, report, blob in reports:
+            run = self._runs.get(number)
+            if run is None:
+                continue
+            if isinstance(report, BatchEnded):
+                self._on_ended(run, report, blob)
+            elif isinstance(report, CallOutput):
+                run.channel.put(report, len(report.data))
+            else:
+                run.wait_reason = report
+                self._send_status(run)
+        return self._transmit(now)
+
+    def _open(self, src: NodeId, request: RunOpen) -> None:
+        refusal = self.check_opening(request, describe_opening(request.secret, src, self._me))
+        run = next((run for run in self._runs.values() if run.secret == request.secret), None)
+        if run is None and not refusal:
+            self._discard_runs_of(src)  # it has given up waiting for us
+            if len(self._runs) >= limits.RUNS_MAX:
+                return  # the submitter asks again
+            nonce = self._rng.randbytes(TOKEN_BYTES)
+            token = derive_token(request.secret + nonce)
+            run = _HostedRun(
+                next(self._numbers), src, request.secret, nonce, token, CallChannel(derive_token(token))
+            )
+            self._runs[run.number] = self._by_token[token] = run
+        nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
+        self._send(src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal))
+
+    def _describe(self, wait_reason: str) -> RunStatus:
+        return RunStatus(0 if self._pause_reason else self._slots, self._pause_reason or wait_reason)
+
+    def _send_status(self, run: _HostedRun) -> None:
+        status = self._describe(run.wait_reason)
+        run.channel.put(status, len(status.reason))
+
+    def _receive(self, now: int, run: _HostedRun, message: ChannelMessage) -> None:
+        for item in run.channel.receive(now, message):
+            match item:
+                case CallBatch() if self._pause_reason:
+                    run.channel.put(BatchEnded(item.number, Recalled()))
+                case CallBatch():
+                    run.waiting[item.number] = run.setup, item
+                case RunSetup():
+                    run.setup = item
+                case Recall():
+                    self._recall(run, item)
+                case SmallBlob() | BlobPiece():
+                    self._emit(UpdateBlobs(run.number, item))
+                    if isinstance(item, SmallBlob) or item.is_last:
+                        run.blobs.add(item.blob)
+                case ReleaseBlobs():
+                    self._emit(UpdateBlobs(run.number, item))
+                    run.blobs.difference_update(item.blobs)
+                    run.fetching = {
+                        blob: name for blob, name in run.fetching.items() if blob not in item.blobs
+                    }
+                case BlobOffered():
+                    run.fetching[item.blob] = item.name
+                    self._out += self._data.fetch(now, item.name, run.submitter)
+                    if self._data.find(now, item.name):
+                        self._store_fetched(now, run, item.blob)
+        self._start_ready(run)
+
+    def _store_fetched(self, now: int, run: _HostedRun, blob: int) -> None:
+        if data := self._data.find(now, run.fetching.pop(blob)):
+            self._emit(UpdateBlobs(run.number, BlobPiece(run.token, 0, blob, len(data), 0, memoryview(data))))
+            run.blobs.add(blob)
+        else:
+            run.channel.put(BlobWanted(blob))
+
+    def _start_ready(self, run: _HostedRun) -> None:
+        ready = [
+            (setup, batch)
+            for setup, batch in run.waiting.values()
+            if run.blobs.issuperset(batch.function + batch.head + batch.buffers + setup.blobs)
+        ]
+        for _, batch in ready:
+            del run.waiting[batch.number]
+            run.started[batch.number] = ""
+        if ready:
+            self._emit(StartBatches(run.number, ready))
+
+    def _recall(self, run: _HostedRun, recall: Recall) -> None:
+        for number in recall.numbers:
+            if run.waiting.pop(number, None):
+                run.channel.put(BatchEnded(number, Recalled()))
+        if started := tuple(number for number in recall.numbers if number in run.started):
+            self._emit(StopBatches(run.number, Recall(started, recall.running)))
+
+    def _on_ended(self, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
+        self._was_active = True
+        reason, outcome = run.started.pop(ended.number, ""), ended.outcome
+        if reason and (outcome.interrupted if isinstance(outcome, Finished) else isinstance(outcome, Died)):
+            run.channel.put(BatchEnded(ended.number, Died(f"the loss of its peer ({reason})")), len(reason))
+            return
+        if blob is not None:
+            run.channel.put_blob(blob)
+        results = outcome.results if isinstance(outcome, Finished) else None
+        run.channel.put(ended, len(results if isinstance(results, bytes) else repr(outcome)))
+
+    def _discard_runs_of(self, node: NodeId) -> None:
+        for run in [run for run in self._runs.values() if run.submitter == node]:
+            self._discard(run)
+
+    def _discard(self, run: _HostedRun) -> None:
+        del self._runs[run.number], self._by_token[run.token]
+        self._emit(DiscardRun(run.number))
+
+    def _transmit(self, now: int) -> list[Effect]:
+        for run in self._runs.values():
+            is_detached = run.expires_at != NEVER
+            for message in () if is_detached else run.channel.poll(now):
+                self._send(run.submitter, message)
+            throttle = is_detached, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
+            if throttle != run.throttle:
+                run.throttle = throttle
+                self._emit(ThrottleRun(run.number, *throttle))
+        return self.flush()

@@ -1,0 +1,165 @@
+"""What a submitter knows about its run on one peer: the batches and blobs there, and how many more batches fit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from zlb.core import limits
+from zlb.core.ids import NodeId
+from zlb.core.limits import MS
+from zlb.core.timers import NEVER
+from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
+from zlb.wire.call_messages import (
+    BatchEnded,
+    BlobOffered,
+    CallBatch,
+    Recall,
+    ReleaseBlobs,
+    RunSetup,
+    RunStatus,
+    SmallBlob,
+)
+
+LEAD_NS = 15 * MS
+"""Work is prefetched for 1.5 round trips and this much more, for scheduling delays at both ends."""
+PREFETCHED_RTTS_MAX = 50
+"""A call that takes more round trips than this gains under 2% from prefetching, and would risk an attempt."""
+NS_PER_BYTE = 2
+"""Data counts as work, which bounds the memory of prefetched batches."""
+SMALL_BLOB_BYTES = 64 * 1024
+IDS_PER_ITEM = 4096
+
+OfferBlob = Callable[[int, BlobData, bool], bytes]
+"""Returns the name under which peers can fetch a blob from each other; empty if it is to be sent directly.
+The flag says that it belongs to a function or the set-up, which all peers are likely to need."""
+
+
+@dataclass(eq=False, slots=True)
+class CallAttempt:
+    """A batch that may start once. It moves between peers only while it is known not to have started."""
+
+    batch: CallBatch
+    blobs: Collection[BlobData]
+    setup: RunSetup
+    setup_blobs: Collection[BlobData]
+    is_last: bool
+    needs: str = ""
+    """The feature, if any, that legacy peers lack."""
+    sent_at: int = 0
+    """0 if it was prefetched, and so says nothing about the round trip time."""
+    weight_ns: int = 0
+    is_recalled: bool = False
+    is_withdrawn: bool = False
+    """The program wants it back."""
+    failures: tuple[tuple[NodeId, BatchEnded], ...] = ()
+    """The peers that could not start it."""
+
+
+class PeerSession:
+    def __init__(self, node: NodeId, token: bytes, status: RunStatus, rtt_ns: int, offer: OfferBlob) -> None:
+        self._offer = offer
+        self.node, self.status, self.rtt_ns = node, status, rtt_ns
+        self.channel = CallChannel(token)
+        self.attempts: dict[int, CallAttempt] = {}
+        """In the order sent. Presumably the first `slots` are running."""
+        self.detached_at = NEVER
+        self.ended_at = 0
+        """When a batch last ended."""
+        self.slots = status.slots
+        """0 while the peer is detached or paused."""
+        self.unloadable: set[int] = set()
+        """Keys of functions that the peer has failed to load."""
+        self.results: dict[int, BatchEnded | None] = {}
+        """By blob: an end that waits for its results, or None for results that wait for their end."""
+        self._offsets: dict[int, int | None] = {}
+        """The blobs that the peer has or will get (None), and where suspended ones resume."""
+        self._setup: RunSetup | None = None
+        self._weight_ns = self._unpredictable = 0
+
+    @property
+    def prefetch_ns(self) -> int:
+        """The longest batch that may be prefetched now; 0 if there is enough work to cover a round trip."""
+        slots, count = self.slots - self._unpredictable, len(self.attempts) - self._unpredictable
+        if slots <= 0 or count >= limits.PREFETCHED_BATCHES_MAX or self.status.reason:
+            return 0
+        if self._weight_ns * (count - slots) > count * slots * (self.rtt_ns * 3 // 2 + LEAD_NS):
+            return 0
+        return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
+
+    def send(self, now: int, attempt: CallAttempt) -> None:
+        batch = attempt.batch
+        if attempt.setup is not self._setup:
+            self._setup = attempt.setup
+            self._send_blobs(now, attempt.setup_blobs, attempt.setup.blobs)
+            self.channel.put(attempt.setup, len(repr(attempt.setup)))
+        size = len(batch.tail) + self._send_blobs(now, attempt.blobs, batch.function)
+        self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs))
+        attempt.sent_at = now if len(self.attempts) < self.slots else 0
+        attempt.weight_ns = batch.cost_ns and batch.cost_ns + NS_PER_BYTE * size
+        attempt.is_recalled = False
+        self.attempts[batch.number] = attempt
+        self._weight_ns += attempt.weight_ns
+        self._unpredictable += not attempt.weight_ns
+
+    def remove(self, attempt: CallAttempt) -> None:
+        del self.attempts[attempt.batch.number]
+        self._weight_ns -= attempt.weight_ns
+        self._unpredictable -= not attempt.weight_ns
+
+    def recall(self, attempts: Collection[CallAttempt], running: bool) -> None:
+        for attempt in attempts:
+            attempt.is_recalled = True
+        self.channel.put(
+            Recall(tuple(attempt.batch.number for attempt in attempts), running), ID_BYTES * len(attempts)
+        )
+
+    def list_queued(self) -> list[CallAttempt]:
+        """Return the batches that presumably have not started."""
+        return list(self.attempts.values())[0 if self.status.reason else self.slots :]
+
+    def measure_rtt(self, sample_ns: int) -> None:
+        """Rise slowly, because samples include starting workers and sending data."""
+        self.rtt_ns = max(MS // 10, min(sample_ns, self.rtt_ns * 9 // 8))
+
+    def suspend_unneeded_blobs(self) -> None:
+        if self.channel.is_sending_blobs:
+            self._offsets.update(self.channel.suspend_blobs(self._find_needed_blobs()))
+            self._setup = None  # its blobs may be among them
+
+    def has_blob(self, blob: int) -> bool:
+        return blob in self._offsets
+
+    def resend_blob(self, now: int, blob: int) -> None:
+        """Send an offered blob directly: now, or when it is next needed."""
+        if blob in self._offsets:
+            self._offsets[blob], self._setup = 0, None
+            self._send_blobs(now, self._find_needed_blobs().values())
+
+    def _find_needed_blobs(self) -> dict[int, BlobData]:
+        return {
+            blob.id: blob
+            for attempt in self.attempts.values()
+            for blob in (*attempt.blobs, *attempt.setup_blobs)
+        }
+
+    def release(self, blobs: Collection[int]) -> None:
+        held = tuple(blob for blob in blobs if self._offsets.pop(blob, 0) != 0)
+        for start in range(0, len(held), IDS_PER_ITEM):
+            item = ReleaseBlobs(held[start : start + IDS_PER_ITEM])
+            self.channel.put(item, ID_BYTES * len(item.blobs))
+
+    def _send_blobs(self, now: int, blobs: Collection[BlobData], common: tuple[int, ...] = ()) -> int:
+        size = 0
+        for blob in blobs:
+            if (offset := self._offsets.get(blob.id, 0)) is None:
+                continue
+            size += blob.size
+            if blob.size < SMALL_BLOB_BYTES:
+                self.channel.put(SmallBlob(blob.id, blob.to_bytes()), blob.size)
+            elif blob.id not in self._offsets and (name := self._offer(now, blob, blob.id in common)):
+                self.channel.put(BlobOffered(blob.id, name))
+            else:
+                self.channel.put_blob(blob, offset)
+            self._offsets[blob.id] = None
+        return size

@@ -1,0 +1,235 @@
+"""Messages about Python calls on peers with the capability `calls`.
+
+Functions, arguments and results stay pickled here: only worker processes and the submitter unpickle.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from zlb.core import limits
+from zlb.core.message import Count, Message
+from zlb.wire.function_messages import DataName, PublicKey
+
+TOKEN_BYTES = 16
+Token = Annotated[bytes, Meta(min_length=TOKEN_BYTES, max_length=TOKEN_BYTES)]
+BlobIds = tuple[Count, ...]
+Sequences = Annotated[tuple[Count, ...], Meta(max_length=limits.CALL_FRAMES_MAX)]
+
+
+class CallItem(Struct, array_like=True, frozen=True, gc=False):
+    """Base of what a `CallFrame` carries. Each is an array that begins with its tag."""
+
+
+class RunSetup(CallItem, frozen=True, tag=1):
+    """How to prepare the workers for the batches that follow."""
+
+    generation: Count = 0
+    """Workers are replaced when it changes, for example after a module was reloaded."""
+    settings: Count = 0
+    """The blob with the working directory and other process state, which only workers read."""
+    modules: BlobIds = ()
+    """ZIP files."""
+    initializer: BlobIds = ()
+    max_tasks_per_child: Count = 0
+    depth: Count = 0
+    """How deeply the submitter itself is nested in calls."""
+
+    @property
+    def blobs(self) -> BlobIds:
+        return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer
+
+
+class CallBatch(CallItem, frozen=True, tag=2):
+    """Call a function with rows of arguments, once all blobs have arrived."""
+
+    number: Count
+    function_key: int
+    function: Annotated[BlobIds, Meta(min_length=1)]
+    """The pickle, then its buffers."""
+    head: BlobIds
+    tail: bytes
+    """The pickled arguments are the blobs of `head`, followed by this."""
+    buffers: BlobIds = ()
+    memory: Count = 0
+    timeout_ns: Count = 0
+    cost_ns: Count = 0
+
+
+class Recall(CallItem, frozen=True, tag=3):
+    """Return these batches if they have not started. With `running`, interrupt the others."""
+
+    numbers: tuple[Count, ...]
+    running: bool
+
+
+class SmallBlob(CallItem, frozen=True, tag=4):
+    blob: Count
+    data: bytes
+
+
+class ReleaseBlobs(CallItem, frozen=True, tag=5):
+    blobs: BlobIds
+
+
+class RunStatus(CallItem, frozen=True, tag=6):
+    """How many batches the peer runs at once, and why it starts none at present."""
+
+    slots: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)]
+    reason: str
+
+
+class CallOutput(CallItem, frozen=True, tag=7):
+    """What a worker has printed. `number` is 0 between batches."""
+
+    number: Count
+    stream: Annotated[int, Meta(ge=1, le=2)]
+    data: bytes
+
+
+class Finished(CallItem, frozen=True, tag=8):
+    """The worker has answered. `results` are a pickle, or the id of a blob."""
+
+    results: bytes | Count
+    busy_ns: Count
+    interrupted: bool = False
+    load_failed: bool = False
+    """No call has started, because the function, its arguments or the initializer failed to load."""
+    import_failed: bool = False
+    """A call raised `ImportError`."""
+
+
+class Died(CallItem, frozen=True, tag=9):
+    """The batch may have started, and has no result."""
+
+    how: str
+    peak_bytes: Count = 0
+    memory_bytes: Count = 0
+    """The machine's memory; 0 if the process did not die by itself."""
+
+
+class NotRun(CallItem, frozen=True, tag=10):
+    """The batch cannot be started."""
+
+    why: str
+
+
+class Recalled(CallItem, frozen=True, tag=11):
+    """The batch has not started, and will not start here."""
+
+
+BatchOutcome = Finished | Died | NotRun | Recalled
+
+
+class BatchEnded(CallItem, frozen=True, tag=12):
+    """Sent once for each batch, after its output. `expired`: it has exceeded its timeout."""
+
+    number: Count
+    outcome: BatchOutcome
+    expired: bool = False
+
+
+class BlobOffered(CallItem, frozen=True, tag=13):
+    """Fetch this blob with DATA_ASK, which lets peers get most of it from each other."""
+
+    blob: Count
+    name: DataName
+
+
+class BlobWanted(CallItem, frozen=True, tag=14):
+    """An offered blob could not be fetched: send it."""
+
+    blob: Count
+
+
+FrameItem = (
+    BlobOffered
+    | BlobWanted
+    | RunSetup
+    | CallBatch
+    | Recall
+    | SmallBlob
+    | ReleaseBlobs
+    | RunStatus
+    | CallOutput
+    | BatchEnded
+)
+
+
+class RunOpen(Message, frozen=True):
+    """Asks a peer to run the calls of one program. `secret` is random, and never sent back."""
+
+    secret: Token
+    key: PublicKey
+    python: Annotated[str, Meta(max_length=16)]
+    signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
+
+
+class RunOpened(Message, frozen=True):
+    """Accepts a run, unless there is a `refusal`. `request` is `derive_token(secret)`."""
+
+    request: Token
+    nonce: Token
+    status: RunStatus
+    refusal: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)] = ""
+
+
+class RunClosed(Message, frozen=True):
+    """The peer does not know this run: it has restarted, or the grace period is over."""
+
+    token: Token
+
+
+class CallFrame(Message, frozen=True):
+    """Items in order. `received` acknowledges frames. Without items it is a probe, and `sequence` is the next one."""
+
+    token: Token
+    sequence: Count
+    received: Count
+    items: list[FrameItem]
+
+
+class BlobPiece(Message, frozen=True):
+    """Part of a blob of `size` bytes. With blob 0 it is a probe, and `sequence` is the next one."""
+
+    token: Token
+    sequence: Count
+    blob: Count
+    size: Count
+    offset: Count
+    data: memoryview
+
+    @property
+    def is_last(self) -> bool:
+        return self.offset + len(self.data) >= self.size
+
+
+class RunAck(Message, frozen=True):
+    """Counts the frames and pieces received in order. In answer to a probe, it lists those that were lost."""
+
+    token: Token
+    frames: Count
+    pieces: Count
+    lost_frames: Sequences = ()
+    lost_pieces: Sequences = ()
+
+
+ChannelMessage = CallFrame | BlobPiece | RunAck
+CALL_MESSAGES = (CallFrame, BlobPiece, RunAck, RunOpen, RunOpened, RunClosed)
+
+
+def describe_opening(secret: bytes, submitter: str, peer: str) -> bytes:
+    """Return what is signed in `RunOpen`. The signature is valid between these two nodes only."""
+    return b"zlb RunOpen\0" + msgspec.msgpack.encode((secret, submitter, peer))
+
+
+def derive_token(data: bytes) -> bytes:
+    """The submitter's token is derived from secret and nonce, and the peer's token from the submitter's.
+
+    So nothing that a peer sends lets its reader submit calls, and frames never apply to a reopened run.
+    """
+    return hashlib.sha256(data).digest()[:TOKEN_BYTES]
