@@ -19,6 +19,7 @@ SECTIONS = {
     },
     "Machines": {
         "peer": ("peer", "Run a worker on this machine."),
+        "service": ("service", "Start a peer at login."),
         "top": ("top", "Watch the load of all peers."),
         "grid": ("grid", "Connect machines: create, invite, join, revoke."),
         "doctor": ("doctor", "Diagnose keys, membership and connectivity."),

@@ -140,6 +140,11 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
+    serve(make_options(ctx, given), given["state_dir"], given)
+
+
+def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
+    """Validate the options, and join the grid if they include an invitation."""
     from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import find_grid, join_grid
     from zlb.peer.run_peer import PeerOptions
@@ -172,7 +177,7 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
         policy = load_policy(given["policy"]) if given["policy"] else None
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    options = PeerOptions(
+    return PeerOptions(
         policy=policy,
         listen=listen,
         advertise=given["advertise"],
@@ -193,7 +198,6 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
         beacon=given["beacon"],
         insecure=given["insecure"],
     )
-    serve(options, state_dir, given)
 
 
 def find_free_port(usual: Endpoint) -> Endpoint:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from typing import Any
+
+import click
 
 from zlb.drivers.system.shell import join_command, quote
 
@@ -12,6 +15,16 @@ from zlb.drivers.system.shell import join_command, quote
 def suggest(*arguments: object) -> str:
     """Return the command line `zlb ARGUMENTS` as this person can type it: `bin/zlb wait j-7Q2MXK` in a clone."""
     return " ".join((_program(), *(quote(str(argument)) for argument in arguments)))
+
+
+def spell_option(option: click.Option, value: Any) -> list[str]:
+    """Return the arguments that give `option` this value; none for None."""
+    flag = option.opts[-1]
+    if value is None:
+        return []
+    if option.is_flag:
+        return [flag] if value else option.secondary_opts
+    return [word for item in (value if option.multiple else [value]) for word in (flag, str(item))]
 
 
 def _program() -> str:

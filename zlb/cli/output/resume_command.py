@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import itertools
 from pathlib import Path
-from typing import Any
 
 import click
 from click.core import ParameterSource
 
 from zlb.cli.options.command import RAW_VALUES
-from zlb.cli.options.invocation import suggest
+from zlb.cli.options.invocation import spell_option, suggest
 from zlb.core.limits import RESUME_RANGES_MAX
 from zlb.core.work import StopRule
 from zlb.drivers.system.shell import is_portable, with_variables
@@ -70,12 +69,12 @@ def _rebuild_command(ctx: click.Context, changes: dict[str, object]) -> str:
             text = "" if name in changes else param.resolve_envvar_value(ctx) or ""
             variables[str(param.envvar or f"ZLB_{name.upper()}")] = text
         if name in changes:
-            arguments += _spell(param, changes[name])
+            arguments += spell_option(param, changes[name])
         elif source is ParameterSource.COMMANDLINE:
             raw = ctx.meta[RAW_VALUES][name]
             if name in ("prefix", "suffix") and not _can_be_repeated(raw):
                 raw = f"hex:{ctx.params[name].hex()}"
-            arguments += _spell(param, raw)
+            arguments += spell_option(param, raw)
     return with_variables(variables, suggest("submit", *arguments))
 
 
@@ -83,12 +82,3 @@ def _can_be_repeated(text: str) -> bool:
     """Return False for text that shells would change, and for `@FILE` of a stream that has been consumed."""
     is_stream = text.startswith("@/dev/") or (text.startswith("@") and not Path(text[1:]).is_file())
     return is_portable(text) and not is_stream
-
-
-def _spell(option: click.Option, value: Any) -> list[str]:
-    flag = option.opts[-1]
-    if value is None:
-        return []
-    if option.is_flag:
-        return [flag] if value else option.secondary_opts
-    return [word for item in (value if option.multiple else [value]) for word in (flag, str(item))]

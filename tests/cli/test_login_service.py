@@ -1,0 +1,113 @@
+"""`zlb service` in a scratch home, with stand-ins for the three service managers."""
+
+import json
+import os
+import plistlib
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from zlb.cli.commands import service
+from zlb.drivers.system.services.base import LoginService
+from zlb.drivers.system.services.launchd import LaunchAgent
+from zlb.drivers.system.services.scheduled_task import ScheduledTask
+from zlb.drivers.system.services.systemd import SystemdUnit
+
+MANAGER = """#!/bin/sh
+[ -e ~/broken ] && echo "no session" >&2 && exit 1
+[ "$1" = --user ] && shift
+case $1 in
+bootstrap) mkdir ~/loaded ;;
+restart | /Create) mkdir -p ~/loaded ;;
+disable | bootout | /Delete) rmdir ~/loaded ;;
+is-active | print | /Query) [ -e ~/loaded ] && echo "state = running" ;;
+esac
+"""
+KINDS = {
+    "systemctl": SystemdUnit,
+    "launchctl": lambda: LaunchAgent(501),
+    "schtasks": lambda: ScheduledTask("S-1"),
+}
+AWKWARD = 'a <b> & "c" 100% $HOME'
+
+
+@pytest.fixture(params=KINDS)
+def login(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LoginService:
+    (tmp_path / request.param).write_text(MANAGER)
+    (tmp_path / request.param).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(service, "find_login_service", KINDS[request.param])
+    return KINDS[request.param]()
+
+
+def read_arguments(login: LoginService) -> list[str]:
+    if isinstance(login, LaunchAgent):
+        return plistlib.loads(login.path.read_bytes())["ProgramArguments"][5:]
+    if isinstance(login, ScheduledTask):
+        return shlex.split(ElementTree.parse(login.path).findtext(".//{*}Arguments"))[4:]
+    line = login.path.read_text().partition("ExecStart=")[2].partition("\n")[0]
+    return shlex.split((line % ()).replace("$$", "$"))[5:]
+
+
+def test_install_change_and_remove(login, call, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert call("service", "status").exit_code == 1
+    output = call("service", "install", "--slots", "3").output
+    assert str(login.path) in output and "zlb service remove" in output
+
+    monkeypatch.setenv("ZLB_TRACKERS", "127.0.0.1:1,127.0.0.1:2")
+    assert call("service", "install", "--idle-only", "--state-dir", AWKWARD).exit_code == 0
+    trackers = "--tracker", "127.0.0.1:1", "--tracker", "127.0.0.1:2"
+    assert read_arguments(login) == [*trackers, "--idle-only", "--state-dir", str(tmp_path / AWKWARD)]
+    status = json.loads(call("service", "status", "--json").output)
+    assert status["installed"] and status["running"] != isinstance(
+        login, ScheduledTask
+    )  # which asks the peer
+
+    assert call("service", "remove").exit_code == 0
+    assert not login.path.exists() and not (tmp_path / "loaded").exists()
+    assert call("service", "remove").output == "not installed\n"
+
+
+def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> None:
+    for mistake in (("--policy", "none"), ("--join", "zlb1:a"), ("--state-dir", "a\nExecStart=b")):
+        assert call("service", "install", *mistake).exit_code == 2
+    (tmp_path / "broken").touch()
+    assert "failed: no session" in call("service", "install").output
+    assert not login.path.exists()
+
+    (tmp_path / "broken").unlink()
+    call("service", "install", "--slots", "3")
+    (tmp_path / "broken").touch()
+    assert call("service", "install", "--slots", "4").exit_code != 0
+    assert read_arguments(login)[:2] == ["--slots", "3"]
+
+
+def test_the_invitation_is_used_and_not_stored(login, call, monkeypatch: pytest.MonkeyPatch) -> None:
+    used = []
+    monkeypatch.setattr("zlb.membership.grid_membership.join_grid", lambda text, *_: used.append(text))
+    output = call("service", "install", "--join", "zlb1:secret").output
+    assert used == ["zlb1:secret"] and "secret" not in output + login.path.read_text(login.encoding)
+
+
+def test_a_definition_written_by_hand_is_kept(login, call) -> None:
+    login.path.parent.mkdir(parents=True, exist_ok=True)
+    login.path.write_text("mine")
+    assert [call("service", action).exit_code for action in ("install", "remove")] == [2, 2]
+    assert login.path.read_text() == "mine"
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
+@pytest.mark.parametrize("login", ["systemctl"], indirect=True)
+def test_systemd_accepts_the_unit(login, call) -> None:
+    call("service", "install", "--state-dir", AWKWARD)
+    done = subprocess.run(
+        ["systemd-analyze", "verify", login.path], capture_output=True, text=True, check=True
+    )
+    assert "zlb-peer" not in done.stderr

@@ -1,0 +1,22 @@
+"""Starts a peer at login through the user's own service manager, without administrator rights."""
+
+import os
+import sys
+
+from zlb.drivers.system.services.base import LoginService
+
+
+def find_login_service() -> LoginService:
+    """Return this system's kind of service, whether or not it is installed."""
+    if sys.platform == "win32":
+        from zlb.drivers.system.services.scheduled_task import ScheduledTask
+        from zlb.drivers.system.windows_acl import current_user
+
+        return ScheduledTask(current_user())
+    if sys.platform == "darwin":
+        from zlb.drivers.system.services.launchd import LaunchAgent
+
+        return LaunchAgent(os.getuid())
+    from zlb.drivers.system.services.systemd import SystemdUnit
+
+    return SystemdUnit()

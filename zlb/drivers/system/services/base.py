@@ -1,0 +1,89 @@
+"""What all service managers share: a definition file, and commands that register it."""
+
+from __future__ import annotations
+
+import subprocess
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.shell import join_command
+
+MARKER = "Written by zlb service install, format 1."
+DESCRIPTION = "zlb peer: lends this machine's cores to a compute grid"
+
+
+class LoginService(ABC):
+    """Methods raise `ZlbError` if the service manager refuses, and `OSError` if the file cannot be used."""
+
+    kind: str
+    path: Path
+    """The definition file."""
+    log: str
+    """A file, or the command that shows the peer's output."""
+    encoding = "utf-8"
+
+    def install(self, arguments: Sequence[str]) -> None:
+        """Start `zlb peer ARGUMENTS` now and at each login. After a failure the former definition is restored."""
+        former = self._read_own()
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(self.path, self._define(arguments).encode(self.encoding), 0o644)
+        try:
+            self._start()
+        except ZlbError:
+            with suppress(ZlbError):  # the first error is the one to report
+                if former is not None:
+                    replace_file(self.path, former, 0o644)
+                    self._start()
+                else:
+                    self._stop()
+            if former is None:
+                self.path.unlink()
+            raise
+
+    def remove(self) -> bool:
+        """Stop the peer and delete the definition. Return False if there was none."""
+        if self._read_own() is None:
+            return False
+        self._stop()
+        self.path.unlink()
+        return True
+
+    @abstractmethod
+    def is_running(self) -> bool: ...
+
+    @abstractmethod
+    def _define(self, arguments: Sequence[str]) -> str:
+        """Return the definition, which contains `MARKER`."""
+
+    @abstractmethod
+    def _start(self) -> None:
+        """Register the definition, and start or restart the peer."""
+
+    @abstractmethod
+    def _stop(self) -> None:
+        """Stop the peer and unregister it."""
+
+    def _read_own(self) -> bytes | None:
+        if not self.path.exists():
+            return None
+        content = self.path.read_bytes()
+        if MARKER not in content.decode(self.encoding, "replace"):
+            why = f"{self.path} was not written by this version of zlb service; remove it yourself first"
+            raise ZlbError(why, ExitCode.USAGE)
+        return content
+
+
+def run_manager(*command: str, check: bool = True) -> str | None:
+    """Return a command's output. If it fails, raise `ZlbError` (FAILED), or return None without `check`."""
+    try:
+        done = subprocess.run(command, input="", capture_output=True, errors="replace", check=False)
+    except OSError as error:
+        raise ZlbError(f"cannot run {command[0]}: {error.strerror}", ExitCode.FAILED) from None
+    if done.returncode and check:
+        why = " ".join((done.stderr or done.stdout).split()) or f"exit code {done.returncode}"
+        raise ZlbError(f"{join_command(*command)} failed: {why}", ExitCode.FAILED)
+    return None if done.returncode else done.stdout

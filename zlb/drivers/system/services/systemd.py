@@ -1,0 +1,61 @@
+"""A systemd user unit, on Linux."""
+
+import os
+import sys
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+from zlb.core.errors import ExitCode
+from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, run_manager
+
+NAME = "zlb-peer.service"
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
+_systemctl = partial(run_manager, "systemctl", "--user")
+
+
+class SystemdUnit(LoginService):
+    kind = "systemd user unit"
+    log = f"journalctl --user -u {NAME}"
+
+    def __init__(self) -> None:
+        self.path = Path(
+            os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", NAME
+        )
+
+    def is_running(self) -> bool:
+        return _systemctl("is-active", NAME, check=False) is not None
+
+    def _define(self, arguments: Sequence[str]) -> str:
+        # Variables are expanded in arguments, but not in the program's path.
+        words = sys.executable, "-P", "-m", "zlb", "peer", *(word.replace("$", "$$") for word in arguments)
+        command = " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
+        return f"""\
+# {MARKER}
+[Unit]
+Description={DESCRIPTION}
+
+[Service]
+Type=exec
+ExecStart={command}
+Restart=on-failure
+RestartSec=10
+RestartPreventExitStatus={ExitCode.USAGE:d}
+TimeoutStopSec=10
+# Nice values count only within a unit.
+CPUWeight=10
+# A function that runs out of memory must not take the peer with it.
+OOMPolicy=continue
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=default.target
+"""
+
+    def _start(self) -> None:
+        _systemctl("daemon-reload")
+        _systemctl("enable", NAME)
+        _systemctl("restart", NAME)
+
+    def _stop(self) -> None:
+        _systemctl("disable", "--now", NAME)
