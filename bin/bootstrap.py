@@ -1,13 +1,13 @@
-"""Make or refresh .venv: run by bootstrap.sh, with the name of an extra or none, when the stamps do not match.
+"""Make or refresh .venv, optionally with an extra. bootstrap.sh and zlb.cmd run this if the stamps do not match.
 
 Uses the standard library only. Safe when several start at once and when killed anywhere:
 
-* a lock is held, by pip too, so that a pip outliving a killed bootstrap still keeps the next one waiting;
+* a lock is held, on POSIX by pip too, so that a pip outliving a killed bootstrap still keeps the next one waiting;
 * `zlb-building` is there while .venv may be half done, and a .venv found with it is thrown away;
 * the stamps that bootstrap.sh compares are taken away first and written last.
 """
 
-import fcntl
+import errno
 import importlib.util
 import os
 import shutil
@@ -21,7 +21,8 @@ from typing import IO
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 OLD = ROOT / ".venv.old"
-PYTHON = VENV / "bin" / "python"
+WINDOWS = sys.platform == "win32"
+PYTHON = VENV / ("Scripts/python.exe" if WINDOWS else "bin/python")
 DOT_EVERY_S = 2
 BUILDING = VENV / "zlb-building"
 PLACE = VENV / "zlb-place"
@@ -29,20 +30,38 @@ PLACE = VENV / "zlb-place"
 
 def main() -> None:
     extra = sys.argv[1] if len(sys.argv) > 1 else ""
-    with open(ROOT / ".venv.lock", "w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+    if extra == "--check":  # for zlb.cmd
+        sys.exit(not is_stamped(""))
+    with open(ROOT / ".venv.lock", "a") as lock:
+        if not acquire(lock, wait=False):
             say("another call is making .venv, waiting for it")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        if not is_fresh(extra):
+            while not acquire(lock, wait=True):  # Windows gives up after ten seconds
+                pass
+        if not (is_stamped(extra) and is_whole()):  # the call that we waited for may have done it all
             build(extra, lock)
 
 
-def is_fresh(extra: str) -> bool:
-    """What bootstrap.sh asks, asked again: the call that was waited for may have done it all."""
+def acquire(lock: IO[str], wait: bool) -> bool:
     try:
-        return stamp(extra).read_bytes() == (ROOT / "setup.cfg").read_bytes() and is_whole()
+        if WINDOWS:
+            import msvcrt
+
+            msvcrt.locking(lock.fileno(), msvcrt.LK_LOCK if wait else msvcrt.LK_NBLCK, 1)
+        else:
+            import fcntl
+
+            fcntl.flock(lock, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+    except OSError as error:
+        if error.errno not in (errno.EAGAIN, errno.EACCES, errno.EDEADLK):
+            raise
+        return False
+    return True
+
+
+def is_stamped(extra: str) -> bool:
+    """The same test as in bootstrap.sh."""
+    try:
+        return stamp(extra).read_bytes() == (ROOT / "setup.cfg").read_bytes() and PLACE.read_bytes() == here()
     except FileNotFoundError:
         return False
 
@@ -67,7 +86,7 @@ def build(extra: str, lock: IO[str]) -> None:
     say(f"installing zlb and {what}: a minute or two")
     target = f"{ROOT}[{extra}]" if extra else f"{ROOT}"
     pip = [PYTHON, "-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input"]
-    installed = run([*pip, "install", "--editable", target], lock)
+    installed = run([*pip, "install", "--prefer-binary", "--editable", target], lock)
     BUILDING.unlink()  # pip came to an end, good or bad, so what is there is whole
     if not installed:
         sys.exit("zlb: pip failed, see above; the next call tries again")
@@ -102,7 +121,7 @@ def run(command: list[str | Path], lock: IO[str]) -> bool:
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
-            pass_fds=[lock.fileno()],
+            pass_fds=[] if WINDOWS else [lock.fileno()],
         )
         with started:
             wait(started)

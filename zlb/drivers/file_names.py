@@ -5,8 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import re
+import sys
 import unicodedata
 from hashlib import blake2b
+from pathlib import PurePath
 
 _WINDOWS_UNSAFE = re.compile(
     r'[\x00-\x1f<>:"\\|?*]'  # includes drive letters and alternate data streams
@@ -33,6 +35,17 @@ def check_name(name: bytes, siblings: set[str] | None = None, *, windows: bool =
         if folded in siblings:
             raise OSError(errno.EEXIST, "collides with another name: the target is case-insensitive", name)
         siblings.add(folded)
+
+
+def decode_name(name: bytes) -> str:
+    """Like `os.fsdecode`, but also accepts invalid UTF-8 on Windows."""
+    return name.decode(sys.getfilesystemencoding(), "surrogateescape")
+
+
+def encode_name(name: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> bytes:
+    """The inverse of `decode_name`. The parts of a `Path` are joined by slashes on every system."""
+    text = name.as_posix() if isinstance(name, PurePath) else os.fspath(name)
+    return text if isinstance(text, bytes) else text.encode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 def partial_name(key: str | None = None) -> bytes:

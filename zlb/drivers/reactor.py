@@ -17,6 +17,7 @@ from zlb.core.node import Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.signals import limit_poll
 from zlb.drivers.system.sockets import POLLIN, Poller
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ class Reactor:
         """Effects from the first `Persist` on that is not durable yet."""
         self._stopped = False
         self._stop_by = NEVER
+        self._poll_ms_max = POLL_MS_MAX
         if workers is not None:
             workers.wake = self._wakeup.ring
             self.bus.yields = True
@@ -119,6 +121,7 @@ class Reactor:
         """Drive the node until it ends; then close the bus and the workers."""
         poller, wakeup_fd = self.bus.poller, self._wakeup.receiver.fileno()
         poller.register(wakeup_fd, POLLIN)
+        self._poll_ms_max = limit_poll(POLL_MS_MAX)
         try:
             self._perform(self.node.on_start(time.monotonic_ns()))
             self._make_durable()
@@ -149,7 +152,7 @@ class Reactor:
         if self._steps:
             return 0
         wait_ns = min(deadline, self._stop_by) - time.monotonic_ns()
-        return max(0, min(-(-wait_ns // MS), POLL_MS_MAX))
+        return max(0, min(-(-wait_ns // MS), self._poll_ms_max))
 
     def _take_steps(self) -> None:
         while self._steps:

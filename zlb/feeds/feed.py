@@ -37,6 +37,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.runtime import OnEvent, run_reactor
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.feed_log import FeedLog
 from zlb.feeds.feed_records import FeedRecord, claim_slot, find_servers
 from zlb.membership.grid_membership import open_bus
@@ -314,7 +315,7 @@ class FeedFollower(_FeedProcess):
         self.start()
         for update in self._read_news(news):
             if update is None:
-                news.wait()
+                wait_interruptibly(news.wait)
             else:
                 yield update
 

@@ -15,6 +15,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_SERVERS_MAX
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import distinct_name
 from zlb.drivers.system.locks import claim_file, rewrite_claimed
 
 
@@ -29,7 +30,7 @@ class FeedRecord:
         name = quote(feed, safe="") + ("" if slot is None else f"%{slot:x}")
         state_dir = state_dir or default_state_dir()
         check_directory(state_dir, STATE_FORMAT)
-        self.path = state_dir / "feeds" / name
+        self.path = state_dir / "feeds" / distinct_name(name)
         self._held: IO[str] | None = None
 
     def read(self) -> tuple[NodeId, Endpoint, int] | None:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
-
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
+from zlb.drivers.file_names import decode_name, encode_name
 
 SCHEME = "zlb://"
 DEFAULT_PORT = 7201
@@ -23,10 +22,10 @@ def parse_address(address: str) -> tuple[Endpoint, bytes]:
         endpoints.parse(endpoint)
     except ValueError as error:
         raise ZlbError(f"{address!r} is not zlb://HOST/path: {error}", ExitCode.USAGE) from None
-    return Endpoint(endpoint), os.fsencode(path)
+    return Endpoint(endpoint), encode_name(path)
 
 
 def show_address(endpoint: str, path: bytes = b"") -> str:
     """Return the address of a path at an endpoint."""
     host = endpoint.removeprefix("tcp://").removesuffix(f":{DEFAULT_PORT}")
-    return f"{SCHEME}{host}/{os.fsdecode(path)}"
+    return f"{SCHEME}{host}/{decode_name(path)}"

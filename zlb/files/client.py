@@ -20,7 +20,7 @@ from zlb.core.limits import (
     LISTING_ENTRIES_MAX,
     SECOND,
 )
-from zlb.drivers.file_names import check_name
+from zlb.drivers.file_names import check_name, encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
@@ -352,7 +352,7 @@ def _attributes(result: FileResult | None) -> Attributes:
 
 
 def _encode(path: Path) -> bytes:
-    encoded = os.fsencode(path).strip(b"/")
+    encoded = encode_name(path).strip(b"/")
     if len(encoded) > FILE_PATH_BYTES_MAX:
         raise os_error(errno.ENAMETOOLONG, path)
     return encoded

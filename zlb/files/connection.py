@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import secrets
 import time
 from collections import deque
@@ -19,6 +18,8 @@ from zlb.core.events import FileAnswered
 from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
+from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
 from zlb.membership.grid_membership import open_bus
 from zlb.protocols.files.calls import FileCalls, limit_in_flight
@@ -155,7 +156,7 @@ class FileConnection:
         if answer.error:
             number = getattr(errno, answer.error, errno.EIO)
             kind = MaybeDone if number == errno.EAGAIN and answer.is_retry else OSError
-            raise kind(number, os.strerror(number), name)
+            raise kind(number, os_error(number).strerror, name)
         if answer.files:
             for handle in _find_handles(answer.result):
                 self._servers[handle.server] = answer.files
@@ -164,7 +165,7 @@ class FileConnection:
     def _poll(self, now: int) -> None:
         deadline = min((calls.deadline() for calls in self._calls.values()), default=now)
         wait_ms = max(0, min(deadline - now, SECOND)) // MS
-        for socket, _ in self._bus.poller.poll(wait_ms):
+        for socket, _ in self._bus.poller.poll(limit_poll(wait_ms)):
             for src, message in self._bus.receive(socket):
                 calls = self._calls.get(Endpoint(src))
                 if isinstance(message, FileReply) and calls is not None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import posixpath
 from abc import ABC, abstractmethod
 from collections import deque
@@ -21,9 +20,10 @@ from pathlib import Path
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.files import FileKind, SmallFile
 from zlb.core.limits import COPY_TARGETS_MAX, FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
-from zlb.drivers.file_names import check_name, is_partial, partial_name
+from zlb.drivers.file_names import check_name, decode_name, encode_name, is_partial, partial_name
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS
 from zlb.files.client import FileClient
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
 from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
@@ -52,9 +52,9 @@ def get(
     if (name := posixpath.basename(path)) and target.is_dir():
         check_name(name)
     if client.stat(path).kind is FileKind.DIRECTORY:
-        _Download(client, path, os.fsencode(target.resolve()), on_progress, on_skip).run(name, into)
+        _Download(client, path, encode_name(target.resolve()), on_progress, on_skip).run(name, into)
     else:
-        download(client, path, target / os.fsdecode(name) if target.is_dir() else target, on_progress)
+        download(client, path, target / decode_name(name) if target.is_dir() else target, on_progress)
 
 
 def put(
@@ -66,10 +66,10 @@ def put(
     into: bool = False,
 ) -> None:
     """Copy a local file or directory to a server, like `get`. A trailing slash implies `into`."""
-    name, into = os.fsencode(source.resolve().name), into or path.endswith(b"/")
+    name, into = encode_name(source.resolve().name), into or path.endswith(b"/")
     path = path.rstrip(b"/")
     if source.is_dir():
-        _Upload(client, os.fsencode(source.resolve()), path, on_progress, on_skip).run(name, into)
+        _Upload(client, encode_name(source.resolve()), path, on_progress, on_skip).run(name, into)
     else:
         into = into or RemoteTree(client).identify(path) is not None
         upload(client, source, path + b"/" + name if into else path, on_progress)
@@ -161,7 +161,7 @@ class _TreeCopy(ABC):
         with self._writer.probe(destination + name):
             if self._reader.exists(source + name):
                 raise ZlbError(
-                    f"cannot copy the directory {os.fsdecode(self._source or b'/')!r} into itself",
+                    f"cannot copy the directory {decode_name(self._source or b'/')!r} into itself",
                     ExitCode.USAGE,
                 )
 
@@ -220,7 +220,8 @@ class _TreeCopy(ABC):
                 yield relative, entry, old
 
     def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
-        return (old.kind, old.size, old.modified_ns) == (entry.kind, entry.size, entry.modified_ns)
+        is_same_time = abs(old.modified_ns - entry.modified_ns) < FILE_TIME_STEP_NS
+        return is_same_time and (old.kind, old.size) == (entry.kind, entry.size)
 
     def _make_batches(self) -> list[Batch]:
         batches: list[Batch] = []
@@ -268,7 +269,7 @@ class _Download(_TreeCopy):
         return self._remote, LocalTree()
 
     def _local_path(self, relative: bytes) -> Path:
-        return Path(os.fsdecode(self._target + relative))
+        return Path(decode_name(self._target + relative))
 
     def _copy_file(self, relative: bytes) -> None:
         try:
@@ -284,7 +285,7 @@ class _Upload(_TreeCopy):
         return LocalTree(), self._remote
 
     def _local_path(self, relative: bytes) -> Path:
-        return Path(os.fsdecode(self._source + relative))
+        return Path(decode_name(self._source + relative))
 
     def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         if self._remote.has_batches or (old.kind, old.size) != (entry.kind, entry.size):

@@ -19,6 +19,7 @@ from fsspec.spec import AbstractBufferedFile
 
 from zlb.core.files import Attributes, FileKind
 from zlb.core.limits import FILE_PIECE_BYTES
+from zlb.drivers.file_names import decode_name, encode_name
 from zlb.files.address import SCHEME, show_address
 from zlb.files.client import FileClient, ReadAhead
 from zlb.files.connection import PATIENCE_NS
@@ -74,7 +75,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def unstrip_protocol(self, name: str) -> str:
         """Return the address of a path."""
-        return show_address(self.client.endpoint, os.fsencode(self._strip_protocol(name)).lstrip(b"/"))
+        return show_address(self.client.endpoint, encode_name(self._strip_protocol(name)).lstrip(b"/"))
 
     def info(self, path: str, **options: Any) -> dict[str, Any]:
         """Return the attributes of a path."""
@@ -87,7 +88,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         start = path.rstrip("/") + "/"
         try:
             entries = [
-                _describe(start + os.fsdecode(one.name), one.attributes) for one in self.client.list(path)
+                _describe(start + decode_name(one.name), one.attributes) for one in self.client.list(path)
             ]
         except NotADirectoryError:
             entries = [self.info(path)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
@@ -16,6 +15,7 @@ from zlb.drivers.file_names import partial_name
 from zlb.drivers.system.birth_times import birth_time_ns
 from zlb.drivers.system.raw_files import (
     O_NOFOLLOW,
+    file_type,
 )
 from zlb.files.client import FileClient
 from zlb.files.file_batches import read_small_file, write_partial
@@ -67,10 +67,9 @@ class LocalTree:
                     for item in listing:
                         with suppress(FileNotFoundError):  # removed since
                             found = item.stat(follow_symlinks=item.is_symlink() and os.path.isfile(item))
-                            kind = KINDS.get(stat.S_IFMT(found.st_mode), FileKind.OTHER)
-                            entries[item.name] = TreeEntry(
-                                kind, found.st_size, found.st_mtime_ns, found.st_ino
-                            )
+                            kind = KINDS.get(file_type(found), FileKind.OTHER)
+                            inode = found.st_ino or item.inode()  # listings on Windows lack it
+                            entries[item.name] = TreeEntry(kind, found.st_size, found.st_mtime_ns, inode)
             except OSError as error:
                 yield OSError(error.errno, error.strerror, os.fsdecode(path))
             else:

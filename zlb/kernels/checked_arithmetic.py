@@ -329,7 +329,7 @@ def _write_source(text: str, values: str) -> str | None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         if not path.exists():
-            with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as draft:
+            with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=folder, delete=False) as draft:
                 draft.write(text)
             Path(draft.name).replace(path)
     except OSError:

@@ -21,6 +21,7 @@ from functools import cache
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern
 from zlb.kernels.validation import PATTERNS_MAX, check_names, check_range, check_request, is_between
 
@@ -145,7 +146,7 @@ class Delay:
 
     def __init__(self, spins: bool, stop_flag: npt.NDArray[np.uint8]) -> None:
         self._spins, self._stop_flag = spins, stop_flag
-        self._clock = time.thread_time if spins else time.perf_counter
+        self._clock = cpu_clock if spins else time.perf_counter
         self._started = self._clock()
 
     def spent_s(self) -> float:
@@ -236,9 +237,9 @@ def measure_hash_rate() -> float:
     """Return how many rounds of `hash_rounds` a core does in a second. It is measured once."""
     best_s = math.inf
     for _ in range(3):
-        begun = time.thread_time()
+        begun = cpu_clock()
         hash_rounds(CALIBRATION_ROUNDS)
-        best_s = min(best_s, time.thread_time() - begun)
+        best_s = min(best_s, cpu_clock() - begun)
     return CALIBRATION_ROUNDS / max(best_s, 1e-6)
 
 

@@ -8,6 +8,7 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import CancelledError
+from functools import partial
 from html import escape
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -20,6 +21,7 @@ from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
 from zlb.core.work import Hit
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.signals import wait_interruptibly
 
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
 """Sees a job to its end, and calls back with its events; None if it was left before."""
@@ -99,7 +101,7 @@ class Job:
     def wait(self, timeout: float | None = None) -> bool:
         """Return whether the job has ended; wait for that up to `timeout` seconds."""
         with self._changed:
-            return self._changed.wait_for(lambda: not self.running(), timeout)
+            return wait_interruptibly(partial(self._changed.wait_for, lambda: not self.running()), timeout)
 
     def on_end(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the job has ended, in another thread; at once if it has."""
@@ -136,7 +138,8 @@ class Job:
         number = 0
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: len(self._hits) > number or not self.running())  # noqa: B023
+                wait = partial(self._changed.wait_for, lambda: len(self._hits) > number or not self.running())  # noqa: B023
+                wait_interruptibly(wait)
                 if number == len(self._hits):
                     break
                 hit = self._hits[number]

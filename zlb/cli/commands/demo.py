@@ -137,7 +137,7 @@ class DemoGrid:
             raise KeyboardInterrupt
         for name, process in self._processes.items():
             if name not in self.killed and process.poll() is not None:
-                said = Path(f"{name}.log").read_text().strip().rpartition("\n")[2]
+                said = Path(f"{name}.log").read_text("utf-8", "replace").strip().rpartition("\n")[2]
                 raise ZlbError(ENDED.format(name=name, said=said), ExitCode.FAILED)
         self.leader = self._trackers.state().leader
         names: dict[str, str] = {endpoint: name for name, endpoint in self._endpoints.items()}

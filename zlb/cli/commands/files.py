@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import stat
 import sys
 import time
@@ -21,6 +20,7 @@ from zlb.cli.options.command import option
 from zlb.cli.output.status_line import StatusLine
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.file_names import decode_name, encode_name
 from zlb.drivers.system.errors import is_closed_pipe
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ def list_files(address: str, long: bool) -> None:
 def tree(address: str) -> None:
     """List a directory recursively, as a tree."""
     with _remote(address) as (client, path):
-        _write_line(os.fsencode(address))
+        _write_line(encode_name(address))
         _draw_tree(client, path, b"")
 
 
@@ -338,7 +338,7 @@ def _print_entry(name: bytes, found: Attributes, long: bool) -> None:
 
 def _shown_name(name: bytes) -> bytes:
     """Return the name, on a terminal without control characters."""
-    return humanize.text(os.fsdecode(name)).encode() if sys.stdout.isatty() else name
+    return humanize.text(decode_name(name)).encode() if sys.stdout.isatty() else name
 
 
 def _write_line(line: bytes) -> None:

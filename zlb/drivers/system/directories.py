@@ -23,6 +23,15 @@ def cache_directory() -> Path:
     return _home() / ("Library/Caches" if sys.platform == "darwin" else ".cache") / "zlb"
 
 
+def distinct_name(name: str) -> str:
+    """Return a file name for a percent-encoded one. macOS and Windows ignore case, and Windows reserves names."""
+    if sys.platform == "linux":
+        return name
+    from hashlib import blake2b
+
+    return blake2b(name.encode(), digest_size=16).hexdigest()
+
+
 def _home() -> Path:
     try:
         return Path.home()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ O_DIRECTORY: int = getattr(os, "O_DIRECTORY", 0)
 O_NOCTTY: int = getattr(os, "O_NOCTTY", 0)
 O_NOFOLLOW: int = getattr(os, "O_NOFOLLOW", 0)
 O_NONBLOCK: int = getattr(os, "O_NONBLOCK", 0)
+FILE_TIME_STEP_NS = 100 if sys.platform == "win32" else 1
 
 
 def pread(descriptor: int, count: int, offset: int) -> bytes:
@@ -34,6 +36,13 @@ def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, data)
     return os.pwrite(descriptor, data, offset)
+
+
+def file_type(status: os.stat_result) -> int:
+    """Like `stat.S_IFMT`, but a Windows junction is a link, not a directory."""
+    if sys.platform == "win32" and status.st_reparse_tag == stat.IO_REPARSE_TAG_MOUNT_POINT:
+        return stat.S_IFLNK
+    return stat.S_IFMT(status.st_mode)
 
 
 def file_system_id(path: Path) -> int:

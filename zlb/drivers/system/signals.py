@@ -11,9 +11,11 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 
+SLICE_S = 0.1
 CTRL_CLOSE_EVENT = 2
 CLOSE_GRACE_S = 5
 """Windows allows this long after the console is closed, but only while the handler has not returned."""
@@ -89,6 +91,24 @@ def ignore_hangup_without_terminal() -> None:
             os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
         except OSError:
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def wait_interruptibly(wait: Callable[[float | None], bool], timeout_s: float | None = None) -> bool:
+    """Return `wait(timeout_s)`, such as `Event.wait`. Ctrl-C cannot interrupt it on Windows, so it is sliced there."""
+    if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
+        deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
+        while (left_s := deadline - time.monotonic()) > SLICE_S:
+            if wait(SLICE_S):
+                return True
+        timeout_s = max(0.0, left_s)
+    return wait(timeout_s)
+
+
+def limit_poll(wait_ms: int) -> int:
+    """Shorten a poll of the main thread on Windows, where `KeyboardInterrupt` is raised only after it."""
+    if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
+        return min(wait_ms, round(SLICE_S * 1000))
+    return wait_ms
 
 
 def interrupt() -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import Callable, Sequence
 
 import numpy as np
@@ -20,6 +19,7 @@ from zlb.kernels.hashes.encoding import ENCODINGS
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout
+from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Pattern
 
 log = logging.getLogger(__name__)
@@ -77,9 +77,9 @@ def _make_trial(function: HashFunction, variant: CpuVariant) -> Callable[[], flo
     no_hits, go_on = WordTest(function.digest_words - 1, "little", Pattern(0, 1)), np.zeros(1, np.uint8)
 
     def trial() -> float:
-        started = time.thread_time()
+        started = cpu_clock()
         finder.find(rows, no_hits, (), go_on, COUNT)
-        return time.thread_time() - started
+        return cpu_clock() - started
 
     trial()  # compiles
     return trial
