@@ -28,6 +28,7 @@ from zlb.core.limits import BULK_DATA_BYTES_MAX
 from zlb.core.message import Message
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import own_curve_key
+from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_owner import create_grid
 from zlb.wire.capabilities import CURRENT
@@ -91,6 +92,7 @@ class BulkLane:
 
 def run_end(side: str, endpoint: str, state_dir: str, count: str) -> None:
     """Send `count` messages and print MB/s; with a count of 0, print the endpoint and receive."""
+    keep_freed_memory()  # As the file server and its commands do.
     kind = BulkLane if side == "zlb" else BareSocket
     end = kind(Endpoint(endpoint), Path(state_dir), listens=count == "0")
     if count == "0":
