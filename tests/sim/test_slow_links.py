@@ -14,7 +14,7 @@ from zlb.core.config import (
     SubmitterConfig,
 )
 from zlb.core.effects import Send
-from zlb.core.events import Answered, Event, JobEnded, NeighbourLost
+from zlb.core.events import Answered, Event, FeedMissing, FeedUpdated, JobEnded, NeighbourLost
 from zlb.core.files import Content
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import BULK_DATA_BYTES_MAX, FEED_VALUE_BYTES_MAX, MS, PARAMS_BYTES_MAX, SECOND
@@ -22,10 +22,13 @@ from zlb.core.message import Message
 from zlb.core.replica import Configuration, Saved
 from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.client import Client
+from zlb.nodes.feed import FeedNode
 from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.nodes.tracker import Tracker
+from zlb.protocols.feeds.pull_sink import FeedSink
+from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.membership.links import Links
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
@@ -150,6 +153,15 @@ def test_a_feed_delivers_its_largest_value() -> None:
         tree.run(11 * SECOND)
     assert [arrival.version for arrival in tree.arrivals] == [1, 2]
     assert not [line for line in tree.said if "silent" in line.text or "unanswered" in line.text]
+
+
+def test_a_feed_is_not_missing_while_its_first_value_arrives() -> None:
+    scene, rng, source = Scene(), random.Random(1), FeedSource("a", 1, "t", FeedConfig())
+    source.on_publish(0, DATA[:FEED_VALUE_BYTES_MAX], 0)
+    scene.add("a", FeedNode("a", 1, make_endpoint("a"), (), source, rng))
+    scene.add("b", FeedNode("b", 1, "", (make_endpoint("a"),), FeedSink("b", 1, "t", FeedConfig(), rng), rng))
+    scene.run_until(lambda: scene.seen(FeedUpdated), 12)
+    assert not scene.seen(FeedMissing)
 
 
 def test_the_largest_job_parameters_travel_once() -> None:

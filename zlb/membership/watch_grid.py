@@ -49,7 +49,7 @@ class GridWatch:
         count = 0
         while not stop.wait(COMPLETE_S / 10):
             found, now = len(self.list_peers()), time.monotonic()
-            if found != count:
+            if found != count or (now - began < CONNECT_S and self._observer.neighbours.awaits_relayed):
                 count, changed = found, now
             if now - (changed if count else began) >= (COMPLETE_S if count else CONNECT_S):
                 return count > 0

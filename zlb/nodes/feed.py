@@ -97,6 +97,8 @@ class FeedNode(LinkedNode):
         tree = self.tree
         if isinstance(message, TransferProgress):
             tree.on_progress(now, src, message)
+            if MISSING in self.timers:
+                self.timers.set(MISSING, now + MISSING_NS)
         if getattr(message, "feed", None) != tree.feed:
             return
         match message:

@@ -15,6 +15,7 @@ from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
+from zlb.core.endpoints import shown
 from zlb.core.errors import NobodyAnswers
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
@@ -134,7 +135,7 @@ def _as_row(peer: PeerWatched) -> tuple[str, ...]:
     load = peer.load
     busy = humanize.seconds(load.left_ns / SECOND) if load.left_ns else "idle" if load.slots else "rests"
     rate = humanize.rate(load.rate * load.slots)
-    name, where = humanize.shorten(peer.node), humanize.shorten(humanize.text(peer.endpoint))
+    name, where = humanize.shorten(peer.node), humanize.shorten(humanize.text(shown(peer.endpoint)))
     return name, str(load.slots), rate, busy, str(load.queue), where or "-"
 
 
