@@ -45,6 +45,8 @@ LINE_BYTES_MAX = 1 << 20
 """One line of text: a task whose `PARAMS_BYTES_MAX` are all written as six-character JSON escapes still fits."""
 TASK_FILE_BYTES_MAX = 512 << 20
 """A million tasks of 500 bytes. A task with a prefix, a digest and a range has about 170."""
+BLANK_LINES_MAX = 100_000
+"""Consecutive blank lines. An endless stream of them would take minutes to reach a byte limit."""
 RECORDED_RUN_BYTES_MAX = 1 << 30
 """A million tasks take about 200 MB; the rest is room for load reports."""
 BACKEND_FILE_BYTES_MAX = 4 << 20
@@ -336,6 +338,8 @@ FILE_BATCH_MAX = 1_000
 """Small files in one request: a server handles them well before its client takes it for silent."""
 FILE_READ_ATTEMPTS_MAX = 10
 """A download starts over when its file changes, but must end if the file changes all the time."""
+PARTIAL_FILE_KEPT_NS = 7 * 24 * 3600 * SECOND
+"""An unchanged temporary file then counts as abandoned. A long job may open its output days before it writes."""
 COPY_TARGETS_MAX = 1_000
 """Directory copies whose target is remembered so that they can resume; each takes a disk block."""
 FILE_REQUESTS_MAX = 2_048
@@ -467,6 +471,8 @@ BEACONS_HEARD_MAX = 512
 """Datagrams read between two beacons of our own, so that a flood costs next to nothing."""
 HEARSAY_MAX = 8
 """Reports of others in one LOAD_UPDATE, some 40 bytes each. With 15 neighbours a peer then knows 120 more."""
+AUTOMATIC_CHECKPOINT_KEPT_NS = 30 * 24 * 3600 * SECOND
+"""How long a checkpoint that Ctrl-C left in the state directory waits to be resumed: longer than a holiday."""
 RESUME_RANGES_MAX = 64
 """Ranges in the command that continues an interrupted search. With more, it names a checkpoint file instead."""
 COUNT_MAX = (1 << 64) - 1

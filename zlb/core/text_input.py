@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.limits import LINE_BYTES_MAX
+from zlb.core.limits import BLANK_LINES_MAX, LINE_BYTES_MAX
 
 Warn = Callable[[str], None]
 
@@ -66,29 +66,16 @@ def decode_lines(
 ) -> Iterator[str]:
     """Yield each line without surrounding blanks and mail quoting. Blank lines are yielded too, to keep the numbering.
 
-    All chunks are consumed before the first line is yielded, so no time is spent parsing input that is too long.
+    Lines are yielded as they arrive, so a caller can refuse an endless stream at its first invalid line. With
+    `lines_max` they are counted first, so no time is spent parsing input that is too long.
     `warn` is called for the first line whose characters may not be the intended ones.
     """
-    too_long = f"longer than the limit of {line_bytes_max:,} bytes per line"
-    content, newlines = io.BytesIO(), io.IncrementalNewlineDecoder(None, translate=True)
-    complete_lines = last_line_bytes = 0
-    for chunk in _transcode(chunks, source):
-        chunk = newlines.decode(chunk.decode("latin-1")).encode("latin-1")
-        complete_lines += chunk.count(b"\n")
-        if lines_max is not None and complete_lines >= lines_max:
-            excess = chunk.split(b"\n")[lines_max - complete_lines - 1 :]
-            # Blank lines may follow the last permitted line, but not endlessly.
-            if b"".join(excess).strip() or complete_lines > 2 * lines_max:
-                raise InputError(source, f"more than the limit of {lines_max:,} lines: split it")
-        _, line_end, rest = chunk.rpartition(b"\n")
-        last_line_bytes = len(rest) + (0 if line_end else last_line_bytes)
-        if last_line_bytes > line_bytes_max:
-            raise InputError(source, too_long, complete_lines + 1)
-        content.write(chunk)
-    content.seek(0)
-    for number, line in enumerate(content, 1):
+    blocks = _split_blocks(chunks, source, lines_max, line_bytes_max)
+    lines = chain.from_iterable(map(io.BytesIO, blocks if lines_max is None else list(blocks)))
+    last_filled = 0
+    for number, line in enumerate(lines, 1):
         if len(line.removesuffix(b"\n")) > line_bytes_max:
-            raise InputError(source, too_long, number)
+            raise _line_too_long(source, line_bytes_max, number)
         try:
             text = line.decode()
         except UnicodeDecodeError:
@@ -100,7 +87,42 @@ def decode_lines(
             warn(f"{source}: line {number}: {_DECOMPOSED}")
             warn = None
         text = text.rstrip(_BLANKS).lstrip(_BLANKS + ">")
-        yield "" if _CODE_FENCE.fullmatch(text) else text
+        if text and not _CODE_FENCE.fullmatch(text):
+            last_filled = number
+            yield text
+        elif lines_max is None and number - last_filled > BLANK_LINES_MAX:
+            raise InputError(
+                source, f"more than the limit of {BLANK_LINES_MAX:,} blank lines in a row", number
+            )
+        else:
+            yield ""
+
+
+def _split_blocks(
+    chunks: Iterable[bytes], source: str, lines_max: int | None, line_bytes_max: int
+) -> Iterator[bytes]:
+    """Yield blocks of whole lines with LF line ends. Only the last line may lack one."""
+    newlines = io.IncrementalNewlineDecoder(None, translate=True)
+    complete_lines, unfinished = 0, bytearray()
+    for chunk in _transcode(chunks, source):
+        chunk = newlines.decode(chunk.decode("latin-1")).encode("latin-1")
+        complete_lines += chunk.count(b"\n")
+        if lines_max is not None and complete_lines >= lines_max:
+            excess = chunk.split(b"\n")[lines_max - complete_lines - 1 :]
+            # Blank lines may follow the last permitted line, but not endlessly.
+            if b"".join(excess).strip() or complete_lines > 2 * lines_max:
+                raise InputError(source, f"more than the limit of {lines_max:,} lines: split it")
+        if end := chunk.rfind(b"\n") + 1:
+            yield b"".join((unfinished, chunk[:end]))
+            unfinished.clear()
+        unfinished += chunk[end:]
+        if len(unfinished) > line_bytes_max:
+            raise _line_too_long(source, line_bytes_max, complete_lines + 1)
+    yield bytes(unfinished)
+
+
+def _line_too_long(source: str, bytes_max: int, line: int) -> InputError:
+    return InputError(source, f"longer than the limit of {bytes_max:,} bytes per line", line)
 
 
 def decode_pem(chunks: Iterable[bytes], source: str) -> bytes:

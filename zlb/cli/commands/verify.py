@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -121,24 +122,31 @@ def verify(ctx: click.Context, /, **given: Any) -> None:
 
 def _read_certificate(path: Path) -> SignedCertificate:
     """Undo what mail and editors do to a file. The signature then shows whether the result is what was signed."""
-    from zlb.protocols.verification.certificate import CERTIFICATE_BYTES_MAX, CertificateError, decode
+    from zlb.protocols.verification.certificate import CERTIFICATE_BYTES_MAX, CertificateError, decode_records
 
     chunks = read_chunks(path, CERTIFICATE_BYTES_MAX)
-    content, file_lines = bytearray(), list[int]()
-    for number, line in enumerate(decode_lines(chunks, str(path), line_bytes_max=CERTIFICATE_BYTES_MAX), 1):
-        if not line:
-            continue
-        starts_record = not content or content.endswith(b"\n")
-        content += line.encode()
-        if starts_record:
-            file_lines.append(number)
-            if not line.startswith("{"):  # `decode` will refuse this line or an earlier one
-                content += b"\n"
-                break
-        if line.endswith("}"):  # otherwise it was wrapped
-            content += b"\n"
+    file_lines: list[int] = []
+
+    def unwrap() -> Iterator[bytes]:
+        record = bytearray()
+        for number, line in enumerate(
+            decode_lines(chunks, str(path), line_bytes_max=CERTIFICATE_BYTES_MAX), 1
+        ):
+            if not line:
+                continue
+            if not record:
+                file_lines.append(number)
+            # Records hold no nested objects, so exactly their first line starts with a brace.
+            is_invalid = line.startswith("{") == bool(record)
+            record += line.encode()
+            if is_invalid or line.endswith("}"):
+                yield bytes(record) + b"\n"
+                record.clear()
+        if record:
+            yield bytes(record)
+
     try:
-        return decode(bytes(content))
+        return decode_records(unwrap())
     except CertificateError as error:
         if file_lines and (found := re.fullmatch(r"line (\d+): (.*)", str(error))):
             raise InputError(str(path), found[2], file_lines[int(found[1]) - 1]) from None

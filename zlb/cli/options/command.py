@@ -116,6 +116,8 @@ class CliCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         _open_standard_streams()
+        if logging.lastResort is not None:  # prints the warnings that are logged outside `log_lines`
+            logging.lastResort.setFormatter(logging.Formatter("zlb: %(message)s"))
         if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # as `zlb.cli.start` leaves it
             signal.signal(signal.SIGINT, signal.default_int_handler)
         with _exit_codes(ctx):

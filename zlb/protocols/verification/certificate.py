@@ -10,9 +10,10 @@ Nothing here knows about keys: the encoder is given a function that signs, and t
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import chain, pairwise
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -94,21 +95,25 @@ def decode(data: bytes) -> SignedCertificate:
         raise CertificateError(
             f"line 1: longer than the {CERTIFICATE_BYTES_MAX} bytes a certificate may have"
         )
-    lines = data.splitlines(keepends=True)
-    if not lines or not lines[-1].endswith(b"\n"):
-        begun = data.startswith(_FIRST) or not data
-        raise CertificateError(
-            f"line {max(len(lines), 1)}: {_CUT_OFF}" if begun else "line 1: is not a certificate"
-        )
-    read = _Reader()
-    for number, line in enumerate(lines, 1):
+    return decode_records(data.splitlines(keepends=True))
+
+
+def decode_records(lines: Iterable[bytes]) -> SignedCertificate:
+    """Like `decode`, for lines with their line ends. Reads at most one line beyond the first invalid one."""
+    read, signed = _Reader(), bytearray()
+    for number, (line, following) in enumerate(pairwise(chain(lines, [b""])), 1):
+        if following:
+            signed += line
+        elif not line.endswith(b"\n"):
+            begun = signed or line.startswith(_FIRST)
+            raise CertificateError(f"line {number}: {_CUT_OFF if begun else 'is not a certificate'}")
         try:
-            read(line, is_last=number == len(lines))
+            read(line, is_last=not following)
         except (_Wrong, msgspec.ValidationError) as wrong:
             raise CertificateError(f"line {number}: {wrong}") from None
         except UnicodeError:  # msgspec met an escaped lone surrogate
             raise CertificateError(f"line {number}: is not ASCII") from None
-    return SignedCertificate(read.certificate(), data[: len(data) - len(lines[-1])], read.signature)
+    return SignedCertificate(read.certificate(), bytes(signed), read.signature)
 
 
 def time_text(unix_ns: int) -> str:
