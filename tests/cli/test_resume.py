@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import shlex
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import pytest
 
 from zlb.core.events import HitFound, JobSnapshot
 from zlb.core.work import Hit
-from zlb.search import direct_search
+from zlb.search import direct_search, word_search
 
 REAL_SUBMITTER = direct_search.coordinate
 SEARCH = ("-d", "10", "-r", ":10000", "--local", "1")
@@ -81,6 +82,58 @@ def test_a_fragmented_range_continues_from_an_automatic_checkpoint(interrupt, ca
     result = call(*split(command))
     assert "resuming from" in result.stderr
     assert numbers(result.stdout) == [hit.n for hit in HITS]
+
+
+def test_automatic_checkpoints_are_deleted_when_finished_or_expired(interrupt, call, tmp_path):
+    folder = tmp_path / "interrupted"
+    folder.mkdir()
+    for name in ("old", "recent"):
+        (folder / f"{name}.checkpoint").touch()
+    os.utime(folder / "old.checkpoint", (1, 1))
+    command = interrupt(
+        *SEARCH, "--all", "--state-dir", str(tmp_path), done=tuple((n, n + 1) for n in range(0, 140, 2))
+    )
+    assert len(list(folder.iterdir())) == 2
+    assert call(*split(command)).exit_code == 0
+    assert [path.stem for path in folder.iterdir()] == ["recent"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("rule", "total"), [("--all", len(HITS)), ("-n5", 5), ("-n2", 2)])
+def test_a_word_search_continues(call, tmp_path, monkeypatch, rule, total):
+    def read_until_second_hit(word):
+        if int(word) == HITS[1].n:
+            raise word_search.CancelledError
+        return word.decode()
+
+    words = tmp_path / "words"
+    words.write_text(content := "".join(f"{n}\n" for n in range(10_000)))
+    with monkeypatch.context() as patch:
+        patch.setattr(word_search, "_read_word", read_until_second_hit)
+        first = call(
+            "submit", "--words", str(words), "-d10", "--local", "1", rule, "--state-dir", str(tmp_path)
+        )
+    command = split(first.stderr.splitlines()[-1])
+    words.write_text("0" + content)
+    assert "different word list" in call(*command).stderr
+    words.write_text(content)
+    result = call(*command)
+    assert "resuming from" in result.stderr
+    assert result.stdout.splitlines() == [f"{n + 1}\t{digest.hex()}\t{n}" for n, digest in HITS[:total]]
+    assert not list(tmp_path.rglob("*.checkpoint"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", ["--first", "--all"])
+def test_a_finished_word_search_repeats_its_result_and_warning(tmp_path, rule):
+    (tmp_path / "words").write_text(f"blank \n{HITS[0].n}\n")
+    options = "--words", tmp_path / "words", "--checkpoint", tmp_path / "c", "-d10", "--local", "1", rule
+    for _ in range(2):
+        result = subprocess.run(
+            [sys.executable, "-m", "zlb", "submit", *options], capture_output=True, text=True, check=True
+        )
+        assert numbers(result.stdout) == [2]
+        assert f"zlb: {tmp_path / 'words'}: line 1: the trailing blank" in result.stderr
 
 
 def test_rolled_versions_keep_their_range_of_nonces(interrupt):

@@ -12,7 +12,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -24,7 +24,7 @@ from zlb.core.events import UNREACHABLE, Event, HitFound, JobEnded, JobSnapshot,
 from zlb.core.formats import StoredFormat
 from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import HITS_PER_JOB_MAX
+from zlb.core.limits import AUTOMATIC_CHECKPOINT_KEPT_NS, HITS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.kernels import load_kernel
@@ -33,6 +33,8 @@ from zlb.wire import values
 
 FORMAT = StoredFormat("checkpoint", 1)
 KIND = "zlb-checkpoint"
+AUTOMATIC_FOLDER = "interrupted"
+"""In the state directory: checkpoints that the user did not ask for, and which zlb therefore deletes."""
 HEAD_BYTES = 4096
 """A file that does not name its kind within this many bytes is refused without being read whole."""
 SAVE_INTERVAL_S = 1.0
@@ -57,8 +59,11 @@ class _CheckpointContent(msgspec.Struct):
 class SearchCheckpoint:
     """Tracks what is done of `job` from its events, and saves that to `path` if there is one."""
 
-    def __init__(self, job: SearchJob, path: Path | None = None) -> None:
-        self.job = job
+    def __init__(
+        self, job: SearchJob, path: Path | None = None, identify: Callable[[], dict[str, str]] | None = None
+    ) -> None:
+        """`identify` replaces the kernel, parameters and range of `job` in telling this search from others."""
+        self.job, self._identify = job, identify
         self.path = None if path is None else Path(os.path.realpath(path))
         self.done: tuple[Span, ...] = ()
         self.hits: list[Hit] = []
@@ -121,6 +126,22 @@ class SearchCheckpoint:
         except OSError as error:
             raise CheckpointError(self.path, f"cannot write it: {error.strerror}") from None
 
+    def save_automatically(self, state_dir: Path) -> None:
+        """Save to a new file in the state directory, and delete expired ones. Raises `CheckpointError`, `OSError`."""
+        state_dir.mkdir(0o700, parents=True, exist_ok=True)
+        (folder := state_dir / AUTOMATIC_FOLDER).mkdir(exist_ok=True)
+        self.path = folder / f"{self.job.id}.checkpoint"
+        self.save()
+        for path in folder.glob("*.checkpoint"):
+            with suppress(FileNotFoundError):  # another process deletes it
+                if time.time_ns() - path.stat().st_mtime_ns > AUTOMATIC_CHECKPOINT_KEPT_NS:
+                    path.unlink()
+
+    def delete_if_automatic(self, state_dir: Path) -> None:
+        """Call this once the result has been delivered."""
+        if self.path is not None and self.path.parent == (state_dir / AUTOMATIC_FOLDER).resolve():
+            self.path.unlink(missing_ok=True)
+
     @contextmanager
     def record(self, on_event: Callable[[Event], None]) -> Iterator[Callable[[Event], None]]:
         """Yield a listener that passes events on, and adds the hits of earlier runs once the job has started.
@@ -130,11 +151,11 @@ class SearchCheckpoint:
 
         def listen(event: Event) -> None:
             if isinstance(event, JobEnded) and event.detail != UNREACHABLE:
-                self._replay(on_event)
+                self.replay(on_event)
             self._update(event)
             on_event(event)
             if isinstance(event, NeighbourUp):
-                self._replay(on_event)
+                self.replay(on_event)
 
         if self.path is None:
             yield listen
@@ -151,7 +172,8 @@ class SearchCheckpoint:
 
     @cached_property
     def _identity(self) -> dict[str, str]:
-        return _identify(self.job)
+        search = self._identify() if self._identify else _identify_ranges(self.job)
+        return search | {"stop rule": f"{self.job.rule} {self.job.hits_wanted}"}
 
     def _restore(self, content: _CheckpointContent, oracle: Oracle) -> None:
         wanted = IntervalSet(self.job.spans)
@@ -181,7 +203,8 @@ class SearchCheckpoint:
                     self.hits = [hit for hit in self.hits if hit.n not in finished]
                     self.has_all_hits = False
 
-    def _replay(self, on_event: Callable[[Event], None]) -> None:
+    def replay(self, on_event: Callable[[Event], None]) -> None:
+        """Emit the hits of earlier runs, once."""
         hits, self._to_replay = self._to_replay, []
         for n, digest in hits:
             on_event(HitFound(self.job.id, n, digest, NodeId("")))
@@ -221,18 +244,19 @@ def _read(path: Path) -> _CheckpointContent | None:
     return msgspec.json.decode(data, type=_CheckpointContent)
 
 
-def _identify(job: SearchJob) -> dict[str, str]:
-    """Return everything that decides the result. Where and how fast the search runs may change between runs."""
+def identify_kernel(name: str, kernel: object, params: Mapping[str, object]) -> dict[str, str]:
+    """Return what decides whether a candidate is a hit. Where and how fast a search runs may change between runs."""
     import inspect
 
-    kernel = job.kernel
-    if (function := getattr(load_kernel(kernel), "function", None)) is not None:
+    if (function := getattr(kernel, "function", None)) is not None:
         with suppress(OSError, TypeError):  # a function typed into the interpreter has only its name
-            kernel += f" {hashlib.sha256(inspect.getsource(function).encode()).hexdigest()}"
-    params = values.pack(dict(sorted(values.unpack(job.params).items())))
+            name += f" {hashlib.sha256(inspect.getsource(function).encode()).hexdigest()}"
     return {
-        "kernel": kernel,
-        "parameters": hashlib.sha256(params).hexdigest(),
-        "range": " ".join(f"{start}:{stop}" for start, stop in job.spans),
-        "stop rule": f"{job.rule} {job.hits_wanted}",
+        "kernel": name,
+        "parameters": hashlib.sha256(values.pack(dict(sorted(params.items())))).hexdigest(),
     }
+
+
+def _identify_ranges(job: SearchJob) -> dict[str, str]:
+    ranges = " ".join(f"{start}:{stop}" for start, stop in job.spans)
+    return identify_kernel(job.kernel, load_kernel(job.kernel), values.unpack(job.params)) | {"range": ranges}

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import threading
 import time
+from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, Executor
 from functools import partial
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
 from zlb.calls.mapping import Results
-from zlb.core.events import Event, HitFound, JobEnded, JobProgress
+from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND, TASK_DATA_BYTES_MAX
 from zlb.core.text_input import InputError, decode_words
-from zlb.core.work import Hit
+from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.drivers.random_names import draw_job_id
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.interface import WordKernel
 from zlb.kernels.word_lists import cut_list, search_part
+from zlb.search.checkpoint_file import SearchCheckpoint, identify_kernel
 from zlb.search.job import Job
 
 log = logging.getLogger(__name__)
@@ -43,31 +47,66 @@ class WordHit(Hit):
         return self.word
 
 
+class WordList:
+    """A list, split into parts."""
+
+    def __init__(self, content: bytes) -> None:
+        self.content, self.parts = content, cut_list(content)
+        self.lines_before = [0, *accumulate(content.count(b"\n", *part) for part in self.parts)]
+        """For each part; the last item is the number of all lines."""
+        self._last_split: tuple[int, list[bytes]] = -1, []
+
+    def find_part(self, line: int) -> int:
+        """Return the index of the part that holds a line, which is counted from 1."""
+        return bisect_right(self.lines_before, line - 1) - 1
+
+    def read(self, line: int) -> bytes:
+        """Return a word. Reading in ascending order splits each part once."""
+        index = self.find_part(line)
+        if self._last_split[0] != index:
+            self._last_split = index, self.content[slice(*self.parts[index])].split(b"\n")
+        return self._last_split[1][line - 1 - self.lines_before[index]]
+
+
 class WordSearch:
     """A search that has begun: call it to see it to its end, once. `words` has those found, by their line."""
 
-    def __init__(self, results: Results[Any], lines: int, hits_wanted: int) -> None:
-        self.id, self.lines = draw_job_id(), lines
-        self.words: dict[int, str] = {}
-        self._results, self._hits_wanted = results, hits_wanted
+    def __init__(
+        self, results: Results[Any], word_list: WordList, checkpoint: SearchCheckpoint, resumed: int
+    ) -> None:
+        """`results` begin after the first `resumed` lines."""
+        self.id, self.lines = checkpoint.job.id, word_list.lines_before[-1]
+        self.checkpoint, self.resumed = checkpoint, resumed
+        self.words = {hit.n: _read_word(word_list.read(hit.n)) for hit in checkpoint.hits}
+        self._results, self._hits_wanted = results, checkpoint.job.hits_wanted
         self._began_ns = time.monotonic_ns()
 
     def __call__(self, on_event: Callable[[Event], None], stop: StopToken) -> JobEnded:
         """Report hits in the order of their lines, and how far the search is."""
         # not in a signal handler
         stop.on_request(lambda: threading.Thread(target=self._results.close).start())
-        done, status, detail = 0, "exhausted" if self._hits_wanted else "complete", ""
+        self.checkpoint.replay(on_event)
+        with self.checkpoint.record(on_event) as listen:
+            return self._collect(listen)
+
+    def _collect(self, on_event: Callable[[Event], None]) -> JobEnded:
+        done, status, detail = self.resumed, "exhausted" if self._hits_wanted else "complete", ""
         try:
+            if 0 < self._hits_wanted <= len(self.words):
+                return self._end("found", "", max(self.words))
             for tested, found in self._results:
                 for place, word, digest in found:
                     line = done + place + 1
+                    if line in self.words:  # the checkpoint was saved in the middle of this part
+                        continue
                     self.words[line] = _read_word(word)
                     on_event(HitFound(self.id, line, digest, NodeId("")))
                     if len(self.words) == self._hits_wanted:
                         return self._end("found", "", line)
                 done += tested
-                took_ns = time.monotonic_ns() - self._began_ns
-                per_s = done * SECOND / took_ns
+                took_ns = max(1, time.monotonic_ns() - self._began_ns)
+                per_s = (done - self.resumed) * SECOND / took_ns
+                on_event(JobSnapshot(self.id, ((1, done + 1),), None))
                 on_event(JobProgress(self.id, self.lines, done, len(self.words), per_s, took_ns, ()))
         except CancelledError:
             status, detail = "cancelled", "interrupted"
@@ -100,6 +139,7 @@ def start_word_search(
     hits_wanted: int,
     timeout: float | None,
     params: Mapping[str, object],
+    checkpoint_file: str | Path | None = None,
 ) -> WordSearch:
     """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
 
@@ -110,13 +150,29 @@ def start_word_search(
         raise KernelError(f"kernel {kernel.name} searches integers, not words")
     tester: WordKernel = kernel
     tester.find_words(params, [])  # complains of wrong parameters
-    content = _read_list(Path(words))
-    lines = content.count(b"\n")
+    word_list = WordList(content := _read_list(Path(words)))
+
+    def identify() -> dict[str, str]:
+        return identify_kernel(kernel.name, kernel, params) | {
+            "word list": hashlib.sha256(content).hexdigest()
+        }
+
+    def check(line: int) -> bytes | None:
+        return dict(tester.find_words(params, [word_list.read(line)])).get(0)
+
+    spans = ((1, word_list.lines_before[-1] + 1),) if content else ()
+    job = SearchJob(
+        draw_job_id(), kernel.name, b"", spans, StopRule.COUNT if hits_wanted else StopRule.ALL, hits_wanted
+    )
+    checkpoint = SearchCheckpoint(job, None if checkpoint_file is None else Path(checkpoint_file), identify)
+    checkpoint.load(Oracle(check))
+    checkpoint.save()
+    first = word_list.find_part(dict(checkpoint.done).get(1, 1))
     results = grid.map(
-        partial(search_part, tester, dict(params), content), cut_list(content), timeout=timeout
+        partial(search_part, tester, dict(params), content), word_list.parts[first:], timeout=timeout
     )
     assert isinstance(results, Results)
-    return WordSearch(results, lines, hits_wanted)
+    return WordSearch(results, word_list, checkpoint, word_list.lines_before[first])
 
 
 def _read_list(path: Path) -> bytes:

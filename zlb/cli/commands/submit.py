@@ -22,11 +22,13 @@ from zlb.search.request import SearchRequest
 from zlb.search.start import find_fallback, open_search
 
 if TYPE_CHECKING:
+    from zlb.core.events import JobEnded
+    from zlb.search.checkpoint_file import SearchCheckpoint
     from zlb.search.direct_search import DirectSearch
     from zlb.search.tracked_search import TrackedSearch
 
 RANGE_FLAGS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
-JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run", "checkpoint")
+JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run")
 """Neither group applies to a word list."""
 
 EPILOG = """\b
@@ -145,13 +147,21 @@ def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode
                 return error.exit_code
             raise
         code = report.finish(search, ended)
-    if ended.status == "cancelled" and not output.quiet:
+    _settle_checkpoint(checkpoint, ended, output)
+    return code
+
+
+def _settle_checkpoint(checkpoint: SearchCheckpoint, ended: JobEnded, output: shared.OutputOptions) -> None:
+    """Say how to continue an interrupted search, or clean up after a finished one."""
+    ctx = click.get_current_context()
+    if ended.status in ("found", "complete", "exhausted"):
+        checkpoint.delete_if_automatic(ctx.params["state_dir"])
+    elif ended.status == "cancelled" and not output.quiet:
         from zlb.cli.output.resume_command import describe_resumption
 
         # Not through the screen, which shortens the keys in endpoints.
-        if line := describe_resumption(click.get_current_context(), checkpoint, ended.hits):
+        if line := describe_resumption(ctx, checkpoint, ended.hits):
             click.echo(line, err=True)
-    return code
 
 
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
@@ -173,16 +183,19 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
         stop_on_signals() as stop,
     ):
         try:
-            search = start_word_search(grid, kernel, words, hits_wanted, timeout, params)
+            search = start_word_search(grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
         request = SearchRequest(target, job, kernel, params, job.spans, words=search.words)
         with open_report(request, flags.output) as report:
             report.screen.standing = f"{humanize.count(grid.count_slots(), 'slot')} at work"
+            if search.resumed:
+                report.on_resumed(search.resumed)
             report.accept(len(target.endpoints) or 1)
             ended = search(report.on_event, stop)
             report.end(ended)
+    _settle_checkpoint(search.checkpoint, ended, flags.output)
     return exit_code(ended)
 
 

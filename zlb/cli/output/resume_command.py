@@ -27,20 +27,16 @@ def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: 
         return f"to continue: {_rebuild_command(ctx, changes)}"
     if not remaining:
         return ""
-    # With rolled versions, --range means nonces rather than the job's integers.
-    is_rolled = ctx.params["roll_version"] is not None
-    if checkpoint.has_all_hits and (is_rolled or len(remaining) > RESUME_RANGES_MAX):
-        checkpoint.path = ctx.params["state_dir"] / f"{job.id}.checkpoint"
+    # A word list has no --range. With rolled versions, it means nonces rather than the job's integers.
+    needs_file = ctx.params["words"] is not None or ctx.params["roll_version"] is not None
+    if checkpoint.has_all_hits and (needs_file or len(remaining) > RESUME_RANGES_MAX):
         try:
-            ctx.params["state_dir"].mkdir(0o700, parents=True, exist_ok=True)
-            checkpoint.save()
+            checkpoint.save_automatically(ctx.params["state_dir"])
         except (CheckpointError, OSError) as error:
             return f"the search cannot be continued: {error}"
         changes = {"checkpoint": checkpoint.path, "certificate": None}
-    elif is_rolled:
-        return (
-            "a search with --roll-version and this many hits can only be continued if it has a --checkpoint"
-        )
+    elif needs_file:
+        return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:
         changes["range"] = [f"{start}:{stop}" for start, stop in remaining]
         if job.rule is StopRule.COUNT:
