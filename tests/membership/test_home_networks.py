@@ -2,6 +2,7 @@
 
 import json
 import random
+import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -115,3 +116,35 @@ def test_a_file_crosses_256_kbit_in_both_directions(
     run(client, "-m", "zlb", "files", "put", str(tmp_path / "original"), url)
     run(client, "-m", "zlb", "files", "get", url, str(tmp_path / "copy"))
     assert (tmp_path / "copy").read_bytes() == content
+
+
+@pytest.mark.parametrize("mistake", ["shorter list", "host name"])
+def test_founders_with_keys_compare_their_lists(machines: GridMachines, start: Start, mistake: str) -> None:
+    hosts = {name: machines.add(name, GridRole.TRACKER) for name in "abc"}
+    correct = ",".join(f"{name}={machine.endpoint(7101)}" for name, machine in hosts.items())
+    mistyped = correct.replace(hosts["c"].host.address, "localhost")
+
+    def found(name: str, cluster: str) -> Peer:
+        options = (
+            "--data",
+            str(hosts[name].state_dir / "log"),
+            "--listen",
+            "tcp://*:7101",
+            "--cluster",
+            cluster,
+        )
+        return start(hosts[name], "tracker", *options)
+
+    first, second = (
+        found("a", correct),
+        found("b", mistyped if mistake == "host name" else correct.rpartition(",")[0]),
+    )
+    second.wait_for("assumed to be aliases" if mistake == "host name" else "accepts no jobs")
+    if mistake == "shorter list":
+        second.end(signal.SIGKILL)
+        found("b", correct)
+    tracker = "--tracker", hosts["b"].endpoint(7101)
+    job = run(hosts["b"], *SEARCH, *tracker, "--detach")
+    first.end(signal.SIGKILL)
+    found("c", correct)
+    assert json.loads(job)["job"] in run(hosts["b"], "-m", "zlb", "jobs", *tracker)

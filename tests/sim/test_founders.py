@@ -21,3 +21,9 @@ def test_founders_that_ignore_the_difference_are_found(monkeypatch: pytest.Monke
     monkeypatch.setattr(Founding, "excludes", lambda self, node: False)
     with pytest.raises(ScenarioFailure, match=r"counts a majority|wrong list"):
         list(map(founders.run, range(40)))
+
+
+@pytest.mark.slow
+def test_a_mistyped_host_name_loses_no_job() -> None:
+    counts = sum((founders.run(seed, mistyped_hosts=True).fault_counts for seed in range(15)), Counter[str]())
+    assert all(counts[kind] for kind in (*founders.HOST_MISTAKES, "crashes")), counts

@@ -30,33 +30,41 @@ from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
 
 MISTAKES = "shorter", "longer", "wrong name", "wrong port"
+HOST_MISTAKES = "unknown host", "host of another founder", "swapped hosts"
 FAULTS_END_NS = 6 * SECOND
 RECOVERY_NS = 20 * SECOND
 STEP_NS = 250 * MS
 
 
-def run(seed: int) -> ScenarioOutcome:
-    """Simulate the founders of `seed`. Raises `ScenarioFailure` if a check fails."""
-    scenario = _FoundersScenario(seed)
+def run(seed: int, mistyped_hosts: bool = False) -> ScenarioOutcome:
+    """Simulate the founders of `seed`. Raises `ScenarioFailure` if a check fails.
+
+    `mistyped_hosts`: the lists differ only in a host name, which founders cannot tell from an alias and so tolerate.
+    """
+    scenario = _FoundersScenario(seed, mistyped_hosts)
     with report_failure(scenario.world):
         scenario.run()
     return ScenarioOutcome.from_world(scenario.world)
 
 
 class _FoundersScenario(WorldObserver):
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, mistyped_hosts: bool) -> None:
         rng = stream(seed, "founders")
         self.faults = replace(draw_replica_faults(seed), end_ns=FAULTS_END_NS, delay_ns_max=20 * MS)
         self.world = World(seed, self.faults, self._on_event)
         self.world.observer = self
         self.correct = {
-            NodeId(f"t{i}"): Endpoint(f"tcp://127.0.0.1:{7101 + i}") for i in range(rng.choice([3, 3, 5]))
+            NodeId(f"t{i}"): Endpoint(
+                f"tcp://host{i}:7101" if mistyped_hosts else f"tcp://127.0.0.1:{7101 + i}"
+            )
+            for i in range(rng.choice([3, 3, 5]))
         }
         self.lists = {
             name: dict(rng.sample(list(self.correct.items()), len(self.correct))) for name in self.correct
         }
         self.mistaken, victim = rng.sample(list(self.correct), 2)
-        self._make_mistake(rng.choice(MISTAKES), victim)
+        self.is_tolerated = mistyped_hosts
+        self._make_mistake(rng.choice(HOST_MISTAKES if mistyped_hosts else MISTAKES), victim)
         self.warned: set[NodeId] = set()
         self.committed: set[str] = set()
         for name, endpoint in self.correct.items():
@@ -69,7 +77,7 @@ class _FoundersScenario(WorldObserver):
         while world.now < FAULTS_END_NS:
             self._step()
         world.end_faults()
-        while self.mistaken not in self.warned:
+        while not (self.committed if self.is_tolerated else self.mistaken in self.warned):
             self._step()
         world.counts["formed first" if self.committed else "corrected first"] += 1
         self.lists[self.mistaken] = self.correct
@@ -87,13 +95,22 @@ class _FoundersScenario(WorldObserver):
         if isinstance(tracker, Tracker) and tracker.registry.history and not machine.held:
             voters = tracker.replica.configuration.voters
             assert voters == tuple(self.correct), f"{machine.name} counts a majority among {voters}"
-            assert self.lists[machine.name] == self.correct, f"{machine.name} was admitted with a wrong list"
+            assert self.is_tolerated or self.lists[machine.name] == self.correct, (
+                f"{machine.name} was admitted with a wrong list"
+            )
             self.committed.update(tracker.registry.jobs)
 
     def _make_mistake(self, mistake: str, victim: NodeId) -> None:
         self.world.counts[mistake] += 1
         founders, unused = self.lists[self.mistaken], Endpoint("tcp://127.0.0.1:7199")
+        third = min(set(founders) - {self.mistaken, victim})
         match mistake:
+            case "unknown host":
+                founders[victim] = Endpoint("tcp://typo:7101")
+            case "host of another founder":
+                founders[victim] = founders[third]
+            case "swapped hosts":
+                founders[victim], founders[third] = founders[third], founders[victim]
             case "shorter":
                 del founders[victim]
             case "longer":

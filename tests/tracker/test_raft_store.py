@@ -243,7 +243,7 @@ def test_a_remount_is_accepted_and_a_copy_is_not(
     opened(data).close()
     monkeypatch.setattr(module, "identify_file", lambda _: FileIdentity(*after))
     if accepted:
-        assert not opened(data).adopted
+        opened(data).load()
     else:
         assert "restored: start with --adopt" in str(refusal(lambda: opened(data)))
 

@@ -2,13 +2,15 @@
 
 import shutil
 import signal
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import zmq
 
-from tests.support.processes import Answer, Cluster, Tracker
+from tests.support.processes import ENOUGH_S, Answer, Cluster, Tracker
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import LOG_NUMBER_MAX, SECOND
 from zlb.core.replica import Configuration
@@ -121,7 +123,8 @@ def test_a_new_cluster_goes_on_from_one_surviving_directory(
     started(spawn, "b", Path(said[1]), where, *said[2:]).wait_for("already has a log: continuing with it")
 
 
-def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path) -> None:
+@pytest.mark.parametrize("crash_in", ["", "raft_tables.write_records", "raft_store.Store.load"])
+def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path, crash_in: str) -> None:
     """Its peers may have seen a later state: they would take it for late news."""
 
     def run(data: Path, adopt: bool = False) -> str:
@@ -138,4 +141,9 @@ def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path)
 
     before = run(tmp_path / "a")
     shutil.copytree(tmp_path / "a", tmp_path / "backup")
+    if crash_in:
+        crash = f"from zlb.tracker import raft_store, raft_tables; {crash_in} = lambda *_: os._exit(9)"
+        program = f"import os; {crash}; from zlb.cli.main import main; main()"
+        options = "--data", tmp_path / "backup", "--id", "a", "--adopt", "--listen", "tcp://127.0.0.1:*"
+        assert subprocess.call([sys.executable, "-c", program, "tracker", *options], timeout=ENOUGH_S) == 9
     assert run(tmp_path / "backup", adopt=True).startswith(f"{before}.")

@@ -6,7 +6,7 @@ import os
 import secrets
 import sqlite3
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -57,17 +57,24 @@ class Store:
     is another cluster's or node's, it is damaged, or it is a copy: two members that share a past also share a vote,
     and a term then has two leaders. After a move to another disk, or after restoring the latest state, and only if
     no other copy will ever run, `adopt` takes the directory as it is. Without a `node` it is only to be read, whoever's
-    it is.
+    it is. The records that `on_adopt` returns are saved atomically with the adoption.
     """
 
-    def __init__(self, path: Path, cluster: str, node: NodeId | None, *, adopt: bool = False) -> None:
+    def __init__(
+        self,
+        path: Path,
+        cluster: str,
+        node: NodeId | None,
+        *,
+        adopt: bool = False,
+        on_adopt: Callable[[Saved], Sequence[ReplicaRecord]] | None = None,
+    ) -> None:
         self.path = path
         self._file = path / LOG
         self._why_closed = ""
         self._db: sqlite3.Connection | None = None
         self._state = raft_tables.StoredState()
-        self.adopted = False
-        """Whether `adopt` was needed, so that later records may be missing."""
+        self._on_adopt = on_adopt
         try:
             _make_directory(path)
             self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | O_BINARY, 0o666)
@@ -224,10 +231,12 @@ class Store:
                 f"other copy will ever run; otherwise {REMEDY}"
             )
         if not same:
-            self.adopted, directory = True, secrets.token_hex(16)
+            directory = secrets.token_hex(16)
         if not same or here != there:
             db.execute("BEGIN IMMEDIATE")
             raft_tables.record_identity(db, directory, here)
+            if not same and self._on_adopt and (records := self._on_adopt(raft_tables.read_saved(db))):
+                raft_tables.write_records(db, raft_tables.read_state(db), records)
             db.execute("COMMIT")
         if known != directory:
             self._remember(directory)

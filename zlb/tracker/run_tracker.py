@@ -6,6 +6,7 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -85,7 +86,13 @@ def run_tracker(
     keys = _find_keys(options.me) if endpoints.needs_key(options.listen) else None
     bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys, insecure=options.insecure)
     assert bus.listen is not None
-    store = Store(options.data, options.cluster, options.me, adopt=options.adopt)
+    store = Store(
+        options.data,
+        options.cluster,
+        options.me,
+        adopt=options.adopt,
+        on_adopt=partial(_begin_epoch, options.me),
+    )
     saved, is_new, line = _load_state(store, options, first)
     raft = RaftConfig(
         election_ns_min=options.election_ns,
@@ -111,19 +118,25 @@ def run_tracker(
         store.close()
 
 
+def _begin_epoch(me: NodeId, saved: Saved) -> list[ReplicaRecord]:
+    """A lone tracker may be adopting an old backup. Peers that saw a later state must take it for a new cluster."""
+    from zlb.protocols.raft.log import Log
+    from zlb.protocols.tracker.cluster_start import continue_alone
+
+    if Log(saved, Configuration(())).configuration[1].voters != (me,):
+        return []
+    return continue_alone(saved, me, random.SystemRandom()).records
+
+
 def _load_state(
     store: Store, options: TrackerOptions, first: tuple[list[ReplicaRecord], str] | None
 ) -> tuple[Saved, bool, str]:
     """Apply the options to the store. Return its state, whether it was empty, and a notice for the user, if any."""
     from zlb.protocols.raft.log import Log
     from zlb.protocols.raft.majority import members
-    from zlb.protocols.tracker.cluster_start import continue_alone, correct_founders
+    from zlb.protocols.tracker.cluster_start import correct_founders
 
     saved = store.load()
-    if store.adopted and Log(saved, Configuration(())).configuration[1].voters == (options.me,):
-        # Perhaps an old backup: peers, which may have seen a later state, take it for a new cluster that goes on.
-        store.save(continue_alone(saved, options.me, random.SystemRandom()).records)
-        saved = store.load()
     is_new, line = saved == Saved(), ""
     if is_new and options.founders.voters:
         records, line = first or _first_records(options)
