@@ -41,6 +41,7 @@ from zlb.wire import tracker_messages as t
 from zlb.wire import transport_messages as transport
 from zlb.wire.capabilities import Software
 from zlb.wire.codec import KEYED_VERSION, KINDS, SIGNATURE, VERSION, decode, encode, encode_keyed
+from zlb.wire.mining_messages import PayoutClaim
 
 WIRE = Path(__file__).with_name("wire.txt")
 Grant, Hit, Lease, Pattern, Span = m.LeaseGrant, m.WireHit, m.LeaseReport, m.WirePattern, m.WireInterval
@@ -103,6 +104,7 @@ SAMPLES: list[Message] = [
     m.TaskReport(
         "j", 1, 8, (Lease(1, True, (Span(0, 16),), (), 9, "", ((1, 5, TOP), ()), (Span(16, 4),)),)
     ),
+    PayoutClaim("j-1", "p-1", "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080", bytes(32), bytes(64)),
     m.TaskShrink("j", 1, 8),
     m.TaskShrink("job-1", TOP, TOP),
     m.TaskCancel("job-1", (1, 2, TOP)),

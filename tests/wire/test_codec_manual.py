@@ -71,7 +71,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
     ("inner", "fields"),
     [
         (LeaseReport, "[lease, ended, done, hits, busy_ns, error, samples, returned, subworkers]"),
-        (JobSpec, "[kernel, params, hits_max]"),
+        (JobSpec, "[kernel, params, hits_max, mining]"),
         (LeaseGrant, "[start, count, lease, patterns]"),
         (WirePattern, "[mask, value]"),
         (WireInterval, "[start, count]"),
@@ -81,7 +81,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
         (Ask, "[number, kind, payload]"),
         (Reply, "[number, outcome, payload]"),
         (Beat, "[node, incarnation, listen, slots]"),
-        (RosterJob, "[job, status, epoch, priority, node, incarnation, listen]"),
+        (RosterJob, "[job, status, epoch, priority, node, incarnation, listen, cancelling]"),
         (TreePlace, "[number, path, room, odds]"),
         (Hop, "[node, listen]"),
         (BackendWork, "[address, work_ns]"),

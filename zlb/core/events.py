@@ -137,6 +137,14 @@ class WorkerAccused(NamedTuple):
     again: int
 
 
+class WorkCredited(NamedTuple):
+    """`worker` has done more verified mining work. `address` is the one it claimed, unchecked, or empty."""
+
+    worker: str
+    address: str
+    hashes: int
+
+
 class JobWaits(NamedTuple):
     """The job cannot go on until something changes; the line says why."""
 
@@ -321,6 +329,7 @@ Event = (
     | JobSnapshot
     | JobEnded
     | WorkerAccused
+    | WorkCredited
     | JobWaits
     | JobPolled
     | TrackerOutage

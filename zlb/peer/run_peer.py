@@ -29,11 +29,13 @@ from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_membership import GridMembership, open_bus
+from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
 from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.calls.peer import HostEvent
+from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.verification.trust import read_standing
 from zlb.search.result_checker import checker
 
@@ -69,6 +71,8 @@ class PeerOptions:
     policy: Policy | None = None
     beacon: bool = False
     insecure: bool = False
+    pay_to: str | None = None
+    """The Bitcoin address that its mining work is paid to."""
 
 
 class PeerStarted(NamedTuple):
@@ -216,6 +220,7 @@ def _run_as(
     )
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
+    reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
     beacon = _make_beacon(reactor, options, bus.listen) if options.beacon else nullcontext()
@@ -246,6 +251,13 @@ def _configure(options: PeerOptions, slots: int) -> PeerConfig:
         idle_ns_max=options.idle_ns_max,
         searches_only=options.insecure,
     )
+
+
+def _make_payee(options: PeerOptions, state: State) -> Payee | None:
+    if options.pay_to is None:
+        return None
+    key = own_key(state.path)
+    return Payee(options.pay_to, key.public, key.sign)
 
 
 def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:

@@ -33,7 +33,6 @@ from zlb.protocols.tracker.commands import (
     OPEN,
     Denied,
     Status,
-    Steer,
     Submit,
     read_spans,
     row_of,
@@ -144,7 +143,7 @@ class TrackedSearch(SearchRun):
         """Cancel the job. If it has ended meanwhile, return that result instead."""
         self.trackers.unwanted = lambda: False
         try:
-            self.trackers.tell(Steer(self._job, Status.CANCELLED), once=True)
+            self.trackers.cancel(self._job)
         except TrackersRefuse as refusal:
             if refusal.why is not Denied.ENDED:
                 raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import threading
 import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
@@ -17,7 +18,8 @@ from zlb.core.errors import ErrorCode, ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTracker
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import Endpoint
-from zlb.core.limits import ENTRY_BYTES_MAX, MS, SECOND
+from zlb.core.limits import ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS, SECOND
+from zlb.core.mining_limits import DRAIN_NS_MAX
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
@@ -25,7 +27,7 @@ from zlb.membership.grid_membership import open_bus
 from zlb.nodes.client import Client
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.client import SILENCE
-from zlb.protocols.tracker.commands import Denied
+from zlb.protocols.tracker.commands import CANCELLING, Denied, Status, Steer
 from zlb.wire.tracker_messages import AskKind, AskOutcome
 
 T = TypeVar("T")
@@ -110,6 +112,21 @@ class Trackers:
         if isinstance(answer, Denied):
             raise TrackersRefuse(answer, name_subject(query))
         return answer
+
+    def cancel(self, job: str) -> None:
+        """Cancel a job, after giving its coordinator time to save the last hits and credit."""
+        deadline = time.monotonic_ns() + DRAIN_NS_MAX + 2 * SECOND
+        try:
+            self.tell(Steer(job, Status.PAUSED, cancelling=True), once=True)
+        except TrackersRefuse as refusal:
+            if refusal.why is not Denied.ENDED:
+                raise
+        while time.monotonic_ns() < deadline:
+            line = self.ask(queries.WatchJob(job, HITS_PER_JOB_MAX)).line
+            if line.detail != CANCELLING or not line.coordinator:
+                break
+            threading.Event().wait(LOOK_NS / SECOND)
+        self.tell(Steer(job, Status.CANCELLED), once=True)
 
     def list_jobs(self) -> list[queries.JobLine]:
         """Return all jobs, the newest last."""

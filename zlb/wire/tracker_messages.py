@@ -116,6 +116,7 @@ class RosterJob(Struct, array_like=True, frozen=True, gc=False):
     node: NodeOrNone
     incarnation: Count
     listen: Where
+    cancelling: bool = False
 
 
 class Roster(Message, frozen=True):

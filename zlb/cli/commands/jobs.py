@@ -209,19 +209,39 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     type=types.CountType(),
     help="Split this many units (cents, satoshis) in proportion to credit.",
 )
-@shared.tracker_question_options(AT, "One JSON object per peer.")
-def credit(jobs: tuple[JobId, ...], reward: int | None, tracker: Endpoints, json: bool) -> None:
-    """Show what each peer has contributed to some jobs, or to all that the trackers ever had."""
+@option("--mining", is_flag=True, help="Show only mining credit, and ask no tracker.")
+@shared.state_dir_option("What", "The state directory of zlb mine.")
+@shared.tracker_question_options(AT, "One JSON object per peer, or with --mining per address.")
+def credit(
+    jobs: tuple[JobId, ...], reward: int | None, mining: bool, state_dir: Path, tracker: Endpoints, json: bool
+) -> None:
+    """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid."""
     from zlb.cli.output import tables
+    from zlb.cli.output.mining_credit import mining_credit_lines
+    from zlb.mining.store import read_reports
     from zlb.protocols.tracker import queries
 
-    with open_trackers(tracker) as trackers:
-        lines = trackers.ask(queries.ListCredit(jobs))
-    if json:
-        _echo(tables.credit_json(lines, reward))
-    elif lines:
-        _echo(tables.credit_lines(lines, reward))
-    else:
+    if mining and jobs:
+        raise click.UsageError("--mining takes no JOB")
+    reports = [] if jobs else read_reports(state_dir)
+    mined, searched = mining_credit_lines(reports, reward, json), []
+    if not mining:
+        try:
+            with open_trackers(tracker) as trackers:
+                searched = trackers.ask(queries.ListCredit(jobs))
+            mined = [] if json else mined  # programs get objects of one kind
+        except ZlbError as error:  # mining needs no tracker
+            if (
+                not reports
+                or error.exit_code is not ExitCode.UNREACHABLE
+                or tracker != (types.DEFAULT_TRACKER,)
+            ):
+                raise
+    if searched:
+        _echo(tables.credit_json(searched, reward) if json else tables.credit_lines(searched, reward))
+    if mined:
+        _echo(["", *mined] if searched else mined)
+    if not (searched or mined or json):
         click.echo("no peer has contributed anything yet", err=True)
 
 
@@ -234,15 +254,19 @@ def _steer(job: JobId | None, status: str, tracker: Endpoints, json: bool) -> No
     if job is None:
         with open_trackers(tracker) as trackers:
             job = _find_job(trackers, open_only=True)
-    _change(job, commands.Steer(job, commands.Status(status)), f"{job} is {status}", tracker, json)
+    command = None if status == "cancelled" else commands.Steer(job, commands.Status(status))
+    _change(job, command, f"{job} is {status}", tracker, json)
 
 
-def _change(job: JobId, command: Command, words: str, tracker: Endpoints, json: bool) -> None:
-    """Have the trackers change a job; then print `words`, or for programs the job as it is now."""
+def _change(job: JobId, command: Command | None, words: str, tracker: Endpoints, json: bool) -> None:
+    """Apply `command`, or without one cancel the job. Then print `words`, or for programs the job as it is now."""
     from zlb.cli.output import tables
 
     with open_trackers(tracker) as trackers:
-        trackers.tell(command, once=True)
+        if command is None:
+            trackers.cancel(job)
+        else:
+            trackers.tell(command, once=True)
         if json:
             words = tables.job_json(_look_at(trackers, job))
     click.echo(words)

@@ -15,6 +15,7 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.options.invocation import suggest
+from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
@@ -111,6 +112,7 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     help="Run Python functions signed by the key with this fingerprint (zlb keys show); repeatable. Your own key"
     " is always accepted.",
 )
+@option("--pay-to", type=PayoutAddressType(), help="Bitcoin address for this peer's share of mined blocks.")
 @option(
     "--idle-only",
     heading=WHEN,
@@ -195,6 +197,7 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
         idle_ns_max=given["exit_when_idle"],
         functions_from=functions_from,
         grid=grid,
+        pay_to=given["pay_to"],
         beacon=given["beacon"],
         insecure=given["insecure"],
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
@@ -9,7 +11,7 @@ from zlb.cli.options.kernel_params import merge_params
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.options.types import ONE_PER_CORE
 from zlb.core.config import Method, Scheme
-from zlb.core.ids import Span
+from zlb.core.ids import Endpoint, Span
 from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
@@ -44,16 +46,26 @@ _TRACKER_FLAGS = ("detach", "priority", "deadline")
 
 
 def choose_target(flags: SubmitFlags) -> GridTarget:
+    return select_target(flags.state_dir, flags.local, flags.peer, flags.tracker, flags.typed)
+
+
+def select_target(
+    state_dir: Path,
+    local: int | None,
+    peer: tuple[Endpoint, ...],
+    tracker: tuple[Endpoint, ...],
+    typed: set[str],
+) -> GridTarget:
     """The command line wins over the environment, and within the environment trackers win over peers."""
-    typed = {"local", "peer", "tracker"} & flags.typed
+    typed = {"local", "peer", "tracker"} & typed
     if len(typed) > 1:
         raise click.UsageError(f"{_join_options(sorted(typed)[:2])} cannot be combined")
-    target = GridTarget(flags.state_dir, ONE_PER_CORE, is_named=True)
-    if flags.local is not None and typed <= {"local"}:
-        return target._replace(slots=flags.local)
-    if flags.tracker and "peer" not in typed:
-        return target._replace(trackers=flags.tracker)
-    return target._replace(peers=flags.peer, is_named=bool(flags.peer))
+    target = GridTarget(state_dir, ONE_PER_CORE, is_named=True)
+    if local is not None and typed <= {"local"}:
+        return target._replace(slots=local)
+    if tracker and "peer" not in typed:
+        return target._replace(trackers=tracker)
+    return target._replace(peers=peer, is_named=bool(peer))
 
 
 def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:

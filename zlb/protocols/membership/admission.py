@@ -41,6 +41,7 @@ from zlb.wire.membership_messages import (
     Revoked,
     SignedByGrid,
 )
+from zlb.wire.mining_messages import PayoutClaim
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitOpen, Fragment, FragmentAck
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -75,6 +76,7 @@ NEEDS: dict[type[Message], GridRole] = {
         (
             *(m.Hello, m.Welcome, m.Goodbye, m.LoadUpdate, t.Heartbeat, m.TaskRequest, m.TaskReport),
             *(ReachRequest, ReachReply),
+            PayoutClaim,
             *(Fragment, FragmentAck),  # The reassembled message is checked again.
         ),
         GridRole.GUEST,

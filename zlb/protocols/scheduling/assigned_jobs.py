@@ -58,6 +58,7 @@ class _AssignedJob:
     finish: Finish | None = None
     """Once the job has ended: what remains to be said."""
     finishing: bool = False
+    cancelling: bool = False
 
 
 class AssignedJobs(Core):
@@ -138,9 +139,11 @@ class AssignedJobs(Core):
                 number = self.tracker_client.ask(
                     now, AskKind.QUERY, commands.pack(queries.ResumeJob(job, told.epoch))
                 )
-                self._assigned[job] = _AssignedJob(told.epoch, told.status, told.priority, number)
+                self._assigned[job] = _AssignedJob(
+                    told.epoch, told.status, told.priority, number, cancelling=told.cancelling
+                )
                 continue
-            known.status, known.priority = told.status, told.priority
+            known.status, known.priority, known.cancelling = told.status, told.priority, told.cancelling
             if known.coordinator is not None:
                 self._steer(now, known, known.coordinator)
         return self.flush()
@@ -278,8 +281,8 @@ class AssignedJobs(Core):
         )
         assigned.coordinator = coordinator
         self._emit(Notice(f"coordinates job {job}, epoch {assigned.epoch}"))
-        self._steer(now, assigned, coordinator)
         self._absorb(now, job, assigned, coordinator.on_start(now))
+        self._steer(now, assigned, coordinator)
         for node in self._neighbours:
             self._absorb(now, job, assigned, coordinator.on_neighbour(now, node))
 
@@ -334,6 +337,8 @@ class AssignedJobs(Core):
     def _steer(self, now: int, assigned: _AssignedJob, coordinator: Coordinator) -> None:
         paused = assigned.status == Status.PAUSED or self._stopping
         self._out += coordinator.on_steered(now, paused, assigned.priority)
+        if assigned.cancelling:
+            self._absorb(now, coordinator.job.id, assigned, coordinator.drain(now, ""))
 
     def _drop(self, job: JobId, assigned: _AssignedJob, over: bool) -> None:
         """Drop a job that is another peer's, or `over`: then its workers may forget it."""

@@ -24,6 +24,7 @@ from zlb.core.events import HitFound, JobEnded, JobProgress, JobSnapshot, JobWai
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, PRIORITY_DEFAULT, SECOND
+from zlb.core.mining_limits import DRAIN_NS_MAX
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, SearchJob, StopRule
@@ -42,6 +43,7 @@ from zlb.wire.messages import (
     TaskCancel,
     TaskReport,
     TaskRequest,
+    TaskShrink,
 )
 
 NOTHING_DONE = ResumedState()
@@ -88,6 +90,8 @@ class Coordinator(Core):
         self.priority = PRIORITY_DEFAULT
         self.paused = False
         """While it is, nothing is leased."""
+        self.mining = b""
+        """Set by a miner: the announcement that workers get with the job."""
         self.emits_snapshots = False
         """Set by an owner that wants a `JobSnapshot` periodically and before `JobEnded`."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
@@ -108,6 +112,12 @@ class Coordinator(Core):
         self._advertised_returned = 0
         """`ledger.returned` as of the last advert that was sent because of it."""
         self._waits = ""
+        self._drain_until, self._drain_reason = NEVER, ""
+
+    @property
+    def has_work(self) -> bool:
+        """Whether integers are left to lease."""
+        return self.ended is None and self._drain_until == NEVER and bool(self.ledger.open)
 
     # -- events
 
@@ -115,7 +125,7 @@ class Coordinator(Core):
         """Return the time in ns of the next advert, progress event, expiry or look for stragglers."""
         if self.ended is not None:
             return self._advert_at
-        own = min(self._advert_at, self._progress_at, self._sweep_at, self._checks_until)
+        own = min(self._advert_at, self._progress_at, self._sweep_at, self._checks_until, self._drain_until)
         return min(own, self.supervisor.deadline())
 
     def on_start(self, now: int) -> list[Effect]:
@@ -135,6 +145,7 @@ class Coordinator(Core):
             if now >= self._sweep_at:
                 self.supervisor.expire_leases(now)
                 self._fail_if_all_are_banned(now)
+                self._halt_leases()
                 self._sweep_at = now + self.config.silence_ns // SWEEPS
             self.supervisor.on_tick(now, self._may_lease(now))
             self._finish_step(now)
@@ -243,6 +254,19 @@ class Coordinator(Core):
             self._end(now, "cancelled", reason)
         return self.flush()
 
+    def drain(self, now: int, reason: str) -> list[Effect]:
+        """Stop the workers, and cancel the job once they have reported what they searched."""
+        if self.ended is None and self._drain_until == NEVER:
+            self._drain_until, self._drain_reason = now + DRAIN_NS_MAX, reason
+            self._halt_leases()
+            self._finish_step(now)
+        return self.flush()
+
+    def _halt_leases(self) -> None:
+        """Repeated while the job drains, since the message may be lost or overtake its lease."""
+        for lease in self.ledger.leases.values() if self._drain_until != NEVER else ():
+            self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
+
     def report_progress(self, now: int) -> JobProgress:
         """Return how much is done, and by whom."""
         elapsed_ns = max(now - self._started_at, 1)
@@ -260,7 +284,8 @@ class Coordinator(Core):
 
     def _spec(self) -> JobSpec:
         wanted = 0 if self.job.rule is StopRule.ALL else self.job.hits_wanted
-        return JobSpec(self.job.kernel, self.job.params, wanted if wanted <= HITS_PER_REPORT_MAX else 0)
+        hits_max = wanted if wanted <= HITS_PER_REPORT_MAX else 0
+        return JobSpec(self.job.kernel, self.job.params, hits_max, self.mining)
 
     def _accept(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> bool:
         """Return whether the message is for this job and epoch, and the job is open; else tell its sender."""
@@ -275,7 +300,7 @@ class Coordinator(Core):
         return (message.job, message.epoch) == (self.job.id, self.epoch) and self.ended is None
 
     def _may_lease(self, now: int) -> bool:
-        return now >= self._lease_from and not self.paused
+        return now >= self._lease_from and not self.paused and self._drain_until == NEVER
 
     # -- results
 
@@ -350,6 +375,12 @@ class Coordinator(Core):
         for node in supervisor.scheduler.take_underserved(now) if self._may_lease(now) else ():
             self._send(node, self._advert(now))
         self._end_if_done(now)
+        if self.ended is None and self._drain_until != NEVER:
+            is_drained = (
+                not self.ledger.leases and now >= self._lease_from
+            )  # orphaned results arrive until then
+            if is_drained or now >= self._drain_until:
+                self._end(now, "cancelled", self._drain_reason)
 
     def _end_step(self, now: int) -> list[Effect]:
         self._finish_step(now)

@@ -39,6 +39,8 @@ class Status(StrEnum):
 
 
 OPEN = (Status.RUNNING, Status.PAUSED)
+CANCELLING = "cancelling"
+"""The detail of a paused job whose last reports are being collected."""
 
 
 class Denied(StrEnum):
@@ -118,6 +120,9 @@ class Steer(Command, frozen=True):
 
     job: Name
     status: Status
+    cancelling: bool = False
+    """With `PAUSED`: the coordinator is to collect the last reports, and then finish the job as cancelled. Replicas of
+    zlb 0.1 see an ordinary pause, so they accept the same checkpoints and end in the same state."""
 
 
 class Prioritise(Command, frozen=True):

@@ -19,6 +19,7 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
 from zlb.protocols.tracker.commands import (
+    CANCELLING,
     OPEN,
     Assign,
     Checkpoint,
@@ -255,7 +256,7 @@ class Registry:
         if not entry.open:
             return None if entry.status is steer.status else Denied.ENDED
         if steer.status in OPEN:
-            entry.status = steer.status
+            entry.status, entry.detail = steer.status, CANCELLING if steer.cancelling else ""
             self.version += 1
         elif steer.status is Status.CANCELLED:
             self._end(JobId(steer.job), entry, Status.CANCELLED, "")

@@ -11,6 +11,7 @@ from zlb.core.node import Core, Subcore
 from zlb.core.timers import Timers
 from zlb.protocols.membership.links import Links
 from zlb.protocols.raft.replica import Replica
+from zlb.protocols.tracker.commands import CANCELLING
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
 from zlb.wire.tracker_messages import (
@@ -39,7 +40,9 @@ def make_roster(registry: Registry) -> Roster:
     for job, entry in registry.open_jobs.items():
         peer = registry.peers.get(NodeId(entry.coordinator))
         who = ("", 0, "") if peer is None else (entry.coordinator, peer.incarnation, peer.endpoint)
-        jobs.append(RosterJob(job, entry.status, entry.epoch, entry.priority, *who))
+        jobs.append(
+            RosterJob(job, entry.status, entry.epoch, entry.priority, *who, entry.detail == CANCELLING)
+        )
     return Roster(registry.version, tuple(registry.trackers.values()), tuple(jobs), registry.history)
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import islice
+from typing import TypeVar
 
 from zlb.core.ids import NodeId
 
+K = TypeVar("K", bound=str | bytes)
 OTHERS = NodeId("others")
 """Have the credit of all peers that there is no room for."""
 Change = tuple[str, int]
@@ -33,7 +35,7 @@ def add_changes(credit: dict[NodeId, int], changes: Iterable[Change], peers_max:
         credit[node] = credit.get(node, 0) + change
 
 
-def split(credit: Mapping[NodeId, int], units: int = MILLION) -> dict[NodeId, int]:
+def split(credit: Mapping[K, int], units: int = MILLION) -> dict[K, int]:
     """Split `units` in proportion to `credit` into integers with that sum. Without credit nobody gets any.
 
     Whole units first, then one more each to the largest remainders (Hamilton's method), of equal ones to the first by

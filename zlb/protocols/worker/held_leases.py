@@ -15,6 +15,7 @@ from typing import Generic, NamedTuple, TypeVar
 from msgspec import Struct, field
 
 from zlb.core import limits
+from zlb.core.effects import Send
 from zlb.core.ids import NO_LEASE, JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import Hit, Pattern, count_fitting, count_room
@@ -87,6 +88,8 @@ class HeldLease(Struct):
     hits: int = 0
     alone: bool = False
     """Whether it shared a run that failed: it is then run alone, to find out which lease was at fault."""
+    halted: bool = False
+    """Whether its runs were interrupted for good. What they searched is still reported."""
     orphaned: bool = False
     """Whether its coordinator was replaced: what its last runs find is for the next one."""
     error: str = ""
@@ -151,12 +154,14 @@ class HeldJob(Struct):
     """Whether the coordinator probably has more to lease."""
     closer_until: int = 0
     """Until then a node closer to the job's owner offers it, too, and we ask for nothing more here."""
-    far: bool = False
-    """Whether the coordinator takes longer to answer than the user allows."""
+    declined: bool = False
+    """Whether we take no leases: the coordinator is further away than the user allows, or its coinbase is wrong."""
     rate: float = 0.0
     """Integers a second and slot, once some were searched."""
     rtts: deque[int] = field(default_factory=lambda: deque(maxlen=RTTS))
     spec: JobSpec | None = None
+    claims: list[Send] = field(default_factory=list)
+    """Payout claims. They are not acknowledged, so they precede every report."""
     leases: dict[LeaseId, HeldLease] = field(default_factory=dict)
     request: PendingMessage[TaskRequest] | None = None
     reports: dict[int, PendingMessage[TaskReport]] = field(default_factory=dict)

@@ -47,6 +47,7 @@ class LeaseReporter(Subcore):
         if not parts:
             job.report_at = job.beat_at
             return False
+        self._out += job.claims
         number = next(self._sequence)
         report = TaskReport(job.id, self.incarnation, number, parts, job.epoch)
         job.reports[number] = waiting = self._requester.send_until_answered(now, job, report)

@@ -58,7 +58,7 @@ class LeaseRequester(Core):
         wanted = [
             job
             for job in jobs
-            if job.unleased and job.request is None and not (job.silent or job.orphans or job.far)
+            if job.unleased and job.request is None and not (job.silent or job.orphans or job.declined)
         ]
         first = max((job.priority for job in wanted), default=0)
         wanted = [job for job in wanted if job.priority == first]

@@ -87,7 +87,7 @@ class RunQueue(Core):
             self._stop(run_id)
 
     def cancel(self, lease: HeldLease) -> None:
-        """Stop the runs of a lease. They still end with an outcome, which is ignored."""
+        """Stop the runs of a lease. They still end with an outcome, which counts if the lease is still held."""
         self.remove(lease)
         lease.todo.clear()
         for run_id, run in self.running.items():
@@ -100,6 +100,8 @@ class RunQueue(Core):
 
     def put_back(self, job: HeldJob, lease: HeldLease, span: Span) -> None:
         """Let integers of a lease be started again."""
+        if lease.halted:
+            return
         if not lease.todo:
             self.queue.insert(0, (job, lease))
         lease.todo.add(*span)

@@ -33,6 +33,7 @@ from zlb.wire.messages import (
     TaskCancel,
     TaskReport,
     TaskRequest,
+    TaskShrink,
     patterns_to_wire,
 )
 
@@ -150,6 +151,12 @@ class SubleaseServer(LeaseServer):
         for sublease in [one for one in self._subleases.values() if one.lease is lease]:
             self._send(sublease.worker, TaskCancel(self.job_id, (sublease.id,)))
             self._forget(sublease)
+
+    def halt(self, lease: HeldLease) -> None:
+        """Have subworkers stop their parts of this lease, and report them."""
+        for sublease in self._subleases.values():
+            if sublease.lease is lease:
+                self._send(sublease.worker, TaskShrink(self.job_id, sublease.id, 0, halt=True))
 
     def take_back(self) -> None:
         """Stop all subworkers, and take back what they hold: we are about to leave."""

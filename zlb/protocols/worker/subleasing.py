@@ -111,7 +111,9 @@ class Subleasing(Core):
 
     def on_leases(self, now: int, job: HeldJob) -> None:
         """Offer a job to neighbours when we have held it for a while, and tell subworkers that there is more."""
-        if self.config.subleases and job.id not in self._offer_at:
+        # A miner links with each peer itself, so that no peer in between can take its pay.
+        is_mining = job.spec is not None and bool(job.spec.mining)
+        if self.config.subleases and not is_mining and job.id not in self._offer_at:
             self._offer_at[job.id] = at = now + self.config.offer_ns
             self._advert_at = min(self._advert_at, at)
         if job.id in self._servers:
@@ -149,6 +151,10 @@ class Subleasing(Core):
             server = self._servers[job.id]
             server.on_kept([piece.receipt for piece in lease.pieces if piece.receipt is not None])
             server.cancel(lease)
+
+    def halt(self, job: HeldJob, lease: HeldLease) -> None:
+        if job.id in self._servers:
+            self._servers[job.id].halt(lease)
 
     def drop(self, job: HeldJob, over: bool) -> None:
         """Forget a job: it is `over`, also for all below us, or we only leave it."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 
 from zlb.core import limits
 from zlb.core.config import WorkerConfig
-from zlb.core.effects import Effect
+from zlb.core.effects import Effect, Send
 from zlb.core.events import Notice
 from zlb.core.ids import JobId, LeaseId, NodeId, RunId
 from zlb.core.limits import MS, SECOND
@@ -34,6 +34,7 @@ from zlb.protocols.worker.subleasing import Subleasing
 from zlb.wire.messages import (
     JobAdvert,
     JobClosed,
+    JobSpec,
     TaskAck,
     TaskCancel,
     TaskReport,
@@ -87,6 +88,8 @@ class Worker(Core):
         """How long to wait for another parent after the last advert of a silent one."""
         self.knows_kernel: Callable[[str], bool] = lambda kernel: True
         """Whether a job's kernel can run here. Of other jobs we take no notice."""
+        self.review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
+        """Decides whether a mining job is hashed; see `PayoutAuditor.review`."""
         self._stopping = False
         self.resting = False
         """Whether the owner of the machine needs it: then nothing is searched or held."""
@@ -115,7 +118,9 @@ class Worker(Core):
             return "measuring its speed"
         if not jobs:
             return "waiting for a coordinator" if self._jobs else "no job for it"
-        return "too far from the coordinator" if all(job.far for job in jobs) else "nothing left to lease"
+        return (
+            "too far from the coordinator" if all(job.declined for job in jobs) else "nothing left to lease"
+        )
 
     @property
     def busy_with(self) -> dict[JobId, NodeId]:
@@ -235,6 +240,11 @@ class Worker(Core):
         # The kernel may differ from the advertised one.
         if message.spec is not None and self.knows_kernel(message.spec.kernel):
             job.spec = message.spec
+            if job.spec.mining and self.review_mining is not None:
+                accepted, effects = self.review_mining(src, job.id, job.spec)
+                job.declined |= not accepted
+                job.claims = [effect for effect in effects if isinstance(effect, Send)]
+                self._out += effects
         if job.spec is None:  # a faulty coordinator: ask once more
             return self.flush()
         if job.request.wait_ns == RETRY_NS_MIN:
@@ -253,11 +263,11 @@ class Worker(Core):
             if job.report_at == NEVER:
                 job.report_at = job.beat_at = now + self.config.report_ns
         limit_ns = self.config.rtt_ns_max
-        if limit_ns is not None and not job.far and job.rtt_ns > limit_ns:
-            job.far = True
+        if limit_ns is not None and not job.declined and job.rtt_ns > limit_ns:
+            job.declined = True
             self._emit(Notice(f"{src} takes {job.rtt_ns // MS} ms to answer: too far away to work for"))
-        if self._stopping or self.resting or job.far:
-            self._give_back(now, [job] if job.far else self._jobs.values())
+        if self._stopping or self.resting or job.declined:
+            self._give_back(now, [job] if job.declined else self._jobs.values())
         self._start_runs()
         if message.leases:
             self.subleasing.on_leases(now, job)
@@ -311,6 +321,11 @@ class Worker(Core):
             lease.give_back(message.stop)
             if not lease.todo:
                 self._queue.remove(lease)
+            if message.halt:
+                lease.halted, job.unleased = True, False
+                self._queue.cancel(lease)
+                self.subleasing.halt(job, lease)
+                self._collect_effects()
             job.beat_at = now  # an answer is due, even if nothing is given back
             self._reporter.schedule(now, job)
         return self.flush()

@@ -1,0 +1,154 @@
+"""A miner and three unequal peers in the simulator."""
+
+from collections import Counter
+from hashlib import sha256
+
+import msgspec
+import pytest
+
+from zlb.core.config import PeerConfig
+from zlb.core.effects import Send
+from zlb.core.events import HitFound, JobEnded, NeighbourUp, WorkCredited, WorkerAccused
+from zlb.core.limits import MS, SECOND
+from zlb.core.work import SearchJob, StopRule
+from zlb.nodes.miner import Miner
+from zlb.nodes.peer import Peer
+from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
+from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
+from zlb.sim.engine.cpu import Cpu
+from zlb.sim.engine.faults import Faults
+from zlb.sim.engine.known_hits import KnownHits
+from zlb.sim.engine.world import World
+from zlb.sim.scenarios.cheaters import CheatingCpu, SimulatedCheat
+from zlb.wire import values
+from zlb.wire.mining_messages import MiningAnnouncement
+
+RATES = {"a": 10_000, "b": 20_000, "c": 40_000}
+PARAMS, HITS = values.pack({}), KnownHits(list(range(0, 10**6, 1000)))
+POOL_WORK = msgspec.msgpack.encode(MiningAnnouncement("pool"))
+LOSSY = Faults(0.05, 0.05, MS, 30 * MS, 0, 0, 0, 0, 0, 0, 100 * SECOND)
+
+
+def payee(name: str, address: str) -> Payee:
+    key = name.encode() * 32
+    return Payee(address, key, lambda data: sha256(key + data).digest())
+
+
+def verify(key: bytes, signature: bytes, data: bytes) -> bool:
+    return signature == sha256(key + data).digest()
+
+
+class MiningGrid:
+    def __init__(
+        self, seed: int = 1, faults: Faults | None = None, cheat: SimulatedCheat | None = None
+    ) -> None:
+        self.events = []
+        self.world = World(seed, faults, lambda node, event: node == "m" and self.events.append(event))
+        self.cpus = {name: Cpu(1, rate, {PARAMS: HITS}) for name, rate in RATES.items()}
+        if cheat is not None:
+            self.cpus["c"] = CheatingCpu(1, RATES["c"], {PARAMS: HITS}, cheat, seed, "c")
+        for name in RATES:
+            self._add_peer(name)
+        self.world.add(
+            "m",
+            lambda incarnation, disk, rng: Miner(
+                JobSequence("m", incarnation, rng, verify, {}), ["tcp://a:1"], rng
+            ),
+            lambda: Cpu(1, 1, {}),
+        )
+
+    def _add_peer(self, name: str) -> None:
+        def boot(incarnation, disk, rng):
+            peer = Peer(
+                name, incarnation, f"tcp://{name}:1", "", ["tcp://a:1"] * (name != "a"), PeerConfig(), rng, {}
+            )
+            peer.worker.review_mining = PayoutAuditor(name, payee(name, f"to-{name}")).review
+            return peer
+
+        self.world.add(name, boot, lambda: self.cpus[name], f"tcp://{name}:1")
+
+    def mine(
+        self, templates: int, each_ns: int, size: int = 1 << 48, announcement: bytes = POOL_WORK
+    ) -> None:
+        for number in range(templates + 1):
+            ids = [f"j{number}-{n}" for n in range(100 if number < templates else 0)]
+            searches = (SearchJob(job, "sha256", PARAMS, ((0, size),), StopRule.ALL, 0) for job in ids)
+            jobs = (MiningJob(search, HITS.oracle, announcement) for search in searches)
+            self.world.call(
+                3 * SECOND + number * each_ns, "m", lambda node, now, jobs=jobs: node.switch(now, jobs)
+            )
+        self.world.run(8 * SECOND + templates * each_ns)
+        assert self.world.machines["m"].node.jobs.is_idle
+        assert not any(self.world.machines[name].node.worker.busy_with for name in RATES)
+
+    def select(self, kind: type) -> list:
+        return [event for event in self.events if isinstance(event, kind)]
+
+    def credit(self, by: str) -> Counter:
+        return sum(
+            (Counter({getattr(event, by): event.hashes}) for event in self.select(WorkCredited)), Counter()
+        )
+
+    def hashed(self) -> dict[str, int]:
+        return {name: cpu.count_hashed(self.world.now) for name, cpu in self.cpus.items()}
+
+
+def test_changing_work_keeps_links_and_peers_busy() -> None:
+    grid = MiningGrid()
+    grid.mine(5, SECOND)
+    assert grid.credit("address") == {f"to-{name}": count for name, count in grid.hashed().items()}
+    assert grid.hashed() == pytest.approx({name: 5 * rate for name, rate in RATES.items()}, rel=0.02)
+    assert len(grid.select(NeighbourUp)) == 3
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_late_reports_count_once_on_a_lossy_network(seed: int) -> None:
+    grid = MiningGrid(seed, LOSSY)
+    grid.mine(8, 700 * MS)
+    assert grid.credit("worker") == grid.hashed() and not grid.select(WorkerAccused)
+    assert grid.credit("address") == {f"to-{name}": count for name, count in grid.hashed().items()}
+
+
+def test_an_exhausted_range_is_followed_by_the_next_extranonce() -> None:
+    grid = MiningGrid()
+    grid.mine(1, 5 * SECOND, size=50_000)
+    complete = [ended.job for ended in grid.select(JobEnded) if ended.status == "complete"]
+    hits = Counter(hit.job for hit in grid.select(HitFound))
+    assert len(complete) >= 6 and all(hits[job] == 50 for job in complete)
+    assert grid.credit("worker").total() > 0.97 * 5 * sum(RATES.values())
+
+
+def test_a_cheat_earns_nothing_after_it_is_caught() -> None:
+    grid = MiningGrid(cheat=SimulatedCheat(cell=1000, skips=0.3))
+    grid.mine(10, 500 * MS)
+    (accused,) = grid.select(WorkerAccused)
+    del grid.events[: grid.events.index(accused)]
+    assert accused.node == "c" and set(grid.credit("worker")) == {"a", "b"}
+
+
+def test_peers_hash_nothing_of_a_job_that_fails_their_check() -> None:
+    grid = MiningGrid()
+    grid.mine(2, SECOND, announcement=b"\xc1")
+    assert not any(grid.hashed().values())
+
+
+@pytest.mark.parametrize(
+    ("sender", "claim", "is_accepted"),
+    [
+        ("a", payee("a", "new").claim("j0-0", "a"), True),
+        ("b", payee("b", "new").claim("j0-0", "a"), False),
+        ("a", payee("b", "new").claim("j0-0", "a"), False),
+        ("a", payee("a", "new").claim("earlier-job", "a"), False),
+        ("a", msgspec.structs.replace(payee("a", "to-a").claim("j0-0", "a"), address="new"), False),
+    ],
+)
+def test_only_a_peer_itself_can_change_its_address(sender: str, claim: object, is_accepted: bool) -> None:
+    grid = MiningGrid()
+    grid.world.run(SECOND)
+    claims = payee(sender, f"to-{sender}").claim("j0-0", sender), claim
+    grid.world.machines[sender].node.worker.review_mining = lambda *job: (
+        True,
+        [Send("m", c) for c in claims],
+    )
+    grid.mine(1, 2 * SECOND)
+    assert set(grid.credit("address")) == {"new" if is_accepted else "to-a", "to-b", "to-c"}

@@ -1,0 +1,37 @@
+"""The mining part of `zlb credit`."""
+
+from __future__ import annotations
+
+from zlb.cli.options.command import as_json
+from zlb.core import humanize
+from zlb.mining.store import MiningReport
+from zlb.protocols.verification.credit import split
+
+HEAD = ("CHAIN", "ADDRESS", "HASHES", "OWED (SAT)", "PAID (SAT)", "WORKERS")
+WORKERS_SHOWN = 3
+
+
+def mining_credit_lines(reports: list[MiningReport], reward: int | None, json: bool) -> list[str]:
+    """With a `reward`, also split that amount over each window."""
+    objects, rows = [], []
+    for report in reports:
+        parts = split({line.address: line.hashes for line in report.credit}, reward or 0)
+        for line in report.credit:
+            extra = {} if reward is None else {"reward": str(parts[line.address])}
+            objects.append(
+                as_json({"chain": report.chain, **line._asdict(), "hashes": str(line.hashes), **extra})
+            )
+            workers = ", ".join(line.workers[:WORKERS_SHOWN]) + ", …" * (len(line.workers) > WORKERS_SHOWN)
+            amounts = humanize.number(line.hashes), f"{line.owed:,}", f"{line.paid:,}"
+            rows.append(
+                (
+                    report.chain,
+                    line.address or "-",
+                    *amounts,
+                    humanize.shorten(workers) or "-",
+                    *extra.values(),
+                )
+            )
+    if json or not rows:
+        return objects
+    return humanize.table(HEAD if reward is None else (*HEAD, "REWARD"), rows)

@@ -1,0 +1,139 @@
+"""Turns header templates into `sha256d` range jobs, and runs them on the grid or on this machine.
+
+One job covers all nonces and rollable versions of one extranonce: between 2^32 and 2^48 hashes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+import msgspec
+import zmq
+
+from zlb.core import endpoints
+from zlb.core.config import WorkerConfig
+from zlb.core.events import Event, HitFound, JobEnded
+from zlb.core.ids import NodeId
+from zlb.core.work import StopRule
+from zlb.drivers.kernel_threads import Workers
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.drivers.state_dir import State
+from zlb.drivers.system.cores import count_cores
+from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, VERSION_SHIFT, Versions
+from zlb.membership.grid_membership import open_bus
+from zlb.membership.grid_target import GridTarget
+from zlb.membership.signing_key import is_signed
+from zlb.nodes.miner import Miner
+from zlb.protocols.mining.accounts import MiningSummary
+from zlb.protocols.mining.headers import HASHES, HeaderTemplate, Solution
+from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
+from zlb.protocols.verification.trust import read_standing
+from zlb.protocols.worker.worker import Worker
+from zlb.search.request import SearchRequest
+from zlb.wire.mining_messages import MiningAnnouncement, PayoutTerms
+
+TARGET_MAX = (HASHES >> 20) - 1
+"""Easier targets would flood the links: on regtest every second hash is a block."""
+LOCAL = NodeId("local")
+
+
+class HashingWork(NamedTuple):
+    template: HeaderTemplate
+    extranonce_size: int
+    target: int
+    version_mask: int
+    on_solution: Callable[[Solution], None]
+    terms: PayoutTerms | None = None
+
+
+class Hashers:
+    """Runs the node in a thread. `on_event`, `on_failure` and each `on_solution` are called in the asyncio loop."""
+
+    def __init__(
+        self,
+        target: GridTarget,
+        state: State,
+        chain: str,
+        on_event: Callable[[Event], None],
+        on_failure: Callable[[], None],
+    ) -> None:
+        self._target, self._chain, self._on_event = target, chain, on_event
+        self._loop = asyncio.get_running_loop()
+        self._extranonces = itertools.count()
+        """Never restarts, so work that a pool sends twice yields no duplicate shares."""
+        self._jobs: dict[str, tuple[HashingWork, Versions, bytes]] = {}
+        """Used only by the node's thread."""
+        me, incarnation, rng = draw_node_id("m"), time.time_ns(), random.SystemRandom()
+        if dialled := target.endpoints:
+            insecure = not all(map(endpoints.is_local, dialled))
+            bus = open_bus(me, zmq.Context.instance(), dialled, state_dir=state.path, insecure=insecure)
+            trust = {standing.node: read_standing(standing) for standing in state.standings()}
+            self._node = Miner(JobSequence(bus.me, incarnation, rng, is_signed, trust), dialled, rng)
+            reactor = Reactor(self._node, bus, self._forward, save=state.save)
+        else:
+            slots = target.slots or count_cores()
+            worker = Worker(LOCAL, incarnation, WorkerConfig(slots=slots), itertools.count(1))
+            self._node = Miner(JobSequence(me, incarnation, rng, is_signed, {}), (), rng, worker)
+            reactor = Reactor(self._node, None, self._forward, Workers(slots), save=lambda standings: None)
+        self._thread = ReactorThread(reactor, "zlb-miner")
+        self._thread.on_failure = lambda: self._post(on_failure)
+
+    def switch(self, work: HashingWork | None) -> None:
+        """Hash `work` from now on, or nothing. Solutions of earlier work may still arrive."""
+        jobs = iter(()) if work is None else self._make_jobs(work)
+        self._thread.reactor.call(lambda now: self._node.switch(now, jobs))
+
+    def publish(self, summary: MiningSummary) -> None:
+        self._node.summary = summary
+
+    async def close(self) -> None:
+        """Deliver the last credit and solutions. Raise the exception that ended the node, if any."""
+        await asyncio.to_thread(self._thread.join)
+
+    def _make_jobs(self, work: HashingWork) -> Iterator[MiningJob]:
+        template, extranonces = work.template, 256**work.extranonce_size
+        free_bits = (work.version_mask & ~template.version) >> VERSION_SHIFT
+        count = ~free_bits & (free_bits + 1)  # the kernel rolls consecutive bits, from the lowest of BIP 320
+        for _ in range(extranonces):
+            extranonce = (next(self._extranonces) % extranonces).to_bytes(work.extranonce_size)
+            versions = Versions(template.header(extranonce)[:NONCE_AT], count)
+            params = {
+                "prefix": versions.header,
+                "versions": count,
+                "encoding": "u32le",
+                "match": "bitcoin",
+                "target": min(work.target, TARGET_MAX).to_bytes(32),
+            }
+            request = SearchRequest.create(
+                self._target, "sha256d", params, ((0, count * NONCES),), StopRule.ALL
+            )
+            announcement = MiningAnnouncement(self._chain)
+            if work.terms is not None:
+                announcement = MiningAnnouncement(
+                    self._chain, work.terms, template.coinbase(extranonce), template.branch
+                )
+            self._jobs[request.job.id] = work, versions, extranonce
+            yield MiningJob(request.job, request.make_oracle(), msgspec.msgpack.encode(announcement))
+
+    def _forward(self, event: Event) -> None:
+        match event:
+            case HitFound(job, n):
+                work, versions, extranonce = self._jobs[job]
+                version, nonce = versions.split(n)
+                self._post(
+                    work.on_solution,
+                    Solution(versions.prefix(version) + nonce.to_bytes(4, "little"), extranonce),
+                )
+            case JobEnded(job):
+                del self._jobs[job]
+            case _:
+                self._post(self._on_event, event)
+
+    def _post(self, callback: Callable[..., None], *arguments: object) -> None:
+        self._loop.call_soon_threadsafe(callback, *arguments)

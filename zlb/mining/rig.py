@@ -1,0 +1,203 @@
+"""What solo and pool mining share: the hashers, the credit for their work, and the statistics."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from copy import copy
+
+from msgspec.structs import asdict
+
+from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.events import (
+    Event,
+    JobWaits,
+    NeighbourLost,
+    NeighbourRefused,
+    NeighbourUp,
+    Notice,
+    WorkCredited,
+    WorkerAccused,
+)
+from zlb.drivers.state_dir import State
+from zlb.membership.grid_target import GridTarget
+from zlb.mining.events import (
+    BlockEstimate,
+    MiningNotice,
+    MiningStatus,
+    MiningWarning,
+    OnMiningEvent,
+    WorkChanged,
+)
+from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
+from zlb.mining.store import MiningStore
+from zlb.mining.waiting import wait_until
+from zlb.protocols.mining.accounts import MiningSummary
+from zlb.protocols.mining.addresses import parse_address
+from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
+
+CONNECT_S = 5.0
+STATUS_S = 1.0
+"""Also the interval between saves, and so the most credit that a crash can lose."""
+RATE_SAMPLES = 30
+REPEAT_S, WARNINGS_MAX = 60.0, 100
+"""In each such period a warning is given once, and only this many are given."""
+
+
+class Reporter:
+    def __init__(self, on_event: OnMiningEvent) -> None:
+        self.emit = on_event
+        self._warned: dict[str, float] = {}
+
+    def say(self, text: str) -> None:
+        self.emit(MiningNotice(text))
+
+    def warn(self, text: str) -> None:
+        self.emit(MiningWarning(text))
+
+    def warn_sparingly(self, text: str) -> None:
+        """For problems that others can cause any number of times."""
+        now = time.monotonic()
+        self._warned = {line: at for line, at in self._warned.items() if now - at < REPEAT_S}
+        if text not in self._warned and len(self._warned) < WARNINGS_MAX:
+            self._warned[text] = now
+            self.warn(text)
+
+
+class Rig:
+    """Create it with `open_rig`."""
+
+    def __init__(self, chain: str, store: MiningStore, report: Reporter, stopping: asyncio.Event) -> None:
+        self.store, self.report, self.stopping = store, report, stopping
+        self.status = MiningStatus(chain)
+        self.is_local = False
+        self.operator = ""
+        """The address that is credited for workers without one."""
+        self.on_forfeit: Callable[[], None] = lambda: None
+        self._hashers: Hashers | None = None
+        self._linked = asyncio.Event()
+        self._refusal = ""
+        self._addresses: dict[str, tuple[str, str]] = {}
+        """Of each working peer, the claimed address and the one that is credited."""
+        self._hashes = self._hashes_per_block = 0
+        self._samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES)
+        self._has_estimated = False
+
+    async def connect(self, target: GridTarget, state: State) -> None:
+        self.is_local = not target.endpoints
+        self._hashers = Hashers(target, state, self.status.chain, self._on_event, self.stopping.set)
+        if self.is_local or await wait_until(self._linked, CONNECT_S):
+            return
+        if self._refusal:
+            raise ZlbError(self._refusal, ExitCode.UNREACHABLE)
+        if target.is_named:
+            raise NobodyAnswers("tracker" if target.trackers else "peer", target.endpoints)
+        await self.disconnect()
+        self.report.warn("no peer of the grid answers: mining on this machine")
+        await self.connect(target._replace(peers=()), state)
+
+    async def disconnect(self) -> None:
+        hashers, self._hashers = self._hashers, None
+        if hashers is not None:
+            await hashers.close()
+
+    def switch(self, work: HashingWork | None) -> None:
+        if self._hashers is not None:
+            self._hashers.switch(work)
+        if work is not None:
+            target = work.template.block_target
+            self._hashes_per_block = expected_hashes(min(target, TARGET_MAX))
+            self.report.emit(
+                WorkChanged(work.template.previous[::-1].hex(), difficulty_of(target), self.status.height)
+            )
+
+    def credit(self, worker: str, address: str, hashes: int) -> None:
+        self.store.accounts.add_work(worker, address or self.operator, hashes)
+        self._hashes += hashes
+        if not self._samples:  # the rate leaves out the time to connect and to compile
+            self._samples.append((time.monotonic(), self._hashes))
+
+    def count_share(self, outcome: str) -> None:
+        setattr(self.status, outcome, getattr(self.status, outcome) + 1)
+
+    def note_solution(self, solution: Solution) -> None:
+        self.status.best_share = max(self.status.best_share, difficulty_of(solution.value))
+
+    async def report_regularly(self) -> None:
+        while not await wait_until(self.stopping, STATUS_S):
+            self.report_status(measured_s_min=2 * STATUS_S)
+            self.store.save()
+            if self._hashers is not None:
+                self._hashers.publish(MiningSummary(asdict(self.status), self.store.accounts.list_credit()))
+
+    def report_status(self, measured_s_min: float) -> None:
+        status, now = self.status, time.monotonic()
+        if self._samples and now > self._samples[0][0]:
+            since, hashes = self._samples[0]
+            self._samples.append((now, self._hashes))
+            status.hashes_per_s = rate = (self._hashes - hashes) / (now - since)
+            status.seconds_per_block = self._hashes_per_block / rate if rate else None
+            if status.seconds_per_block and now - since >= measured_s_min and not self._has_estimated:
+                self._has_estimated = True
+                self.report.emit(BlockEstimate(rate, status.seconds_per_block))
+        status.peers = len(self._addresses)
+        self.report.emit(copy(status))
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case WorkCredited(worker, address, hashes):
+                if worker not in self._addresses or self._addresses[worker][0] != address:
+                    self._addresses[worker] = address, self._admit(worker, address)
+                self.credit(worker, self._addresses[worker][1], hashes)
+            case WorkerAccused(node=node, why=why):
+                self._addresses.pop(node, None)
+                self.store.accounts.forfeit(node)
+                self.report.warn(f"{node} {why}: it is banned and forfeits its unpaid credit")
+                self.on_forfeit()
+            case NeighbourUp():
+                self._linked.set()
+            case NeighbourLost(node, reason) if node in self._addresses:
+                del self._addresses[node]
+                self.report.say(f"{node} left: {reason}")
+            case NeighbourRefused(where, _, detail):
+                self._refusal = f"{where} refused: {detail}"
+                if self._linked.is_set():
+                    self.report.warn_sparingly(self._refusal)
+            case Notice(text) | JobWaits(why=text):
+                self.report.warn_sparingly(text)
+
+    def _admit(self, worker: str, claimed: str) -> str:
+        try:
+            address = claimed and parse_address(claimed, self.status.chain).text
+        except ValueError as error:
+            self.report.warn_sparingly(f"{worker} cannot be paid: {error}")
+            return ""
+        if not self.is_local:
+            self.report.say(
+                f"{worker} is mining {f'for {address}' if address else 'without a payout address'}"
+            )
+        return address
+
+
+@asynccontextmanager
+async def open_rig(
+    chain: str, target: GridTarget | None, state: State, report: Reporter, stopping: asyncio.Event
+) -> AsyncIterator[Rig]:
+    """Without a `target`, zlb itself hashes nothing."""
+    with closing(MiningStore(state.path, chain)) as store:
+        rig = Rig(chain, store, report, stopping)
+        reporting = asyncio.create_task(rig.report_regularly())
+        reporting.add_done_callback(lambda _: stopping.set())
+        try:
+            if target is not None:
+                await rig.connect(target, state)
+            yield rig
+        finally:
+            stopping.set()
+            await rig.disconnect()
+            await reporting
+            store.save()
+        rig.report_status(measured_s_min=0)

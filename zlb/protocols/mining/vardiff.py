@@ -1,0 +1,35 @@
+"""Variable difficulty: keeps a Stratum miner of any speed near one share per `SHARE_NS`."""
+
+from __future__ import annotations
+
+from zlb.core.limits import SECOND
+
+SHARE_NS = 5 * SECOND
+RETARGET_SHARES, RETARGET_NS = 16, 60 * SECOND
+"""The rate is estimated after this many shares or this much time, whichever comes first."""
+TOLERANCE = 2.0
+"""A smaller deviation is usually chance."""
+RISE_MAX = 256.0
+DIFFICULTY_MIN, DIFFICULTY_MAX = 2.0**-16, 2.0**48
+"""From a microcontroller to more than the whole network."""
+
+
+class Vardiff:
+    def __init__(self, now: int, difficulty: float) -> None:
+        self.difficulty = difficulty
+        self._floor = min(difficulty, DIFFICULTY_MIN)
+        self._since, self._shares = now, 0.0
+
+    def add_share(self, difficulty: float) -> None:
+        self._shares += difficulty / self.difficulty
+
+    def set(self, now: int, difficulty: float) -> None:
+        """Round to three digits, so that the miner parses exactly the number that its shares are checked with."""
+        self.difficulty = float(f"{max(self._floor, min(difficulty, DIFFICULTY_MAX)):.3g}")
+        self._since, self._shares = now, 0.0
+
+    def retarget(self, now: int) -> None:
+        elapsed_ns = max(now - self._since, 1)
+        if self._shares >= RETARGET_SHARES or elapsed_ns >= RETARGET_NS:
+            factor = min(max(self._shares, 1) * SHARE_NS / elapsed_ns, RISE_MAX)
+            self.set(now, self.difficulty * (1 if 1 / TOLERANCE < factor < TOLERANCE else factor))
