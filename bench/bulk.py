@@ -1,7 +1,8 @@
 """Measure the bulk lane against a bare ZeroMQ socket: MB/s between two processes, in messages of 1 MiB.
 
 The distant paths have a round trip of 100 ms at packet level, so they include TCP's buffer limits. They need network
-namespaces. Each path is warmed up first. Goals: 0.7 of a bare CURVE socket, and 50 MB/s at 100 ms.
+namespaces. Each path is warmed up first. The bare socket is never relayed.
+Goals: 0.7 of a bare CURVE socket, and 50 MB/s at 100 ms.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from zlb.wire.capabilities import CURRENT
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import Hello, Welcome
 
-PATHS = {"loopback": 1000, "loopback, keys": 250, "100 ms, keys": 60}
+PATHS = {"loopback": 1000, "loopback, keys": 250, "100 ms, keys": 60, "100 ms, relayed": 40}
 """The rough speed of each in MB/s, which sizes its transfer."""
 AHEAD = 64
 """Messages that the sender keeps outstanding."""
@@ -60,18 +61,29 @@ class BareSocket:
 
 
 class BulkLane:
-    """The same over a link of the bus."""
+    """The same over a link of the bus. A receiver that does not listen has the one at `endpoint` relay for it."""
 
     def __init__(self, endpoint: Endpoint, state_dir: Path, listens: bool) -> None:
         grid = find_grid(state_dir)
         assert grid is not None
-        me, self._other = (grid.name_node(NodeId(str(side))) for side in (listens, not listens))
+        me = self._other = grid.name_node(NodeId(str(os.getpid())))
         self._bus = Bus(me, zmq.Context.instance(), endpoint if listens else None, None, grid.make_keys())
-        self.endpoint = self._bus.listen
+        self.endpoint = self._bus.listen or endpoint
         self._arrivals = self._read()
         if not listens:
-            self._bus.send(endpoint, Hello(me, 1, endpoint, "", "", software=CURRENT))
-            self._bus.link(self._other, next(self._arrivals)[0], "")
+            for relayed in self._dial(endpoint).relayed:
+                if not relayed.endswith(me):
+                    self._dial(Endpoint(relayed))
+
+    def _dial(self, endpoint: Endpoint) -> Welcome:
+        hello = Hello(
+            self._bus.me, 1, endpoint, "", "", software=CURRENT, accepts_circuits=True, wants_circuits=True
+        )
+        self._bus.send(endpoint, hello)
+        welcome = next(message for _, message in self._arrivals if isinstance(message, Welcome))
+        self._other = NodeId(welcome.node)
+        self._bus.link(self._other, endpoint, "")
+        return welcome
 
     def send(self, sequence: int, data: bytes) -> None:
         self._bus.send(self._other, FileReply(sequence, 0, "", Content(memoryview(data), 0, 0)))
@@ -81,6 +93,7 @@ class BulkLane:
             if isinstance(message, FileReply):
                 return
             if isinstance(message, Hello):
+                self._other = NodeId(message.node)
                 self._bus.link(self._other, src, "")
                 self._bus.send(src, Welcome(self._bus.me, 1, message.dialled, "", "", (), software=CURRENT))
 
@@ -94,7 +107,7 @@ def run_end(side: str, endpoint: str, state_dir: str, count: str) -> None:
     """Send `count` messages and print MB/s; with a count of 0, print the endpoint and receive."""
     keep_freed_memory()  # As the file server and its commands do.
     kind = BulkLane if side == "zlb" else BareSocket
-    end = kind(Endpoint(endpoint), Path(state_dir), listens=count == "0")
+    end = kind(Endpoint(endpoint), Path(state_dir), listens=endpoint.endswith("*"))
     if count == "0":
         print(end.endpoint, flush=True)
         while True:
@@ -124,15 +137,15 @@ def measure(path: str, side: str, state_dir: Path, count: int) -> float:
             internet = stack.enter_context(Internet(mtu=65_000))
             near, far = internet.add_host(), internet.add_host(rtt_ms=100)
             sender, receiver, address = near.command(*sender), far.command(*receiver), far.address
-        listen = endpoints.with_key(
+        endpoint: str = endpoints.with_key(
             f"tcp://{address}:*", own_curve_key(state_dir).public if "keys" in path else b""
         )
-        process = stack.enter_context(
-            subprocess.Popen([*receiver, listen, state_dir, "0"], stdout=subprocess.PIPE, text=True)
-        )
-        stack.callback(process.kill)
-        assert process.stdout is not None
-        endpoint = process.stdout.readline().strip()
+        for _ in range(2 if "relayed" in path and side == "zlb" else 1):
+            command = *receiver, endpoint, state_dir, "0"
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+            stack.callback(process.kill)
+            assert process.stdout is not None
+            endpoint = process.stdout.readline().strip()
         return float(subprocess.check_output([*sender, endpoint, state_dir, str(count)], timeout=300))
 
 
