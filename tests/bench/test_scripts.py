@@ -10,8 +10,8 @@ import pytest
 
 BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
-NO_BENCHMARKS = {"arm_model", "history", "http_suites", "rivals", "storm", "storm_calls"}
-"""Run by tests of their own, by the tracker's benchmark, and by bin/check."""
+NO_BENCHMARKS = {"arm_model", "history", "http_suites", "rivals", "sklearn_search", "storm", "storm_calls"}
+"""Run by tests of their own, by the tracker's benchmark, and by bin/check; `sklearn_search` needs downloads."""
 PARTS = {
     "balance": ("--tasks", "100", "--seconds", "0.01", "--peers", "4", "--simulated", "10"),
     "checking": ("--seconds", "0.01"),

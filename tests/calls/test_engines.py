@@ -6,6 +6,7 @@ from multiprocessing import get_context
 import pytest
 
 import zlb
+from zlb.calls.engine_adapters import EngineWorkerDied
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +61,19 @@ def test_calls_that_the_engine_cancels_are_retried():
         engine.restarts = 3
         with pytest.raises(zlb.WorkerLost, match="restart or shutdown of the engine"):
             grid.submit(abs, -1).result(DEADLINE_S)
+
+
+def test_a_search_survives_the_loss_of_workers(state_dir):
+    class DyingEngine(ThreadPoolExecutor):
+        deaths = 2
+
+        def submit(self, *call):
+            self.deaths -= 1
+            return super().submit(*(call if self.deaths < 0 else [self.die]))
+
+        def die(self):
+            raise EngineWorkerDied
+
+    with DyingEngine(1) as engine, zlb.Grid(engine=engine, state_dir=state_dir) as grid:
+        [hit] = grid.search("sha256", range(2**20), difficulty=20).result(DEADLINE_S)
+    assert hit.n == 828028

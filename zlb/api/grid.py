@@ -54,9 +54,10 @@ class Grid(Executor):
     program, after what was submitted is done.
 
     With peers, `max_workers` limits how many calls run at once. Each worker process first calls
-    `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls.
+    `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls. `requirements` are packages to install
+    for the workers: a list, a requirements file, or "auto" for those that this program imports.
 
-    With an `engine`, such as a `ProcessPoolExecutor` or a Dask client, all work runs there.
+    With an `engine`, such as a `ProcessPoolExecutor`, a Dask client or `ray.init()`, all work runs there.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class Grid(Executor):
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[Any] = (),
         max_tasks_per_child: int | None = None,
+        requirements: Iterable[str] | str | os.PathLike[str] | None = None,
     ) -> None:
         if len(where) == 1 and isinstance(where[0], int):
             if max_workers not in (None, where[0]):
@@ -78,23 +80,25 @@ class Grid(Executor):
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
-        self._max_workers, self._state_dir = max_workers, state_dir
+        self._worker_limit, self._state_dir = max_workers, state_dir
         self._target: GridTarget | None = None
         if engine is not None:
-            if where or not callable(getattr(engine, "submit", None)):
-                raise TypeError("an engine has a method submit, and is named instead of peers")
-            if initializer is not None or max_tasks_per_child is not None:
+            if where:
+                raise TypeError("give either an engine or peers, not both")
+            if any(given is not None for given in (initializer, max_tasks_per_child, requirements)):
                 raise ValueError(
-                    "an engine starts its own workers: set initializer and max_tasks_per_child there"
+                    "an engine starts its own workers: set initializer, max_tasks_per_child and requirements there"
                 )
+            from zlb.calls.engine_adapters import adapt_engine
             from zlb.calls.engine_runs import count_workers
 
+            engine = adapt_engine(engine)
             slots = max_workers or count_workers(engine)
             self._target = GridTarget(Path(state_dir or default_state_dir()), slots, engine=engine)
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
         self._tasks = CallQueue(
-            self._start, _track_program(initializer, tuple(initargs), max_tasks_per_child)
+            self._start, _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements)
         )
         self._owner = _Owner()
         weakref.finalize(self._owner, self._tasks.shutdown, False, False).atexit = False
@@ -225,6 +229,11 @@ class Grid(Executor):
         self._check_process()
         return self._tasks.count_slots()
 
+    @property
+    def _max_workers(self) -> int:
+        """Dask reads this attribute of an executor to decide how many tasks it submits at once."""
+        return max(1, self.count_slots())
+
     def search(
         self,
         kernel: str | Kernel,
@@ -342,7 +351,7 @@ class Grid(Executor):
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
                 return PeerRunner(
-                    target.endpoints, target.state_dir, feed, on_output, patience_s, self._max_workers
+                    target.endpoints, target.state_dir, feed, on_output, patience_s, self._worker_limit
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.
@@ -369,9 +378,9 @@ class Grid(Executor):
         if self._target is None:
             state_dir = Path(self._state_dir or default_state_dir())
             if not self._where and (
-                self._max_workers or call_depth()
+                self._worker_limit or call_depth()
             ):  # a call keeps to its share of the cores
-                self._target = GridTarget(state_dir, self._max_workers or cores_here())
+                self._target = GridTarget(state_dir, self._worker_limit or cores_here())
             else:
                 self._target = find_target(self._where, state_dir, cores_here())
         return self._target
@@ -386,7 +395,10 @@ class Grid(Executor):
 
 
 def _track_program(
-    initializer: Callable[..., object] | None, initargs: tuple[Any, ...], max_tasks_per_child: int | None
+    initializer: Callable[..., object] | None,
+    initargs: tuple[Any, ...],
+    max_tasks_per_child: int | None,
+    requirements: Iterable[str] | str | os.PathLike[str] | None,
 ) -> ProgramTracker:
     if initializer is not None and not callable(initializer):
         raise TypeError("initializer must be a callable")
@@ -396,7 +408,16 @@ def _track_program(
         raise TypeError("max_tasks_per_child must be an integer")
     if max_tasks_per_child is not None and max_tasks_per_child <= 0:
         raise ValueError("max_tasks_per_child must be >= 1")
-    setup = RunSetup(max_tasks_per_child=min(max_tasks_per_child or 0, sys.maxsize), depth=call_depth())
+    packages = ""
+    if requirements is not None:
+        from zlb.calls.requirements import read_requirements
+
+        packages = "\n".join(read_requirements(requirements))
+    setup = RunSetup(
+        max_tasks_per_child=min(max_tasks_per_child or 0, sys.maxsize),
+        depth=call_depth(),
+        requirements=packages,
+    )
     return ProgramTracker(
         setup, None if initializer is None else pack_function(partial(initializer, *initargs))
     )

@@ -1,4 +1,4 @@
-"""Runs work on another engine: anything with `submit` that returns futures, as executors and Dask clients do.
+"""Runs work on another engine: anything with `submit` that returns futures, such as an executor or an adapter.
 
 The functions at the end run there, in processes that have zlb installed. What an engine has begun it finishes: a run
 that is stopped ends with its slice.
@@ -16,7 +16,10 @@ from functools import lru_cache, partial
 from typing import Any
 
 from zlb.calls.call_batch import Batch, NextBatch, Returned
+from zlb.calls.call_queue import DEFAULT_OPTIONS
+from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
 from zlb.calls.resources import cores_here
+from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
@@ -30,8 +33,8 @@ FUNCTIONS_MAX = 32
 
 def count_workers(engine: Any) -> int:
     """Return how many calls an engine runs at once; if it does not tell, the number of this machine's cores."""
-    if hasattr(engine, "nthreads"):  # Dask
-        return max(1, sum(map(int, engine.nthreads().values())))
+    if isinstance(engine, DaskEngine | RayEngine):
+        return max(1, engine.count_slots())
     return int(getattr(engine, "_max_workers", 0)) or cores_here()
 
 
@@ -46,13 +49,16 @@ class EngineRuns(RunExecutor):
     def run(self, run_id: RunId, work: Work) -> None:
         """Begin `work`."""
         assert isinstance(work, SearchRange), "a local search does nothing else"
+        self._submit(run_id, work, DEFAULT_OPTIONS.retries)
+
+    def _submit(self, run_id: RunId, work: SearchRange, retries: int) -> None:
         try:
             future = self._engine.submit(search_slice, run_id, *work[:5], tuple(map(tuple, work.patterns)))
         except Exception as error:  # noqa: BLE001 - any error of any engine
             self._end(run_id, Failed(f"{type(error).__name__}: {error}"))
             return
         self._futures[run_id] = future
-        future.add_done_callback(partial(self._on_done, run_id, work.start))
+        future.add_done_callback(partial(self._on_done, run_id, work, retries))
 
     def stop(self, run_id: RunId) -> None:
         """Cancel a run, if it has not begun."""
@@ -64,17 +70,20 @@ class EngineRuns(RunExecutor):
         for run_id in list(self._futures):
             self.stop(run_id)
 
-    def _on_done(self, run_id: RunId, start: int, future: Any) -> None:
+    def _on_done(self, run_id: RunId, work: SearchRange, retries: int, future: Any) -> None:
         """Take an outcome. Called from a thread of the engine."""
         self._futures.pop(run_id, None)
         outcome: Outcome
         if future.cancelled():
-            outcome = Searched(start, (), 0)
+            outcome = Searched(work.start, (), 0)
         else:
             try:
                 stopped_at, hits, busy_ns, samples = future.result()
                 outcome = Searched(stopped_at, tuple(Hit(*hit) for hit in hits), busy_ns, samples)
             except Exception as error:  # noqa: BLE001 - any error of any engine
+                if retries and isinstance(error, EngineWorkerDied):
+                    self._submit(run_id, work, retries - 1)
+                    return
                 outcome = Failed(f"{type(error).__name__}: {error}")
         self._end(run_id, outcome)
 
@@ -97,8 +106,9 @@ class EngineRunner:
             if batch is None:
                 return
             calls, batch.started = batch.flatten(), True
+            settings = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())["numeric"]
             try:
-                future = self._engine.submit(call_all, next(self._numbers), *calls)
+                future = self._engine.submit(call_all, next(self._numbers), settings, *calls)
             except Exception as error:  # noqa: BLE001 - any error of any engine
                 batch.end(NotRun(f"{type(error).__name__}: {error}"))
                 continue
@@ -121,6 +131,8 @@ class EngineRunner:
         except Exception as error:  # noqa: BLE001 - any error of any engine
             if batch.stopped:
                 batch.end(Returned(b"", 0, interrupted=True))
+            elif isinstance(error, EngineWorkerDied):
+                batch.end(Died("the loss of a worker of the engine"))
             elif isinstance(error, CancelledError) or future.cancelled():
                 # An executor cancels futures while it holds the lock that `submit` needs.
                 threading.Thread(target=self._on_cancelled, args=(batch,), daemon=True).start()
@@ -173,8 +185,11 @@ def _load(function: bytes) -> Any:
     return pickle.loads(function)
 
 
-def call_all(number: int, function: bytes, calls: bytes, buffers: Sequence[bytes]) -> tuple[bytes, int]:
+def call_all(
+    number: int, settings: bytes, function: bytes, calls: bytes, buffers: Sequence[bytes]
+) -> tuple[bytes, int]:
     """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
+    apply_settings(settings)
     began = time.perf_counter_ns()
     rows, keywords = pickle.loads(calls, buffers=map(bytearray, buffers))
     values: list[Any] = []

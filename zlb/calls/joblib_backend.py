@@ -7,13 +7,15 @@ import operator
 import pickle
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
 from joblib._parallel_backends import AutoBatchingMixin  # what all backends of joblib are made of
 from joblib.parallel import ParallelBackendBase
 
-from zlb.calls.pickled_calls import CallOnLoad, pack_value
+from zlb.calls.pickled_calls import pack_value
+from zlb.calls.process_state import CallOnLoad
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
 
@@ -29,6 +31,11 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         super().__init__(**options)
         self.grid, self._count_slots = grid, count_slots
         self._futures: set[Future[Any]] = set()
+        self._context = copy_context()
+
+    def start_call(self) -> None:
+        """Remember the caller's decimal and NumPy settings: joblib submits later batches from another thread."""
+        self._context = copy_context()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return how many calls run at once: `n_jobs`, or as many as there are slots if it is negative or None."""
@@ -39,7 +46,7 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Any], None] | None = None) -> Future[Any]:
         """Run a batch of calls."""
-        future = self.grid.submit(operator.call, _split_arguments(func))
+        future = self._context.copy().run(self.grid.submit, operator.call, _split_arguments(func))
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
         if callback is not None:

@@ -12,11 +12,12 @@ from enum import EnumType
 from functools import cache, cached_property, lru_cache, partial
 from importlib import import_module
 from importlib.machinery import PathFinder
-from types import CodeType, MethodType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.blobs import Blob, intern
+from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.loading import ClassUnpickler, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
@@ -55,16 +56,6 @@ class PackedArguments(NamedTuple):
 
     def join(self) -> bytes:
         return b"".join([*map(Blob.view, self.head), self.tail])
-
-
-class CallOnLoad:
-    """Is unpickled as `function(*arguments)`."""
-
-    def __init__(self, function: Callable[..., object], *arguments: object) -> None:
-        self._call = function, arguments
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._call
 
 
 class _FutureBuffer(bytearray):
@@ -149,6 +140,11 @@ def _load_pickler() -> type[pickle.Pickler]:
             if isinstance(value, ModuleType) and type(value) is not ModuleType and is_importable(value):
                 return import_module, (value.__name__,)
             reduced = super().reducer_override(value)
+            if reduced is NotImplemented:
+                return reduce_singleton(value)
+            if isinstance(value, FunctionType):
+                _, _, (_, slots), *_ = reduced
+                refer_to_libraries(value, slots)
             if isinstance(value, type):
                 # it travels by its name, or a newer cloudpickle does it in another way
                 with suppress(TypeError, ValueError):
@@ -205,7 +201,10 @@ def pack(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFF
 
     try:
         buffers.clear()
-        packed = pickle.dumps(value, 5, buffer_callback=stays_inside)
+        pickler = pickle.Pickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
+        pickler.dispatch_table = list_reducers()
+        pickler.dump(value)
+        packed = plain.getvalue()
         if not any(map(packed.__contains__, _by_value)):
             return packed
     except Exception:  # noqa: BLE001 - cloudpickle can do more

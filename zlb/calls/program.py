@@ -12,6 +12,7 @@ from zlb.calls.blobs import Blob, intern
 from zlb.calls.call_batch import NO_PROGRAM, Program
 from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, see_program
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
 from zlb.calls.worker.system import identify_machine
 from zlb.wire.call_messages import RunSetup
@@ -25,9 +26,12 @@ class ProgramTracker:
     def __init__(self, setup: RunSetup, initializer: PackedFunction | None) -> None:
         self.setup = setup
         self._initializer = initializer.blobs if initializer else ()
-        self._needs = (
-            "initializer" if initializer else "max_tasks_per_child" if setup.max_tasks_per_child else ""
-        )
+        features = {
+            "initializer": initializer,
+            "max_tasks_per_child": setup.max_tasks_per_child,
+            "requirements": setup.requirements,
+        }
+        self._needs = next((name for name, value in features.items() if value), "")
         self._program = NO_PROGRAM
         self._code: object = None
         self._path: tuple[str, ...] = ()
@@ -42,13 +46,19 @@ class ProgramTracker:
         """Return the program as it is now: the same object as before, unless something has changed."""
         if (code := see_program()) != self._code:
             self._code, self._settings = code, None
-            self._path = tuple(path for path in map(str, sys.path) if not (is_remote and is_installed(path)))
+            own_only = is_remote or self.setup.requirements
+            self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
             self._generation += 1
             self._modules.clear()
             self._scanned.clear()
         has_new_modules = is_remote and self._add_modules(function, arguments)
         settings = Settings(
-            identify_machine(), _find_directory(), self._path, tuple(sys.argv), sys.getrecursionlimit()
+            identify_machine(),
+            _find_directory(),
+            self._path,
+            tuple(sys.argv),
+            sys.getrecursionlimit(),
+            capture_settings(),
         )
         if has_new_modules or settings != self._settings:
             self._settings, pickled = settings, intern(pickle.dumps(settings._asdict()))
@@ -60,7 +70,8 @@ class ProgramTracker:
                 initializer=tuple(blob.id for blob in self._initializer),
             )
             blobs = pickled, *self._modules.values(), *self._initializer
-            self._program = Program(setup, {blob.id: blob for blob in blobs}, self._needs)
+            needs = self._needs or ("a changed numeric setting" if affects_results(settings.numeric) else "")
+            self._program = Program(setup, {blob.id: blob for blob in blobs}, needs)
         return self._program
 
     def _add_modules(self, function: PackedFunction, arguments: PackedArguments | None) -> bool:

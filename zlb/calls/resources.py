@@ -26,13 +26,18 @@ def call_depth() -> int:
     return int(os.environ.get(DEPTH_VARIABLE) or 0)
 
 
-def make_worker_environment(slots: int, depth: int) -> dict[str, str]:
-    """Return the environment variables for one of `slots` workers of a submitter at that call depth."""
+def make_worker_environment(slots: int, depth: int, python: str) -> dict[str, str]:
+    """Return the environment variables for one of `slots` workers of a submitter at that call depth.
+
+    If `python` is that of a virtual environment, its commands come first on the path.
+    """
+    path = os.pathsep.join([os.path.dirname(python), *os.get_exec_path()])
     cores = str(max(1, cores_here() // slots))
     return (
         dict.fromkeys(THREAD_VARIABLES, cores)
         | os.environ
         | {CORES_VARIABLE: cores, DEPTH_VARIABLE: str(depth + 1)}
+        | ({"PATH": path} if python else {})
     )
 
 

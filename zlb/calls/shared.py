@@ -9,7 +9,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from zlb.calls.blobs import concatenate
-from zlb.calls.pickled_calls import CallOnLoad, pack_value
+from zlb.calls.pickled_calls import pack_value
+from zlb.calls.process_state import CallOnLoad
 from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
 
 T = TypeVar("T")

@@ -33,7 +33,7 @@ class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
-        super().__init__(python or sys.executable, make_worker_environment(slots, setup.depth))
+        super().__init__(python or sys.executable, make_worker_environment(slots, setup.depth, python))
         self.generation = setup.generation
         self.batches: deque[Batch] = deque()
         """The running one first."""

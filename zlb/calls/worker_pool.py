@@ -12,11 +12,11 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, cast
 
 from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
+from zlb.calls.environments import InstallFailed, RunEnvironment
 from zlb.calls.resources import memory_here
 from zlb.calls.scratch import scratch_directory
 from zlb.calls.worker_handle import WorkerHandle
@@ -30,9 +30,6 @@ KILL_NS = SECOND
 SLOW_START_NS = 5 * SECOND
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted, or has others behind it. Otherwise it is a second."""
-
-FindInterpreter = Callable[[RunSetup], Future[str] | None]
-"""Returns the path of the Python for a run's workers, once that is prepared; None for this interpreter."""
 
 
 @dataclass(eq=False)
@@ -53,13 +50,13 @@ class WorkerGroup:
     queue: deque[Batch] = field(default_factory=deque)
     workers: list[WorkerHandle] = field(default_factory=list)
     scratch: str = ""
-    interpreter: Future[str] | None = None
+    environment: RunEnvironment | None = None
     served_at: int = field(default_factory=time.monotonic_ns)
     wait_reason: str = ""
 
     @property
     def is_preparing(self) -> bool:
-        return self.interpreter is not None and not self.interpreter.done()
+        return self.environment is not None and not self.environment.python.done()
 
     def count_busy(self) -> int:
         return len([worker for worker in self.workers if worker.batches])
@@ -68,14 +65,7 @@ class WorkerGroup:
 class WorkerPool:
     """Runs `slots` batches at once. Workers get the nice value `nice`, and end after `idle_ns` without work."""
 
-    def __init__(
-        self,
-        slots: int,
-        nice: int = 0,
-        idle_ns: int = NEVER,
-        find_interpreter: FindInterpreter = lambda setup: None,
-    ) -> None:
-        self._find_interpreter = find_interpreter
+    def __init__(self, slots: int, nice: int = 0, idle_ns: int = NEVER) -> None:
         self.slots, self._nice, self._idle_ns = slots, nice, idle_ns
         self._lock = threading.RLock()
         self._groups: dict[WorkerGroup, None] = {}
@@ -168,6 +158,10 @@ class WorkerPool:
             return False
         try:
             worker = self._find_worker(group, batch.program.setup)
+        except InstallFailed as error:
+            error.__traceback__ = None  # it is raised again for each batch
+            self._end(batch, NotRun(str(error)))
+            return True
         except OSError as error:
             if not group.count_busy():
                 self._end(batch, NotRun(f"no process could be started: {error.strerror or error}"))
@@ -206,14 +200,12 @@ class WorkerPool:
                 self._retire(worker)
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
-            group.interpreter = self._find_interpreter(setup)
-            if group.interpreter is not None:
-                group.interpreter.add_done_callback(lambda _: self.wake())
+            if setup.requirements:
+                group.environment = RunEnvironment(setup.requirements.split("\n"))
+                group.environment.python.add_done_callback(lambda _: self.wake())
         if group.is_preparing:
             return None
-        if group.interpreter is not None and (error := group.interpreter.exception()):
-            raise OSError(str(error))
-        python = "" if group.interpreter is None else group.interpreter.result()
+        python = "" if group.environment is None else group.environment.python.result()
         alive = [worker for worker in self._workers if not worker.is_retired]
         idle = [worker for worker in alive if not worker.batches]
         if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
@@ -327,6 +319,8 @@ class WorkerPool:
                 del self._groups[group]
                 while group.queue:
                     self._end(group.queue.popleft(), INTERRUPTED_END)
+                if group.environment is not None:
+                    group.environment.close()
                 if group.scratch:
                     self._callbacks.append((shutil.rmtree, group.scratch, True))
             elif (reason := self._explain_wait(now, group)) != group.wait_reason:
@@ -359,7 +353,7 @@ class WorkerPool:
 
     def _explain_wait(self, now: int, group: WorkerGroup) -> str:
         if group.is_preparing:
-            return "it is preparing the Python environment"
+            return "it is installing the requirements"
         if any(
             worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
             for worker in group.workers

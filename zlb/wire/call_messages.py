@@ -38,6 +38,8 @@ class RunSetup(CallItem, frozen=True, tag=1):
     max_tasks_per_child: Count = 0
     depth: Count = 0
     """How deeply the submitter itself is nested in calls."""
+    requirements: Annotated[str, Meta(max_length=limits.REQUIREMENTS_BYTES_MAX)] = ""
+    """Packages to install, one PEP 508 requirement per line. Only those of the first set-up count."""
 
     @property
     def blobs(self) -> BlobIds:

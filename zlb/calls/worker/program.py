@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.system import identify_machine
 
 
@@ -23,6 +24,7 @@ class Settings(NamedTuple):
     """Where the program's modules are on `machine`."""
     argv: tuple[str, ...]
     recursion_limit: int
+    numeric: bytes = b""
 
 
 class WorkerProgram:
@@ -53,6 +55,7 @@ class WorkerProgram:
             self._directory = directory
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
+        apply_settings(settings.numeric)
 
     def _extract(self, source: Source) -> None:
         """Unpack a ZIP file of modules. Other workers of the run do the same concurrently."""

@@ -1,0 +1,135 @@
+"""Environments are built by the real uv, from local wheels."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+import zlb
+from tests.support.processes import ENOUGH_S
+from tests.support.wheels import configure_uv, make_wheel
+from zlb.calls.environment_cache import CACHE_NAME, use_environment
+from zlb.calls.environments import InstallFailed, RunEnvironment
+from zlb.core import limits
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def wheels(tmp_path, monkeypatch):
+    directory = tmp_path / "wheels"
+    directory.mkdir()
+    for wheel in [("apple", "1", "seed"), ("apple", "2"), ("seed", "5"), ("iniconfig", "0.0.1")]:
+        make_wheel(directory, *wheel)
+    for name, value in configure_uv(directory, tmp_path / "cäche dir").items():
+        monkeypatch.setenv(name, value)
+    return directory
+
+
+def prepare(*requirements):
+    environment = RunEnvironment(requirements)
+    try:
+        return environment.python.result(ENOUGH_S)
+    finally:
+        environment.close(wait=True)
+
+
+def test_concurrent_and_later_runs_share_one_environment(wheels):
+    with ThreadPoolExecutor() as pool:
+        [python] = set(pool.map(prepare, ["apple==1"] * 3))
+    shutil.rmtree(wheels)
+    assert prepare("Apple == 1") == python
+    script = "import cloudpickle, apple, seed; print(apple.VERSION, seed.VERSION)"
+    assert subprocess.check_output([python, "-c", script]).split() == [b"1", b"5"]
+
+
+def test_nothing_is_built_if_the_machine_has_the_packages():
+    assert prepare(f"pytest=={pytest.__version__}") == ""
+
+
+def test_a_failure_is_explained_and_not_cached(wheels, tmp_path):
+    with pytest.raises(InstallFailed, match=r"^cannot install apple==3: .*no version of apple==3.*\Z"):
+        prepare("apple==3")
+    assert not list(tmp_path.rglob("env-*"))
+    make_wheel(wheels, "apple", "3")
+    assert prepare("apple==3")
+
+
+def test_options_from_the_network_never_reach_uv():
+    with pytest.raises(InstallFailed, match="--no-build is an installer option"):
+        prepare("apple\n--no-build")
+
+
+def test_a_missing_uv_is_explained(monkeypatch):
+    monkeypatch.setitem(sys.modules, "uv", None)
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(InstallFailed, match=r"uv is not installed; run there: .* install uv"):
+        prepare("apple")
+
+
+def test_closing_aborts_a_download(tmp_path, monkeypatch):
+    (tmp_path / "uv.toml").write_text("no-index = true\n")
+    monkeypatch.setenv("UV_CONFIG_FILE", str(tmp_path / "uv.toml"))
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(ENOUGH_S)
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/apple-1-py3-none-any.whl"
+        with closing(RunEnvironment([f"apple @ {url}"])) as environment, server.accept()[0]:
+            environment.close(wait=True)
+    assert "uv exited" in str(environment.python.exception(0))
+
+
+def build_1000_bytes(directory):
+    directory.mkdir()
+    (directory / "data").write_bytes(bytes(1000))
+
+
+@pytest.mark.parametrize(("limit", "value"), [("ENVIRONMENTS_MAX", 3), ("ENVIRONMENTS_BYTES_MAX", 3500)])
+def test_the_least_recently_used_idle_environment_is_evicted(tmp_path, monkeypatch, limit, value):
+    monkeypatch.setattr(limits, limit, value)
+    with use_environment(tmp_path, "held", build_1000_bytes):
+        for age, key in enumerate("abac"):
+            with use_environment(tmp_path, key, build_1000_bytes) as directory:
+                pass
+            if age < 2:  # file times are too coarse to order these uses
+                os.utime(directory.parent / "users", (age + 1, age + 1))
+                os.utime(tmp_path / CACHE_NAME / "held" / "users", (0, 0))
+    assert {path.parent.name for path in tmp_path.rglob("ready")} == {"held", "a", "c"}
+
+
+def test_an_environment_larger_than_the_cache_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "ENVIRONMENTS_BYTES_MAX", 999)
+    with pytest.raises(OSError, match="exceed"), use_environment(tmp_path, "a", build_1000_bytes):
+        pass
+    assert not list(tmp_path.rglob("data"))
+
+
+def test_a_local_grid_prefers_required_packages_to_installed_ones(tmp_path):
+    with zlb.Grid(1, state_dir=tmp_path, requirements=["iniconfig==0.0.1", "apple"]) as grid:
+        assert grid.submit(eval, "__import__('iniconfig').VERSION").result(ENOUGH_S) == "0.0.1"
+        assert grid.submit(subprocess.check_output, ["apple"]).result(ENOUGH_S).strip() == b"2"
+
+
+def test_a_grid_uses_the_peers_that_can_install(peer, environment, wheels, tmp_path):
+    unable = peer(more=configure_uv(tmp_path, tmp_path / "unable"))
+    able = peer(more=configure_uv(wheels, tmp_path / "able"))
+    endpoints, state_dir = (unable.endpoint, able.endpoint), environment["ZLB_STATE_DIR"]
+    for version in "12":
+        with zlb.Grid(*endpoints, state_dir=state_dir, requirements=[f"apple=={version}"]) as grid:
+            calls = ["__import__('apple').VERSION"] * 20
+            assert set(grid.options(retries=0).map(eval, calls, timeout=ENOUGH_S)) == {version}
+    with (
+        zlb.Grid(*endpoints, state_dir=state_dir, requirements=["apple==3"]) as grid,
+        pytest.raises(zlb.JobFailed, match="cannot install apple==3: No solution"),
+    ):
+        grid.submit(abs, 1).result(ENOUGH_S)
+
+
+def test_a_grid_on_an_engine_refuses_requirements():
+    with ThreadPoolExecutor(1) as engine, pytest.raises(ValueError, match="requirements"):
+        zlb.Grid(engine=engine, requirements=["apple"])

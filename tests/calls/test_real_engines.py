@@ -1,0 +1,65 @@
+"""zlb on Dask and Ray, and Dask on zlb. These need the extra `test-engines`."""
+
+import os
+import shutil
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+import zlb
+from zlb.drivers.extras import describe_missing
+
+pytestmark = pytest.mark.slow
+
+ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
+LOCAL_ONLY = {
+    "RAY_USAGE_STATS_ENABLED": "0",
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # on any system: use loopback, and look for no other address
+    "DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED": "False",
+}
+
+
+def require(module):
+    if find_spec(module) is None:
+        pytest.skip(describe_missing("test-engines", module))
+
+
+@pytest.mark.parametrize(("engine", "module"), [("dask", "distributed"), ("ray", "ray")])
+def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, environment):
+    require(module)
+    if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*ISOLATED, "true"]):
+        pytest.skip("needs unshare, ip and user namespaces")
+    program = sys.executable, Path(__file__).with_name("engine_program.py"), engine
+    with TemporaryDirectory() as home:  # tmp_path is too long for Ray's sockets
+        subprocess.run(
+            [*ISOLATED, "sh", "-c", 'ip link set lo up && "$@"', "sh", *program],
+            env=environment | LOCAL_ONLY | {"HOME": home, "TMPDIR": home},
+            timeout=240,
+            check=True,
+        )
+
+
+def test_a_grid_is_a_scheduler_for_dask(peer, environment, tmp_path):
+    require("dask")
+    import dask
+    import dask.array
+
+    def meet(name):
+        """Return only when three calls run at once."""
+        import threading
+
+        (tmp_path / name).touch()
+        while len(os.listdir(tmp_path)) < 3:
+            threading.Event().wait(0.01)
+        return os.getpid()
+
+    endpoint = peer("--slots", "3").endpoint
+    with zlb.Grid(endpoint, state_dir=environment["ZLB_STATE_DIR"]) as grid, dask.config.set(num_workers=1):
+        assert len(set(dask.compute(*map(dask.delayed(meet), "abc"), scheduler=grid))) == 3
+        assert dask.array.arange(1000, chunks=500).sum().compute(scheduler=grid) == 499_500
+        with pytest.raises(ZeroDivisionError):
+            dask.compute(dask.delayed(divmod)(1, 0), scheduler=grid)

@@ -1,0 +1,117 @@
+"""Gives Dask and Ray the behaviour that `engine_runs` expects of an executor.
+
+Both rerun a task when its worker dies. zlb counts attempts itself, and promises at most one with `retries=0`, so here
+such a task fails with `EngineWorkerDied` instead.
+"""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+
+class EngineWorkerDied(Exception):
+    """The engine lost the process that had a task, which may have started."""
+
+
+def adapt_engine(engine: object) -> Any:
+    """Return an object with `submit`, or raise `TypeError`."""
+    if (distributed := sys.modules.get("distributed")) and isinstance(engine, distributed.Client):
+        return DaskEngine(engine)
+    if callable(getattr(engine, "submit", None)):
+        return engine
+    is_ray_context = type(engine).__name__ in ("RayContext", "ClientContext")
+    if (ray := sys.modules.get("ray")) and (engine is ray or is_ray_context):
+        return RayEngine(ray)
+    raise TypeError(f"an engine has a method submit, or is what ray.init() returns; got {engine!r}")
+
+
+class DaskEngine:
+    """Dask cannot turn reruns off per task. Each task therefore marks its start at the scheduler, and checks that."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    def count_slots(self) -> int:
+        return sum(self._client.nthreads().values())
+
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+        key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
+        task = self._client.submit(_run_once, key.encode(), function, *arguments, key=key)
+        future = _make_future(task.cancel)
+        task.add_done_callback(partial(self._on_done, future))
+        return future
+
+    def _on_done(self, future: Future[Any], task: Any) -> None:
+        from distributed import Event, KilledWorker
+
+        _copy_outcome(future, (KilledWorker,), task)
+        with suppress(OSError, RuntimeError, AttributeError):  # the client has been closed
+            Event(task.key, self._client).clear()
+
+
+def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -> object:
+    """Run in a Dask worker. `key` is bytes because Dask takes a string that equals a key for a dependency."""
+    from distributed import Event
+
+    started = Event(key.decode())
+    if started.is_set():
+        raise EngineWorkerDied("the Dask worker died")
+    started.set()
+    return function(*arguments)
+
+
+class RayEngine:
+    def __init__(self, ray: Any) -> None:
+        self._ray = ray
+        self._check_connection()
+        self._call = ray.remote(max_retries=0)(_call)
+        errors = ray.exceptions
+        self._deaths = (
+            errors.WorkerCrashedError,
+            errors.NodeDiedError,
+            errors.LocalRayletDiedError,
+            errors.ObjectLostError,
+            errors.OutOfMemoryError,
+        )
+
+    def count_slots(self) -> int:
+        return int(self._ray.cluster_resources().get("CPU", 0))
+
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+        self._check_connection()
+        reference = self._call.remote(function, *arguments)
+        future = _make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
+        reference.future().add_done_callback(partial(_copy_outcome, future, self._deaths))
+        return future
+
+    def _check_connection(self) -> None:
+        if not self._ray.is_initialized():  # Ray would start a local cluster unasked
+            raise RuntimeError("Ray is not connected: call ray.init() first")
+
+
+def _call(function: Callable[..., object], *arguments: object) -> object:
+    return function(*arguments)
+
+
+def _make_future(cancel_task: Callable[[], object]) -> Future[Any]:
+    future: Future[Any] = Future()
+    future.add_done_callback(lambda done: done.cancelled() and cancel_task())
+    return future
+
+
+def _copy_outcome(future: Future[Any], deaths: tuple[type[Exception], ...], task: Any) -> None:
+    with suppress(InvalidStateError):  # the future has been cancelled
+        try:
+            result = task.result()
+        except deaths as error:
+            future.set_exception(EngineWorkerDied(str(error)))
+        except Exception as error:  # noqa: BLE001 - the future passes it on
+            future.set_exception(error)
+        else:
+            future.set_result(result)

@@ -1,0 +1,139 @@
+"""Carries settings that change numeric results, such as the decimal precision, from the submitter to workers.
+
+Only values that differ from a library's defaults are sent, so a worker imports no library just to configure it. To
+support another library, add it to `_LIBRARIES`. Values must be of built-in types, as a worker may lack the library.
+"""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, NamedTuple
+
+Values = dict[str, Any]
+
+
+class _LibrarySettings(NamedTuple):
+    """Each function takes the library's module. `write` gets a subset of the keys that `read` returns."""
+
+    read: Callable[[Any], Values]
+    write: Callable[[Any, Values], object]
+    defaults: Callable[[Any], Values]
+
+
+def _attributes(find_owner: Callable[[Any], object], **defaults: object) -> _LibrarySettings:
+    """Describe settings that are attributes of one object. Some versions of a library may lack some."""
+
+    def read(module: Any) -> Values:
+        owner = find_owner(module)
+        return {name: getattr(owner, name, default) for name, default in defaults.items()}
+
+    def write(module: Any, values: Values) -> None:
+        for name, value in values.items():
+            setattr(find_owner(module), name, value)
+
+    return _LibrarySettings(read, write, lambda _: defaults)
+
+
+def _read_traps(decimal: Any) -> Values:
+    return {signal.__name__: is_set for signal, is_set in decimal.getcontext().traps.copy().items()}
+
+
+def _write_traps(decimal: Any, values: Values) -> None:
+    for name, is_set in values.items():
+        decimal.getcontext().traps[getattr(decimal, name)] = is_set
+
+
+def _write_numpy(numpy: Any, values: Values) -> None:
+    # The handler of `seterrcall` stays in the submitter.
+    numpy.seterr(**{error: "warn" if mode in ("call", "log") else mode for error, mode in values.items()})
+
+
+def _write_jax(jax: Any, values: Values) -> None:
+    for name, value in values.items():
+        jax.config.update(name, value)
+
+
+_DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999_999, "Emax": 999_999, "clamp": 0}
+_TRAPS = dict.fromkeys(("Clamped", "FloatOperation", "Inexact", "Rounded", "Subnormal", "Underflow"), False)
+_TRAPS |= dict.fromkeys(("DivisionByZero", "InvalidOperation", "Overflow"), True)
+
+_LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
+    ("sys", "digits"): _LibrarySettings(
+        lambda _: {"maxdigits": sys.get_int_max_str_digits()},
+        lambda _, values: sys.set_int_max_str_digits(**values),
+        lambda _: {"maxdigits": sys.int_info.default_max_str_digits},
+    ),
+    ("decimal", "context"): _attributes(lambda decimal: decimal.getcontext(), capitals=1, **_DECIMAL),
+    ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS),
+    ("numpy", "errors"): _LibrarySettings(
+        lambda numpy: numpy.geterr(),
+        _write_numpy,
+        lambda _: {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
+    ),
+    ("mpmath", "mp"): _attributes(lambda mpmath: mpmath.mp, prec=53, rounding="n", trap_complex=False),
+    ("mpmath", "iv"): _attributes(lambda mpmath: mpmath.iv, prec=53),
+    ("gmpy2", "context"): _attributes(
+        lambda gmpy2: gmpy2.get_context(), precision=53, round=0, allow_complex=False, rational_division=False
+    ),
+    ("sklearn", "config"): _LibrarySettings(
+        lambda sklearn: sklearn.get_config(),
+        lambda sklearn, values: sklearn.set_config(**values),
+        lambda sklearn: getattr(sklearn._config, "_global_config", {}),
+    ),
+    ("torch", "dtype"): _LibrarySettings(
+        lambda torch: {"dtype": str(torch.get_default_dtype()).removeprefix("torch.")},
+        lambda torch, values: torch.set_default_dtype(getattr(torch, values["dtype"])),
+        lambda _: {"dtype": "float32"},
+    ),
+    ("jax", "config"): _attributes(
+        lambda jax: jax.config, jax_enable_x64=False, jax_default_matmul_precision=None
+    )._replace(write=_write_jax),
+}
+"""By module and a label. Both are sent to peers, so they must not change."""
+
+_overwritten: dict[tuple[str, str], Values] = {}
+"""In a worker: its own values of the settings that a submitter has changed."""
+
+
+def capture_settings() -> bytes:
+    """Return the calling thread's settings; empty if all have their default values."""
+    changed = {}
+    for key, library in _LIBRARIES.items():
+        if (module := sys.modules.get(key[0])) is None:
+            continue
+        try:
+            values, defaults = library.read(module), library.defaults(module)
+        except AttributeError:  # still being imported, or an unrelated module of that name
+            continue
+        if values != defaults:
+            changed[key] = _subtract(values, defaults)
+    return pickle.dumps(changed, 5) if changed else b""
+
+
+def affects_results(packed: bytes) -> bool:
+    """Return whether captured settings do more than turn warnings on or off."""
+    changed = pickle.loads(packed) if packed else {}
+    return "raise" in changed.pop(("numpy", "errors"), {}).values() or bool(changed)
+
+
+def apply_settings(packed: bytes) -> None:
+    """Adopt captured settings in the calling thread, and undo those of earlier calls."""
+    wanted = pickle.loads(packed) if packed else {}
+    for key, library in _LIBRARIES.items():
+        if not (values := _overwritten.get(key, {}) | wanted.get(key, {})):
+            continue
+        try:
+            module = import_module(key[0])
+        except ImportError:  # then no call can depend on it
+            continue
+        current = library.read(module)
+        if changes := {name: value for name, value in _subtract(values, current).items() if name in current}:
+            _overwritten[key] = {name: current[name] for name in changes} | _overwritten.get(key, {})
+            library.write(module, changes)
+
+
+def _subtract(values: Values, others: Values) -> Values:
+    return {name: value for name, value in values.items() if name not in others or value != others[name]}
