@@ -495,3 +495,34 @@ assert (
     )
     <= ENTRY_BYTES_MAX
 )
+
+# -- the dashboard and browser volunteers
+
+MAP_CELLS = 480
+"""Cells in a job's range map: about 1 KB, and whole rows at several page widths."""
+STATUS_ROWS_MAX = 64
+"""Jobs, submitters, programs or accounts that a node reports to a dashboard each second."""
+STATUS_PROGRAMS_MAX = 5
+"""Programs whose counts of Python calls a peer remembers, so that a short one is still seen."""
+STATUS_WORKERS_MAX = 1_024
+"""Workers in a JOB_STATUS, by credit: about 60 KB."""
+STATUS_HITS_MAX = 20
+"""The latest hits that a dashboard shows of each job. The commands print all of them."""
+DASHBOARDS_MAX = 16
+"""Dashboards that one node reports to."""
+WEB_CONNECTIONS_MAX = 4_096
+"""TCP connections to `zlb web`: all volunteers, and page loads besides."""
+WEB_CONNECTIONS_PER_HOST_MAX = 256
+"""TCP connections from one remote address, which may be a classroom behind NAT."""
+WEB_VIEWERS_MAX = 64
+"""Open dashboard pages. Each gets the whole snapshot every second."""
+WEB_MESSAGE_BYTES_MAX = 256 * 1024
+"""A request body or a volunteer's message. A full result has about 100 KB."""
+WEB_REQUESTS_PER_SECOND = 100
+"""From one remote address, or on one volunteer's connection. Bursts may last ten seconds."""
+WEB_SEARCHES_MAX = 16
+"""Open searches that `zlb web` coordinates itself, each in a thread."""
+BROWSERS_MAX = 1_000
+"""Volunteers of one `zlb web`: about what one core can serve."""
+BROWSER_SLOTS_MAX = 16
+"""Cores of one volunteer."""

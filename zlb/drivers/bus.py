@@ -120,6 +120,7 @@ class Bus:
         self._cut_at = NEVER
         """ns; when connections of machines that were removed from the grid are closed."""
         self.poller = zmq.Poller()
+        self.keys = keys
         self._guard = Guard(keys, context) if keys is not None else None
         if self._guard is not None:
             self.poller.register(self._guard.socket, zmq.POLLIN)

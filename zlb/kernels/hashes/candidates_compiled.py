@@ -61,7 +61,7 @@ class CompiledFinder:
         layout = self._layout
         spec = self._make_spec(test.word * 32 // layout.function.word_bits)
         loop = compile_cache.load(spec)
-        tests = _pack_tests(layout.function, test, patterns)
+        tests = pack_tests(layout.function, test, patterns)
         records = np.empty((RECORDS_MAX, spec.record_words), layout.function.dtype)
         frame = self._make_frame(
             rows,
@@ -119,14 +119,14 @@ def _match_words(
     words: Words, function: HashFunction, test: WordTest, patterns: Sequence[Pattern]
 ) -> npt.NDArray[np.bool_]:
     """Return which of the recorded words pass the rule's test, and which match each pattern."""
-    tested = (words >> words.dtype.type(_find_shift(function, test))).astype(np.uint32)
+    tested = (words >> words.dtype.type(find_shift(function, test))).astype(np.uint32)
     if test.byteorder != function.tested_byteorder:
         tested = tested.byteswap()
     masks, values = np.array([test.pattern, *patterns], np.uint32).T[..., None, None]
     return tested & masks == values
 
 
-def _pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Pattern]) -> Words:
+def pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Pattern]) -> Words:
     """Return the masks and values that the loop compares words with, see `tests` in `search_loop.FRAME`.
 
     The loop has one mask for all patterns. So if theirs differ, it also reports words that match none.
@@ -140,10 +140,10 @@ def _pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Patte
     if test.byteorder != function.tested_byteorder:
         words = words.byteswap()
     tests: Words = words.astype(function.dtype)
-    return tests << tests.dtype.type(_find_shift(function, test))
+    return tests << tests.dtype.type(find_shift(function, test))
 
 
-def _find_shift(function: HashFunction, test: WordTest) -> int:
+def find_shift(function: HashFunction, test: WordTest) -> int:
     """Return at which bit of the hash function's word the tested 32 bits begin."""
     if function.word_bits == 32:
         return 0

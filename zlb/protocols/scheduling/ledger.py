@@ -22,6 +22,7 @@ from msgspec import Struct, field
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet, count_integers
 from zlb.core.limits import INTEGERS_MAX, LATE_LEASES_MAX, UNVERIFIED_LEASES_MAX
+from zlb.protocols.scheduling.range_map import RangeMap
 from zlb.protocols.verification.samples import NO_SAMPLES, SampleRequest
 
 
@@ -99,6 +100,7 @@ class Ledger:
     def __init__(self, spans: Iterable[Span], done: Iterable[Span] = ()) -> None:
         self.wanted = IntervalSet(spans)
         self.unleased = IntervalSet(self.wanted)
+        self.range_map = RangeMap(self.wanted)
         self.done = IntervalSet(done)
         for start, stop in self.done:
             self.unleased.remove(start, stop)
@@ -213,6 +215,7 @@ class Ledger:
         backup.remaining = IntervalSet(lease.remaining)
         backup.twin, lease.twin = lease.id, backup.id
         self.recomputed += backup.size
+        self.range_map.add_redone(backup.remaining)
         return backup
 
     def recheck(self, worker: NodeId, span: Span, now: int) -> Lease:
@@ -237,6 +240,8 @@ class Ledger:
         returned = 0
         if twin is None and not lease.recheck and lease.remaining:
             returned = lease.remaining.measure
+            if silent:
+                self.range_map.add_redone(lease.remaining)
             for start, stop in lease.remaining:
                 self._put_back(lease, start, stop)
         lease.remaining = IntervalSet()
@@ -271,6 +276,7 @@ class Ledger:
             lease.remaining = IntervalSet()
             self.suspects.append(SuspectIntervals(remaining, workers))
             self.recomputed += remaining.measure
+            self.range_map.add_redone(remaining)
             self.returned += remaining.measure
         elif lease.twin is not None:
             self.leases[lease.twin].failed = workers
@@ -333,6 +339,7 @@ class Ledger:
             lost.hits += work.hits
         self._unverified_hits.difference_update(lost.hits)
         self.recomputed += lost.spans.measure
+        self.range_map.add_redone(lost.spans)
         self.returned += lost.spans.measure
         return lost
 
