@@ -52,7 +52,8 @@ def test_a_child_ends_that_was_still_starting_when_its_parent_died() -> None:
     lifeline, parent = os.pipe()
     os.close(parent)
     code = (
-        f"from zlb.calls.worker.system import end_with_parent\nend_with_parent({lifeline})\nprint('goes on')"
+        "from zlb.drivers.system.workers.posix_child import end_with_parent\n"
+        f"end_with_parent({lifeline})\nprint('goes on')"
     )
     ended = subprocess.run(
         [sys.executable, "-c", code], pass_fds=[lifeline], stdout=-1, timeout=60, check=True

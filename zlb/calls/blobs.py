@@ -23,6 +23,7 @@ COMPARED_BYTES = 64 * 1024
 COPIED_BYTES = 16 << 20
 """Data is copied in steps, between which other threads can run."""
 
+_unremoved: set[str] = set()
 _ids = itertools.count(1)
 _by_sample: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
 _by_memory: weakref.WeakValueDictionary[int, Blob] = weakref.WeakValueDictionary()
@@ -160,9 +161,14 @@ def _new_path() -> str:
 
 
 def _remove(pid: int, path: str) -> None:
-    if pid == os.getpid():
-        with suppress(OSError):  # removed with its directory
-            os.unlink(path)
+    if pid != os.getpid():
+        return
+    _unremoved.add(path)
+    for file in _unremoved.copy():
+        with suppress(OSError):  # Windows: it is still mapped
+            with suppress(FileNotFoundError):  # removed with its directory
+                os.unlink(file)
+            _unremoved.discard(file)
 
 
 if hasattr(os, "register_at_fork"):  # the files belong to the parent

@@ -20,6 +20,7 @@ from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.printed_output import show_output
 from zlb.calls.program import ProgramTracker
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND
+from zlb.drivers.system.signals import limit_wait
 
 _live: dict[CallQueue, None] = {}
 """Those that have processes."""
@@ -211,7 +212,7 @@ class CallQueue:
         try:
             with self._changed:
                 while wait and self._open:
-                    self._changed.wait()
+                    self._changed.wait(limit_wait())
         except KeyboardInterrupt:
             self._close()
             raise

@@ -6,6 +6,8 @@ from collections.abc import Callable, Generator
 from concurrent import futures
 from typing import Any, TypeVar
 
+from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
+
 T = TypeVar("T")
 
 
@@ -49,6 +51,18 @@ class Future(futures.Future[T]):
                 self.set_exception(error)
         except futures.InvalidStateError:
             pass
+
+    if WAITS_IGNORE_CTRL_C:
+
+        def result(self, timeout: float | None = None) -> T:
+            self.exception(timeout)
+            return super().result()
+
+        def exception(self, timeout: float | None = None) -> BaseException | None:
+            wait_interruptibly(
+                lambda slice_s: self.done() or bool(futures.wait([self], slice_s).done), timeout
+            )
+            return super().exception(0)
 
     def __await__(self) -> Generator[Any, None, T]:
         import asyncio  # it takes longer to load than all the rest

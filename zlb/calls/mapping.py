@@ -14,7 +14,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from zlb.calls.blobs import Blob
 from zlb.calls.pickled_calls import unpack_results
-from zlb.calls.resources import memory_here
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.signals import limit_wait
 
 READ_AHEAD = 8_192
 """Calls whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
@@ -194,7 +195,7 @@ class Mapping:
                 left = None if deadline is None else deadline - time.monotonic()
                 if left is not None and left <= 0:
                     raise TimeoutError(f"no result of call {number} in time")
-                self._changed.wait(left)
+                self._changed.wait(limit_wait(left))
         if was_full:
             self._kick()
         return found

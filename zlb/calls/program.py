@@ -14,7 +14,7 @@ from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, se
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
-from zlb.calls.worker.system import identify_machine
+from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_messages import RunSetup
 
 SCANNED_MAX = 1024

@@ -1,4 +1,4 @@
-"""The cores and memory that calls may use."""
+"""The cores that calls may use."""
 
 from __future__ import annotations
 
@@ -46,8 +46,3 @@ def cores_here() -> int:
     if given := os.environ.get(CORES_VARIABLE, ""):
         return int(given)
     return count_cores()
-
-
-def memory_here() -> int:
-    """Return the bytes of memory of this machine."""
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

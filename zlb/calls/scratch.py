@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import atexit
-import fcntl
 import os
 import shutil
 import tempfile
 from contextlib import suppress
 from glob import escape, glob
+from pathlib import Path
+from typing import IO
+
+from zlb.drivers.system.locks import claim_file, rewrite_claimed
+from zlb.drivers.system.private_files import is_own_temporary
 
 PREFIX = "zlb-calls-"
 LOCK_FILE = "lock"
@@ -27,30 +31,24 @@ def scratch_directory() -> str:
             parent = "/dev/shm"
         _remove_abandoned(parent)
         directory = _directories[os.getpid()] = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
-        lock, path = tempfile.mkstemp(dir=directory)
-        if _try_lock(lock):
-            os.rename(path, os.path.join(directory, LOCK_FILE))
-        atexit.register(_remove_own, os.getpid(), directory)
+        lock = None
+        with suppress(OSError):  # a file system without locks
+            if lock := claim_file(Path(directory, LOCK_FILE)):
+                rewrite_claimed(lock, "locked")  # others leave an empty file alone
+        atexit.register(_remove_own, os.getpid(), directory, lock)
     return directory
 
 
-def _remove_own(pid: int, directory: str) -> None:
+def _remove_own(pid: int, directory: str, lock: IO[str] | None) -> None:
     if pid == os.getpid():
+        if lock is not None:
+            lock.close()
         shutil.rmtree(directory, ignore_errors=True)
 
 
 def _remove_abandoned(parent: str) -> None:
-    for path in glob(os.path.join(escape(parent), f"{PREFIX}*", LOCK_FILE)):
+    for path in map(Path, glob(os.path.join(escape(parent), f"{PREFIX}*", LOCK_FILE))):
         with suppress(OSError):  # another process was faster
-            if os.lstat(os.path.dirname(path)).st_uid == os.getuid():
-                with open(path, "r+b") as lock:
-                    if _try_lock(lock.fileno()):
-                        shutil.rmtree(os.path.dirname(path), ignore_errors=True)
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        return False
-    return True
+            if is_own_temporary(path.parent) and path.stat().st_size and (lock := claim_file(path)):
+                lock.close()
+                shutil.rmtree(path.parent, ignore_errors=True)

@@ -19,15 +19,16 @@ FAREWELL_S = 5
 
 def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Callable[[], None]:
     """Start the process, and return a function that dismisses it."""
-    from subprocess import DEVNULL, PIPE, Popen
+    from subprocess import DEVNULL, PIPE
 
-    process = Popen(
+    from zlb.drivers.system.process_trees import start_detached
+
+    process = start_detached(
         [sys.executable, "-P", "-m", __name__, name, state_dir, *endpoints],
         stdin=PIPE,
         stdout=DEVNULL,
         stderr=DEVNULL,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
-        start_new_session=True,
     )
 
     def dismiss() -> None:

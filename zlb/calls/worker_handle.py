@@ -12,12 +12,14 @@ from collections.abc import Callable
 
 from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import Batch, Program, Returned
-from zlb.calls.resources import make_worker_environment, memory_here
-from zlb.calls.worker import loop
+from zlb.calls.resources import make_worker_environment
+from zlb.calls.worker import loop, start
 from zlb.calls.worker.loop import LENGTH, REPLY
-from zlb.calls.worker_process import READ_BYTES, REPLIES, STDERR, STDOUT, WorkerProcess
 from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
+from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.wire.call_messages import RunSetup
 
 MEMORY_SHARE = 0.5
@@ -33,7 +35,10 @@ class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
-        super().__init__(python or sys.executable, make_worker_environment(slots, setup.depth, python))
+        super().__init__(
+            [python or sys.executable, "-P", start.__file__],
+            make_worker_environment(slots, setup.depth, python),
+        )
         self.generation = setup.generation
         self.batches: deque[Batch] = deque()
         """The running one first."""

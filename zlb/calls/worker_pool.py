@@ -17,12 +17,13 @@ from typing import Any, cast
 
 from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
 from zlb.calls.environments import InstallFailed, RunEnvironment
-from zlb.calls.resources import memory_here
 from zlb.calls.scratch import scratch_directory
 from zlb.calls.worker_handle import WorkerHandle
-from zlb.calls.worker_process import EXITED, REPLIES, STDERR, STDOUT, ProcessEvents
 from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
+from zlb.drivers.system.workers.parent import ProcessEvents
 from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
 
 KILL_NS = SECOND

@@ -22,7 +22,9 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
-from zlb.calls.worker.system import ParentLink, is_memory_short, limit_memory, lower_priority, measure_memory
+from zlb.drivers.system.memory import is_memory_short, limit_memory, measure_memory
+from zlb.drivers.system.priorities import lower_process_priority
+from zlb.drivers.system.workers.child import ParentLink
 
 LENGTH = struct.Struct("<Q")
 """Precedes each marshalled request."""
@@ -45,7 +47,7 @@ class WorkerLoop:
     def __init__(self, parent: ParentLink) -> None:
         self._parent = parent
         self._scratch, generation, path, self._uses_files, self._memory_kept, nice = self._receive()
-        lower_priority(nice)
+        lower_process_priority(nice)
         self._program = WorkerProgram(self._scratch, generation, path)
         self._loader = CallLoader()
         self._setup: tuple[Source, list[Source], list[Source]] | None = None
@@ -152,7 +154,11 @@ def serve(arguments: Sequence[str]) -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(
-                encoding="utf-8", errors="backslashreplace", line_buffering=True, write_through=False
+                encoding="utf-8",
+                errors="backslashreplace",
+                newline="\n",
+                line_buffering=True,
+                write_through=False,
             )
     sys.modules["__main__"] = ModuleType("__main__")  # for the submitter's classes
     with suppress(EOFError, ConnectionError):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.system import identify_machine
+from zlb.drivers.system.workers.child import identify_machine
 
 
 class Settings(NamedTuple):
@@ -25,6 +25,18 @@ class Settings(NamedTuple):
     argv: tuple[str, ...]
     recursion_limit: int
     numeric: bytes = b""
+
+
+def _is_valid_path(path: str) -> bool:
+    """Return whether an archive's member can be stored here under its own name."""
+    from zlb.drivers.file_names import check_name
+
+    try:
+        for name in path.encode().split(b"/"):
+            check_name(name)
+    except OSError:
+        return False
+    return True
 
 
 class WorkerProgram:
@@ -64,10 +76,14 @@ class WorkerProgram:
         with ZipFile(io.BytesIO(source) if isinstance(source, bytes) else source) as archive:
             for member in archive.infolist():
                 target = os.path.join(self._modules, member.filename)
-                if member.is_dir() or os.path.exists(target):
+                if member.is_dir() or not _is_valid_path(member.filename) or os.path.exists(target):
                     continue
                 os.makedirs(os.path.dirname(target), exist_ok=True)
-                os.replace(archive.extract(member, f"{self._modules}-{os.getpid()}"), target)
+                try:
+                    os.replace(archive.extract(member, f"{self._modules}-{os.getpid()}"), target)
+                except PermissionError:  # Windows: another worker was first, and has it open
+                    if not os.path.exists(target):
+                        raise
         if self._modules not in sys.path:
             sys.path.insert(0, self._modules)
         importlib.invalidate_caches()

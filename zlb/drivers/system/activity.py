@@ -23,7 +23,7 @@ def watch_activity(children: Callable[[], Iterable[int]] = tuple) -> ActivitySou
         return Machine(children)
     from zlb.drivers.system.desktop_activity import DesktopMachine
 
-    return DesktopMachine(children)
+    return DesktopMachine()
 
 
 def total_cpu_ticks() -> CpuTicks | None:

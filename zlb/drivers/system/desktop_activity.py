@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache
 
@@ -19,10 +18,9 @@ CF_STRING_ENCODING_UTF8, CF_NUMBER_SINT64_TYPE = 0x08000100, 4
 
 
 class DesktopMachine:
-    """The counterpart of `host_activity.Machine`."""
+    """The counterpart of `host_activity.Machine`. All descendants are ours: a venv's python.exe is a launcher."""
 
-    def __init__(self, children: Callable[[], Iterable[int]] = tuple) -> None:
-        self._children = children
+    def __init__(self) -> None:
         self._meter = Meter()
         self._used_s: dict[int, float] = {}
         self._ours_s = 0.0
@@ -30,9 +28,9 @@ class DesktopMachine:
 
     def look(self, now: int, wall_s: float) -> Reading:
         former, self._used_s = self._used_s, {}
-        for pid in {os.getpid(), *self._children()}:
+        for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
             with suppress(psutil.Error):  # it has ended
-                times = psutil.Process(pid).cpu_times()
+                pid, times = process.pid, process.cpu_times()
                 self._used_s[pid] = times.user + times.system
                 self._ours_s += max(0.0, self._used_s[pid] - former.get(pid, 0.0))
         ticks, input_ns = count_cpu_ticks(), read_input_age_ns()

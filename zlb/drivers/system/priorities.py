@@ -6,7 +6,6 @@ import os
 import sys
 import threading
 from contextlib import suppress
-from pathlib import Path
 
 if sys.platform == "win32":
     from subprocess import BELOW_NORMAL_PRIORITY_CLASS, IDLE_PRIORITY_CLASS
@@ -46,10 +45,12 @@ def lower_process_priority(nice: int) -> None:
         win32.check(win32.SetPriorityClass(win32.GetCurrentProcess(), level))
 
 
-def lower_session_priority(nice: int, proc: Path = Path("/proc")) -> None:
+def lower_session_priority(nice: int, proc: str | os.PathLike[str] = "/proc") -> None:
     """Lower our Linux autogroup, because sessions share the cores equally. A shell's session is left alone."""
     if sys.platform == "linux":
-        file = proc / "self" / "autogroup"
+        from pathlib import Path  # workers import this module, and start faster without it
+
+        file = Path(proc, "self", "autogroup")
         with suppress(OSError, ValueError, IndexError):
             if os.getsid(0) == os.getpid() and int(file.read_text().split()[-1]) < nice:
                 file.write_text(str(nice))

@@ -50,6 +50,13 @@ def temporary_secret(content: bytes) -> Iterator[str]:
             yield str(path)
 
 
+def is_own_temporary(path: Path) -> bool:
+    """Return whether an entry of the temporary directory is this user's. On Windows the directory is not shared."""
+    if sys.platform == "win32":
+        return True
+    return path.lstat().st_uid == os.getuid()
+
+
 def find_exposure(path: Path) -> Exposure | None:
     """Return None if only the owner and administrators have access. Raises `OSError`."""
     if sys.platform == "win32":

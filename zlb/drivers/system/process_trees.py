@@ -1,4 +1,4 @@
-"""Child processes that do not outlive this one."""
+"""Child processes and how long they live."""
 
 from __future__ import annotations
 
@@ -42,6 +42,13 @@ class ProcessTree:
         else:
             self._guard.send_signal(signal.SIGCONT)  # the group is stopped if a member has read the terminal
             self._guard.communicate()
+
+
+def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Start a child that survives this process and its terminal."""
+    if sys.platform == "win32":
+        return subprocess.Popen(command, creationflags=subprocess.CREATE_NO_WINDOW, **options)
+    return subprocess.Popen(command, start_new_session=True, **options)
 
 
 def start_foreground(command: str | Sequence[str], **options: Any) -> subprocess.Popen[Any]:

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 
+WAITS_IGNORE_CTRL_C = sys.platform == "win32"
 SLICE_S = 0.1
 CTRL_CLOSE_EVENT = 2
 CLOSE_GRACE_S = 5
@@ -95,7 +96,7 @@ def ignore_hangup_without_terminal() -> None:
 
 def wait_interruptibly(wait: Callable[[float | None], bool], timeout_s: float | None = None) -> bool:
     """Return `wait(timeout_s)`, such as `Event.wait`. Ctrl-C cannot interrupt it on Windows, so it is sliced there."""
-    if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
+    if _is_deaf():
         deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
         while (left_s := deadline - time.monotonic()) > SLICE_S:
             if wait(SLICE_S):
@@ -104,11 +105,20 @@ def wait_interruptibly(wait: Callable[[float | None], bool], timeout_s: float | 
     return wait(timeout_s)
 
 
+def limit_wait(timeout_s: float | None = None) -> float | None:
+    """Like `limit_poll`, for a wait whose caller checks its condition and deadline again."""
+    return SLICE_S if _is_deaf() and (timeout_s is None or timeout_s > SLICE_S) else timeout_s
+
+
 def limit_poll(wait_ms: int) -> int:
     """Shorten a poll of the main thread on Windows, where `KeyboardInterrupt` is raised only after it."""
-    if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
+    if _is_deaf():
         return min(wait_ms, round(SLICE_S * 1000))
     return wait_ms
+
+
+def _is_deaf() -> bool:
+    return WAITS_IGNORE_CTRL_C and threading.current_thread() is threading.main_thread()
 
 
 def interrupt() -> None:

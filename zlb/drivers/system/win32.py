@@ -26,6 +26,7 @@ _PROTOTYPES: dict[str, tuple[Any, ...]] = {
     "CreateFileW": ("kernel32", HANDLE, LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE),
     "CreateJobObjectW": ("kernel32", HANDLE, LPVOID, LPCWSTR),
     "GetAce": ("advapi32", BOOL, LPVOID, DWORD, LPVOID),
+    "GetConsoleCP": ("kernel32", DWORD),
     "GetConsoleMode": ("kernel32", BOOL, HANDLE, LPVOID),
     "GetCurrentProcess": ("kernel32", HANDLE),
     "GetCurrentThread": ("kernel32", HANDLE),

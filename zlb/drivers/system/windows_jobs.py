@@ -47,6 +47,8 @@ class JobObject:
 
     def start(self, command: str | Sequence[str], flags: int = 0, **options: Any) -> subprocess.Popen[Any]:
         """Start a process. It is suspended until it has joined the job, so that no child of it escapes."""
+        if not win32.GetConsoleCP():  # under pythonw.exe, each child would open a console window
+            flags |= subprocess.CREATE_NO_WINDOW
         process = subprocess.Popen(command, creationflags=CREATE_SUSPENDED | flags, **options)
         handle = win32.OpenProcess(PROCESS_ALL_ACCESS, False, process.pid)
         try:

@@ -1,4 +1,4 @@
-"""Starts, signals and talks to worker processes: everything in the pool that depends on the operating system."""
+"""Starts, signals and talks to worker processes on Linux and macOS."""
 
 from __future__ import annotations
 
@@ -10,22 +10,20 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from zlb.calls.worker import start
-from zlb.calls.worker.system import TICKET_BYTES
+from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
 
-READ_BYTES = 1 << 16
+assert sys.platform != "win32"
+
 NO_SIGPIPE = int(getattr(socket, "MSG_NOSIGNAL", 0))
 """The program may have restored the default action of SIGPIPE."""
-REPLIES, STDOUT, STDERR, EXITED = range(4)
-"""Events of a process, in the order in which they must be handled."""
 
 
 class WorkerProcess:
     """A worker and its descendants. They are killed when this process ends. Only `reap` blocks."""
 
-    def __init__(self, python: str, environment: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             self._connection, connection = socket.socketpair()
             ours.enter_context(self._connection).setblocking(False)
@@ -37,7 +35,7 @@ class WorkerProcess:
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until the worker has a handler
             theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
             self._process = subprocess.Popen(
-                [python, "-P", start.__file__, *map(str, inherited)],
+                [*command, *map(str, inherited)],
                 pass_fds=inherited,
                 stdin=connection.fileno(),
                 stdout=stdout[1],
@@ -164,14 +162,18 @@ def _watch_death(pid: int) -> int:
 
     macOS has no pidfd, and neither has Python as conda-forge builds it.
     """
-    if hasattr(os, "pidfd_open"):
+    if sys.platform == "linux" and hasattr(os, "pidfd_open"):
         with contextlib.suppress(OSError):
             return os.pidfd_open(pid)
     reader, writer = os.pipe()
 
     def wait() -> None:
-        with contextlib.suppress(ChildProcessError):
-            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        with contextlib.suppress(ChildProcessError, ProcessLookupError):
+            if sys.platform == "darwin":  # which has no waitid before Python 3.13
+                with contextlib.closing(select.kqueue()) as queue:
+                    queue.control([select.kevent(pid, select.KQ_FILTER_PROC, fflags=select.KQ_NOTE_EXIT)], 1)
+            else:
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
         os.close(writer)
 
     threading.Thread(target=wait, name="zlb-death", daemon=True).start()

@@ -1,4 +1,4 @@
-"""Everything in a worker process that depends on the operating system. `worker_process.py` is the parent's side."""
+"""The worker's side on Linux and macOS."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import fcntl
 import os
 import select
 import signal
+import sys
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from types import FrameType
 
-TICKET_BYTES = 8
+from zlb.drivers.system.workers import TICKET_BYTES
+
+assert sys.platform != "win32"
 
 
 class ParentLink:
@@ -66,48 +70,16 @@ def identify_machine() -> str:
     return " ".join(parts)
 
 
-def lower_priority(nice: int) -> None:
-    if nice:
-        os.setpriority(os.PRIO_PROCESS, 0, max(nice, os.getpriority(os.PRIO_PROCESS, 0)))
-
-
-def limit_memory(extra: int) -> None:
-    """Allow this process `extra` more bytes than it has now; 0 removes the limit."""
-    import resource
-
-    hard = resource.getrlimit(resource.RLIMIT_DATA)[1]
-    limit = extra + _read_statm(5) if extra else hard
-    resource.setrlimit(
-        resource.RLIMIT_DATA, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard)
-    )
-
-
-def measure_memory() -> int:
-    """Return the resident bytes that this process does not share; 0 if unknown."""
-    return _read_statm(1) - _read_statm(2)
-
-
-def _read_statm(column: int) -> int:
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[column]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
-        return 0
-
-
-def is_memory_short() -> bool:
-    """Return whether less than a tenth of this machine's memory is available, or that is unknown."""
-    try:
-        with open("/proc/meminfo", "rb") as file:
-            sizes = {line.split()[0]: int(line.split()[1]) for line in file}
-        return sizes[b"MemAvailable:"] * 10 < sizes[b"MemTotal:"]
-    except (OSError, KeyError):
-        return True
-
-
 def end_with_parent(lifeline: int) -> None:
-    """Have the kernel end this process and its children once nobody holds the other end of the pipe `lifeline`."""
-    if hasattr(fcntl, "F_SETOWN") and hasattr(os, "O_ASYNC"):
+    """End this process and its children once nobody holds the other end of the pipe `lifeline`."""
+    if sys.platform != "linux":  # SIGIO is ignored by default there
+
+        def watch() -> None:
+            os.read(lifeline, 1)
+            os.killpg(0, signal.SIGKILL)
+
+        threading.Thread(target=watch, name="zlb-lifeline", daemon=True).start()
+    else:
         fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpgrp())
         fcntl.fcntl(lifeline, fcntl.F_SETFL, fcntl.fcntl(lifeline, fcntl.F_GETFL) | os.O_ASYNC)
     poller = select.poll()

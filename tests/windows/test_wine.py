@@ -1,0 +1,151 @@
+"""A Windows machine under Wine, alone and together with Linux."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import ENOUGH_S, Peer, Process, free_endpoints
+from zlb.membership.signing_key import own_key
+
+pytestmark = pytest.mark.slow
+
+
+def test_the_portable_tests_pass(windows, root: Path) -> None:
+    (windows.home / "pytest.ini").write_text("[pytest]\nmarkers = slow\n")
+    options = (
+        "-q",
+        "--noconftest",
+        "-c",
+        "pytest.ini",
+        "--capture=sys",
+        "--confcutdir",
+        f"Z:{root}/tests/system",
+    )
+    answer = windows.python("-m", "pytest", *options, f"Z:{root}/tests/system")
+    assert answer.code == 0, answer.out + answer.err
+
+
+def test_a_windows_peer_in_a_keyed_linux_grid_is_killed_mid_job(windows, spawn, tmp_path: Path) -> None:
+    (endpoint,) = free_endpoints(1)
+    owner = {"ZLB_STATE_DIR": str(tmp_path)}
+    hub = spawn(Peer, "zlb.cli.main", "grid", "create", "--listen", endpoint, more=owner)
+    invitation = hub.wait_for(r"--join (\S+)")[1]  # with its single quotes, as cmd passes it on
+    guest = windows.start("peer", "--join", invitation, "--slots", "1", "--listen", "127.0.0.1:*")
+    guest.wait_for(r"^(\S+) listening on")[1]
+    guest.wait_for("integers a second")
+    search = "--algo", "sleep", "--param", "seconds=0.001", "--param", "every=100", "-r", "0:12000", "--all"
+    client = spawn(Process, "zlb.cli.main", "submit", *search, "--json", "--peer", endpoint, more=owner)
+    guest.wait_for("working on")
+    guest.end(signal.SIGKILL)
+    assert client.wait_for_event("done")["status"] == "complete"
+    hits = [event for event in map(json.loads, client.said) if event["event"] == "hit"]
+    assert sorted(int(hit["n"]) for hit in hits) == list(range(0, 12000, 100))
+
+
+def test_python_calls_in_both_directions(windows, peer, environment, tmp_path: Path) -> None:
+    (windows.home / "mine.py").write_text("import sys\ndef where(data): return sys.platform, data[::-1]\n")
+    script = """
+import mine, sys, zlb
+data = bytes(range(256)) * 1000
+with zlb.Grid(sys.argv[1]) as grid:
+    print(*{platform for platform, back in grid.map(mine.where, [data] * 4) if back == data[::-1]})
+"""
+    key = own_key(windows.home / "state")
+    linux = peer("--functions-from", key.fingerprint)
+    guest = windows.start(
+        "peer", "--listen", "127.0.0.1:*", "--slots", "1", "--functions-from", own_key(tmp_path).fingerprint
+    )
+    answer = windows.python("-c", script, linux.endpoint)
+    assert answer.out.split() == ["linux"], answer.err
+
+    command = [sys.executable, "-c", script, guest.wait_for(r"listening on (\S+),")[1]]
+    env = environment | {"ZLB_STATE_DIR": str(tmp_path), "PYTHONPATH": str(windows.home)}
+    assert subprocess.check_output(command, env=env, text=True, timeout=2 * ENOUGH_S).split() == ["win32"]
+    assert guest.end(signal.SIGINT) == 0
+
+
+def test_a_tracker_keeps_its_jobs_through_a_kill(windows, zlb, peer) -> None:
+    endpoint, other = free_endpoints(2)
+    command = "tracker", "--data", "data", "--listen", endpoint, "--bootstrap"
+    tracker = windows.start(*command)
+    tracker.wait_for("lead")
+    job = zlb("submit", "-d", "20", "--lowest", "--detach", "--tracker", endpoint).out.strip()
+    assert "is used by another process" in windows.zlb(*command, "--listen", other).err
+    tracker.end(signal.SIGKILL)
+    tracker = windows.start(*command)
+    tracker.wait_for("lead")
+    peer("--tracker", endpoint)
+    assert zlb("wait", job, "--tracker", endpoint).integers == [828028]
+    assert tracker.end(signal.SIGINT) == 0
+
+
+def test_the_demo_finds_its_number(windows) -> None:
+    shortened = "from zlb.cli.commands import demo; demo.TOGETHER_S, demo.ALONE_S, demo.READING_S = 1, 3, 0"
+    answer = windows.python("-c", f"{shortened}; from zlb.cli.start import main; main()", "demo")
+    assert answer.code == 0 and "That is right" in answer.out, answer.out + answer.err
+    assert not list(windows.home.parent.glob("users/**/zlb-demo-*"))
+
+
+def test_a_key_that_others_can_read_is_refused(windows) -> None:
+    """Wine keeps ACLs as Unix modes."""
+    assert windows.zlb("keys", "show").code == 0
+    key = windows.home / "state/key.pem"
+    assert not key.stat().st_mode & 0o007
+    key.chmod(0o644)
+    refused = windows.zlb("keys", "show")
+    assert refused.code == 2 and "its ACL admits S-1-1-0" in refused.err and "icacls" in refused.err
+
+
+def test_foreign_names_stay_inside_the_target(windows, spawn, tmp_path: Path) -> None:
+    unsafe = [
+        "..\\outside",
+        "C:drive",
+        "\\rooted",
+        "a:stream",
+        "NUL",
+        "com1.txt",
+        "dot.",
+        ".. ",
+        "\udcff",
+        "case",
+    ]
+    safe = {"CASE": b"upper", "größe": b"\r\n\x1a\n", "large": bytes(range(256)) * 9000}
+    (tmp_path / "data").mkdir()
+    for name, content in (dict.fromkeys(unsafe, b"unsafe") | safe).items():
+        (tmp_path / "data" / name).write_bytes(content)
+    server = spawn(
+        Peer, "zlb.cli.main", "files", "serve", str(tmp_path), "--writable", "--listen", "127.0.0.1:*"
+    )
+    address = server.wait_for(r"zlb://[\d.:]+")[0]
+
+    answer = windows.zlb("files", "get", f"{address}/data", "copy")
+    assert answer.code != 0 and answer.err.count("not a valid file name") == len(unsafe) - 1, answer.err
+    assert "collides" in answer.err
+    assert set(os.listdir(windows.home)) <= {"copy", "state"}
+    assert not (windows.home.parent / "rooted").exists()
+    assert windows.zlb("files", "put", "copy", f"{address}/back").code == 0
+    for copy in (windows.home / "copy", tmp_path / "back"):
+        assert {path.name: path.read_bytes() for path in copy.iterdir()} == safe
+
+
+def test_linux_follows_the_output_of_a_windows_command(windows, spawn) -> None:
+    (endpoint,) = free_endpoints(1)
+    publisher = windows.start(
+        "feed", "publish", "nul", "--command", "echo %OS%", "--every", "1s", "--listen", endpoint
+    )
+    publisher.next()
+    follower = spawn(Process, "zlb.cli.main", "feed", "follow", "nul", "--json", "--peer", endpoint)
+    assert follower.wait_for_event("update")["value"] == "Windows_NT"
+    assert publisher.end(signal.SIGINT) == 0
+
+
+@pytest.mark.parametrize("command", ["files serve .", "gateway", "peer --listen ipc://a"])
+def test_what_is_not_ported_is_refused_in_one_line(windows, command: str) -> None:
+    answer = windows.zlb(*command.split())
+    (line,) = answer.err.splitlines()
+    assert answer.code == 2 and "is not available on Windows" in line

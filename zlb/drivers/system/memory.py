@@ -1,0 +1,95 @@
+"""Measures and limits memory. Workers use this too, and their environment may lack psutil."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from contextlib import suppress
+from functools import cache
+
+WATCH_S = 0.05
+
+if sys.platform == "win32":
+    from zlb.drivers.system import win32
+    from zlb.drivers.system.windows_jobs import JobObject
+
+    @cache
+    def _own_job() -> JobObject:
+        job = JobObject()
+        job.add(win32.GetCurrentProcess())
+        return job
+
+
+def memory_here() -> int:
+    """Return the bytes of memory of this machine."""
+    if sys.platform == "win32":
+        import psutil
+
+        return psutil.virtual_memory().total
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+def is_memory_short() -> bool:
+    """Return whether less than a tenth of this machine's memory is available, or that is unknown."""
+    with suppress(ImportError, OSError):
+        import psutil
+
+        memory = psutil.virtual_memory()
+        return memory.available * 10 < memory.total
+    return True
+
+
+def measure_memory() -> int:
+    """Return the bytes that this process does not share; 0 if unknown. On macOS it is the resident size."""
+    if sys.platform == "linux":
+        return _read_statm(1) - _read_statm(2)
+    with suppress(ImportError):
+        import psutil
+
+        used = psutil.Process().memory_info()
+        return int(getattr(used, "private", used.rss))
+    return 0
+
+
+def limit_memory(extra: int) -> None:
+    """Allow this process `extra` more bytes than it has now; 0 removes the limit."""
+    if sys.platform == "win32":
+        _own_job().limit_memory(extra and extra + measure_memory())
+    elif sys.platform == "darwin":
+        _own_watch().limit = extra and extra + measure_memory()
+    else:
+        import resource
+
+        hard = resource.getrlimit(resource.RLIMIT_DATA)[1]
+        limit = extra + _read_statm(5) if extra else hard
+        resource.setrlimit(
+            resource.RLIMIT_DATA, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard)
+        )
+
+
+class MemoryWatch:
+    """Raises `MemoryError` in the main thread once the process exceeds `limit`. macOS enforces no such rlimit."""
+
+    def __init__(self) -> None:
+        self.limit = 0
+        threading.Thread(target=self._watch, name="zlb-memory", daemon=True).start()
+
+    def _watch(self) -> None:
+        import ctypes
+
+        main = ctypes.c_ulong(threading.main_thread().ident or 0)
+        while not threading.Event().wait(WATCH_S):
+            if 0 < self.limit < measure_memory():
+                self.limit = 0
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(main, ctypes.py_object(MemoryError))
+
+
+_own_watch = cache(MemoryWatch)
+
+
+def _read_statm(column: int) -> int:
+    if sys.platform == "linux":
+        with suppress(OSError), open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[column]) * os.sysconf("SC_PAGE_SIZE")
+    return 0
