@@ -57,7 +57,7 @@ def read_arguments(login: LoginService) -> list[str]:
 
 
 def test_install_change_and_remove(login, call, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert call("service", "status").exit_code == 1
+    assert call("service", "status").exit_code == 6
     output = call("service", "install", "--slots", "3").output
     assert str(login.path) in output and "zlb service remove" in output
 

@@ -27,6 +27,7 @@ from zlb.core.timers import NEVER
 from zlb.drivers.dns import Resolver, resolve_now
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
+from zlb.drivers.system.shell import quote
 from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
 from zlb.drivers.tcp_buffers import choose_buffer_bytes
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
@@ -556,7 +557,7 @@ class Bus:
             if error.errno == zmq.EADDRINUSE:
                 text = f"{endpoint} is in use, perhaps by another zlb process such as zlb peer or zlb grid create"
                 if parts.transport == "tcp":
-                    text += f"; for any free port write 'tcp://{parts.host}:*'"
+                    text += "; for any free port write " + quote(f"tcp://{parts.host}:*")
                 raise ZlbError(text, ExitCode.BIND) from None
             raise ZlbError(f"cannot listen on {endpoint}: {error.strerror}", ExitCode.BIND) from None
         bound = socket.getsockopt(zmq.LAST_ENDPOINT)

@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import selectors
 import socket
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from zlb.core import endpoints, limits
 from zlb.core.endpoints import Relayed
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.timers import NEVER
+from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS
 from zlb.wire.relay import Relay
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitMessage, CircuitOpen
 
@@ -31,7 +31,6 @@ READ_BYTES = 256 * 1024
 ACK_BYTES = 64 * 1024
 """Consumed bytes are acknowledged in steps of at least this size."""
 CONNECT_S = 1.0
-HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
 
 
 @dataclass(slots=True, eq=False)

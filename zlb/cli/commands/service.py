@@ -58,21 +58,27 @@ def install(ctx: click.Context, /, **given: Any) -> None:
 @shared.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context
 def status(ctx: click.Context, as_json: bool) -> None:
-    """Show whether the service is installed and running. The exit code is 1 unless it runs."""
+    """Show whether the service is installed and running. The exit code is 6 unless it runs."""
     with _open_service() as login:
         installed = login.path.exists()
         running = installed and login.is_running()
     if as_json:
         click.echo(
             json.dumps(
-                {"installed": installed, "running": running, "path": str(login.path), "log": login.log}
+                {
+                    "event": "service",
+                    "installed": installed,
+                    "running": running,
+                    "path": str(login.path),
+                    "log": login.log,
+                }
             )
         )
     elif installed:
         click.echo(f"{'running' if running else 'not running'}: {login.kind} {login.path}\nlog: {login.log}")
     else:
         click.echo(f"not installed; to install it: {suggest('service', 'install')}")
-    ctx.exit(0 if running else 1)
+    ctx.exit(0 if running else ExitCode.FAILED)
 
 
 @service.command("remove")

@@ -23,6 +23,7 @@ from zlb.cli.options.invocation import suggest
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.drivers.system.errors import is_closed_pipe
+from zlb.drivers.system.shell import adapt_examples
 
 CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"], "show_default": True, "max_content_width": 100}
 
@@ -104,6 +105,10 @@ class CliCommand(click.Command):
             if records:
                 with formatter.section(heading):
                     formatter.write_dl(records)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self.epilog = self.epilog and adapt_examples(self.epilog)
+        super().format_epilog(ctx, formatter)
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Keep click from expanding `~`, `*` and variables on Windows, which would change a puzzle's text."""

@@ -44,6 +44,11 @@ def quote_for_windows(text: str, *, powershell: bool) -> str:
     return "^%".join(f'"{part}"' if part else "" for part in text.split("%")) or '""'
 
 
+def adapt_examples(text: str) -> str:
+    """Replace the single quotes around words of example commands on Windows, where cmd would pass them on."""
+    return re.sub(r"(?<= )'([^'\"\n]*)'", r'"\1"', text) if sys.platform == "win32" else text
+
+
 def set_variable(name: str, value: str) -> str:
     """Return the command that sets an environment variable."""
     if sys.platform != "win32":

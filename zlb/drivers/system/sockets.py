@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 NO_UNIX_SOCKETS = errno.EAFNOSUPPORT, "Unix sockets are not available on Windows"
 HAS_IPC = sys.platform != "win32"
 """pyzmq's Windows wheels have no `ipc://` transport."""
+HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
 CONNECTING = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
 """What a non-blocking `connect_ex` returns while the handshake is under way."""
 POLLIN = 1
