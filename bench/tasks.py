@@ -1,8 +1,8 @@
 """Python functions on this machine's cores: how many a second, how fast one comes back, what is lost between them.
 
-`zlb.Grid` next to `ProcessPoolExecutor`, and to loky (in joblib), Dask and Ray where these are installed, one process a
-core, each with its defaults, in turns. "First result": from making the pool to the result of its first call. Shares of
-raw speed are those of calls that sleep for so long, so that other programs of the machine matter little.
+`zlb.Grid` beside `ProcessPoolExecutor` and loky (in joblib), with one process per core and four chunks per process.
+"First result" includes starting the pool. The shares of raw speed use calls that sleep. `remote_calls.py` has peers,
+Dask and Ray.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ def _processes(workers: int) -> Iterator[Pool]:
     from concurrent.futures import ProcessPoolExecutor
 
     with ProcessPoolExecutor(workers) as pool:
-        yield Pool(lambda f, x: pool.submit(f, x).result(), lambda f, xs: list(pool.map(f, xs)))
+        yield Pool(
+            lambda f, x: pool.submit(f, x).result(),
+            lambda f, xs: list(pool.map(f, xs, chunksize=len(xs) // (4 * workers) or 1)),
+        )
 
 
 @contextmanager
@@ -64,41 +67,16 @@ def _loky(workers: int) -> Iterator[Pool]:
     from joblib.externals.loky import ProcessPoolExecutor
 
     with ProcessPoolExecutor(workers) as pool:
-        yield Pool(lambda f, x: pool.submit(f, x).result(), lambda f, xs: list(pool.map(f, xs)))
-
-
-@contextmanager
-def _dask(workers: int) -> Iterator[Pool]:
-    from distributed import Client
-
-    with Client(n_workers=workers, threads_per_worker=1, dashboard_address=None) as client:
         yield Pool(
-            lambda f, x: client.submit(f, x, pure=False).result(),
-            lambda f, xs: client.gather(client.map(f, xs, pure=False)),
+            lambda f, x: pool.submit(f, x).result(),
+            lambda f, xs: list(pool.map(f, xs, chunksize=len(xs) // (4 * workers) or 1)),
         )
-
-
-@contextmanager
-def _ray(workers: int) -> Iterator[Pool]:
-    import ray
-
-    ray.init(num_cpus=workers, include_dashboard=False, log_to_driver=False)
-    remote = ray.remote(lambda f, x: f(x))
-    try:
-        yield Pool(
-            lambda f, x: ray.get(remote.remote(f, x)),
-            lambda f, xs: ray.get([remote.remote(f, x) for x in xs]),
-        )
-    finally:
-        ray.shutdown()
 
 
 POOLS: dict[str, tuple[str, Callable[[int], AbstractContextManager[Pool]]]] = {
     "zlb.Grid": ("zlb", _zlb),
     "ProcessPoolExecutor": ("concurrent.futures", _processes),
     "loky": ("joblib", _loky),
-    "Dask": ("distributed", _dask),
-    "Ray": ("ray", _ray),
 }
 
 

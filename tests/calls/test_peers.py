@@ -13,6 +13,7 @@ import pytest
 
 import zlb
 from zlb.membership.grid_target import find_target
+from zlb.protocols.calls.channel import CallChannel
 
 pytestmark = pytest.mark.slow
 
@@ -149,3 +150,59 @@ def test_large_arguments_travel_once_and_large_results_come_back(start_peer):
         for by, future in enumerate(futures):
             assert (future.result(DEADLINE_S) == numpy.arange(1 << 20) * by).all()
         assert grid.submit(len, "x" * 1_000_000).result(DEADLINE_S) == 1_000_000
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_call_without_retries_is_lost_with_its_peer(start_peer, number):
+    peers = [start_peer("--slots", "1") for _ in range(2)]
+    with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:
+        future = grid.options(retries=0).submit(lambda: os.kill(os.getppid(), number) or signal.pause())
+        with pytest.raises(zlb.WorkerLost, match="the loss of its peer"):
+            future.result(DEADLINE_S)
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+def test_calls_move_away_from_a_peer_that_lacks_a_package(start_peer):
+    lacking, complete = (start_peer("--slots", "1") for _ in range(2))
+    pid = lacking.process.pid
+
+    def need_package(_=None):
+        if os.getppid() == pid:
+            __import__("not_there")
+
+    class Argument:
+        def __reduce__(self):
+            return need_package, ()
+
+    with zlb.Grid(lacking.endpoint, complete.endpoint) as grid:
+        while grid.count_slots() < 2:
+            threading.Event().wait(0.01)
+        futures = [grid.options(retries=0).submit(bool, Argument()) for _ in range(30)]
+        futures += [grid.submit(need_package) for _ in range(30)]
+        assert {future.result(DEADLINE_S) or future.where for future in futures} == {complete.node}
+
+
+def test_max_workers_limits_the_calls_on_peers(start_peer):
+    peer = start_peer("--slots", "2")
+    with zlb.Grid(peer.endpoint, max_workers=1) as grid:
+        [(_, parent)] = set(grid.map(lambda _: (os.getpid(), os.getppid()), range(50)))
+        assert (parent, grid.count_slots()) == (peer.process.pid, 1)
+
+
+def test_a_failed_initializer_is_reported(start_peer):
+    with zlb.Grid(start_peer().endpoint, initializer=int, initargs=["x"]) as grid:
+        error = grid.submit(abs, 1).exception(DEADLINE_S)
+    assert isinstance(error, zlb.WorkerLost) and "the initializer failed: ValueError" in str(error)
+
+
+def test_joblib_sends_arrays_and_lists_once(start_peer, monkeypatch):
+    joblib, numpy = pytest.importorskip("joblib"), pytest.importorskip("numpy")
+    sent, put_blob = [], CallChannel.put_blob
+    monkeypatch.setattr(
+        CallChannel, "put_blob", lambda self, blob, at: sent.append(blob.size) or put_blob(self, blob, at)
+    )
+    table, names = numpy.arange(50_000), [f"name {n}" for n in range(20_000)]
+    look_up = joblib.delayed(lambda n, table, names: names[table[n]])
+    with zlb.Grid(start_peer("--slots", "2").endpoint) as grid, grid.joblib():
+        assert joblib.Parallel(batch_size=1)(look_up(n, table, names) for n in range(9)) == names[:9]
+    assert sent.count(table.nbytes) == 1 and len(sent) == len(set(sent))

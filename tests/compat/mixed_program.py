@@ -52,6 +52,11 @@ with zlb.Grid(endpoint) as grid:
         raise AssertionError("map lost an exception")
     assert isinstance(grid.submit(os._exit, 1).exception(), zlb.WorkerLost)
 
+    if hasattr(grid, "put"):
+        assert grid.submit(np.take, grid.put(array), grid.submit(abs, -5)).result() == 5
+        error = grid.options(retries=0).submit(abs, 1).exception()
+        assert "retries=0 needs a newer peer: upgrade zlb on " in str(error), repr(error)
+
     # Pickles name the modules that define zlb's public classes.
     assert grid.submit(lambda hit: hit, zlb.Hit(1, b"a")).result() == zlb.Hit(1, b"a")
     error = grid.submit(fail_with_public_error).exception()

@@ -155,7 +155,7 @@ SAMPLES: list[Message] = [
     c.RunOpened(TOKEN, TOKEN, c.RunStatus(4, "")),
     c.RunClosed(TOKEN),
     c.CallFrame(TOKEN, 0, 0, [c.SmallBlob(1, b"f"), c.RunSetup(1, 2, (3,)), c.CallBatch(1, -5, (1,), (), b"x")]),
-    c.CallFrame(TOKEN, 1, 0, [c.Recall((1,), True), c.ReleaseBlobs((1,)), c.BlobOffered(3, bytes(32))]),
+    c.CallFrame(TOKEN, 1, 0, [c.RecallBatches((1,), True), c.ReleaseBlobs((1,)), c.BlobOffered(3, bytes(32))]),
     c.CallFrame(TOKEN, 0, 2, [c.BlobWanted(3), c.CallOutput(1, 2, b"o"), c.BatchEnded(1, c.Finished(b"r", 9))]),
     c.CallFrame(TOKEN, 1, 2, [c.BatchEnded(2, end) for end in (c.Died("SIGKILL"), c.NotRun("no"), c.Recalled())]),
     c.BlobPiece(TOKEN, 0, 3, 4, 0, b"data"),

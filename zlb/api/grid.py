@@ -121,8 +121,8 @@ class Grid(Executor):
         self._refuse_verify()
         return SingleCall(self._tasks, self._options, fn, args, kwargs).future
 
-    def put(self, value: T) -> Shared[T]:
-        """Take a snapshot of `value`, and return a handle to pass to calls in its place.
+    def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
+        """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
 
         It is sent to each peer once, and the processes there share its arrays read-only. Dropping the handle frees it.
         """

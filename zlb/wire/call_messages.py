@@ -62,7 +62,7 @@ class CallBatch(CallItem, frozen=True, tag=2):
     cost_ns: Count = 0
 
 
-class Recall(CallItem, frozen=True, tag=3):
+class RecallBatches(CallItem, frozen=True, tag=3):
     """Return these batches if they have not started. With `running`, interrupt the others."""
 
     numbers: tuple[Count, ...]
@@ -153,7 +153,7 @@ FrameItem = (
     | BlobWanted
     | RunSetup
     | CallBatch
-    | Recall
+    | RecallBatches
     | SmallBlob
     | ReleaseBlobs
     | RunStatus

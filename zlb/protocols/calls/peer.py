@@ -35,7 +35,7 @@ from zlb.wire.call_messages import (
     ChannelMessage,
     Died,
     Finished,
-    Recall,
+    RecallBatches,
     Recalled,
     ReleaseBlobs,
     RunAck,
@@ -68,7 +68,7 @@ class StartBatches(HostEvent, frozen=True):
 
 
 class StopBatches(HostEvent, frozen=True):
-    recall: Recall
+    recall: RecallBatches
 
 
 class UpdateBlobs(HostEvent, frozen=True):
@@ -166,7 +166,7 @@ class CallHost(Core):
             self._send_status(run)
             if reason:
                 run.started = dict.fromkeys(run.started, reason)
-                self._recall(run, Recall((*run.waiting, *run.started), running=True))
+                self._recall(run, RecallBatches((*run.waiting, *run.started), running=True))
         return self._transmit(now)
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
@@ -234,7 +234,7 @@ class CallHost(Core):
                     run.waiting[item.number] = run.setup, item
                 case RunSetup():
                     run.setup = item
-                case Recall():
+                case RecallBatches():
                     self._recall(run, item)
                 case SmallBlob() | BlobPiece():
                     self._emit(UpdateBlobs(run.number, item))
@@ -272,12 +272,12 @@ class CallHost(Core):
         if ready:
             self._emit(StartBatches(run.number, ready))
 
-    def _recall(self, run: _HostedRun, recall: Recall) -> None:
+    def _recall(self, run: _HostedRun, recall: RecallBatches) -> None:
         for number in recall.numbers:
             if run.waiting.pop(number, None):
                 run.channel.put(BatchEnded(number, Recalled()))
         if started := tuple(number for number in recall.numbers if number in run.started):
-            self._emit(StopBatches(run.number, Recall(started, recall.running)))
+            self._emit(StopBatches(run.number, RecallBatches(started, recall.running)))
 
     def _on_ended(self, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
         self._was_active = True

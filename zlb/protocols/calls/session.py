@@ -14,7 +14,7 @@ from zlb.wire.call_messages import (
     BatchEnded,
     BlobOffered,
     CallBatch,
-    Recall,
+    RecallBatches,
     ReleaseBlobs,
     RunSetup,
     RunStatus,
@@ -111,7 +111,8 @@ class PeerSession:
         for attempt in attempts:
             attempt.is_recalled = True
         self.channel.put(
-            Recall(tuple(attempt.batch.number for attempt in attempts), running), ID_BYTES * len(attempts)
+            RecallBatches(tuple(attempt.batch.number for attempt in attempts), running),
+            ID_BYTES * len(attempts),
         )
 
     def list_queued(self) -> list[CallAttempt]:
