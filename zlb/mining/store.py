@@ -127,7 +127,7 @@ def _read_version(database: sqlite3.Connection, path: Path) -> int:
 
 def _load(database: sqlite3.Connection) -> PayoutAccounts:
     slices = {
-        number: Counter(dict(msgspec.convert(json.loads(work), list[tuple[Account, int]])))
+        number: Counter[Account](dict(msgspec.convert(json.loads(work), list[tuple[Account, int]])))
         for number, work in database.execute("SELECT number, work FROM slices")
     }
     records = database.execute("SELECT record FROM blocks ORDER BY rowid")

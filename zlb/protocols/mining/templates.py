@@ -6,9 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core.message import Count
+from zlb.core.message import Count, Word
 from zlb.protocols.mining.stratum import Hex, Hex4, Hex32
-from zlb.wire.messages import Word
 
 OVERHEAD_BYTES = 240
 """The header, the transaction count, and our coinbase without its paying outputs, rounded up."""
