@@ -1,13 +1,9 @@
-"""Directory copies in both directions, and writes that fail."""
+"""Directory copies in both directions."""
 
-import gzip
 import os
 from collections.abc import Callable
-from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
 
-import fsspec
 import pytest
 
 from tests.support.processes import Process
@@ -111,58 +107,6 @@ def test_names_that_are_unsafe_on_windows() -> None:
             check_name(name, windows=True)
     for name in (b"console", b".git", b"com10", "é".encode()):
         check_name(name, windows=True)
-
-
-def test_failed_writes_change_nothing(root: Path, address: str) -> None:
-    (root / "old").write_text("old")
-    before = contents(root)
-    fs, _ = fsspec.url_to_fs(address, skip_instance_cache=True)
-    writers: list[tuple[Callable[[str], Any], Any]] = [
-        (lambda name: fs.open(name, "wb"), bytes(5 << 20)),
-        (lambda name: fs.open(name, "w"), "half"),
-        (lambda name: fs.open(name + "2", "xb"), b"half"),
-        (lambda name: fsspec.core.OpenFile(fs, name, "wt", compression="gzip"), "half"),
-        (lambda name: fs.open(name, "wb", compression="gzip"), b"half"),
-        (lambda name: fs.open(name, "w", compression="bz2"), "half"),
-        (lambda name: closing(fs.client.open(name, "w+")), "half"),
-        (lambda name: fs.client.open(name + "2", "xb"), b"half"),
-    ]
-    with fs.client:
-        for open_file, data in writers:
-            for name in ("old", "new"):
-                with pytest.raises(KeyboardInterrupt), open_file(name) as file:
-                    interrupt(file.write(data))
-                del file
-                assert contents(root) == before
-        for opener in (fs, fs.client):
-            with opener.open("old", "wb") as file, pytest.raises(OSError, match="quota"):
-                file.write(bytes(22 << 20))
-            with pytest.raises(IsADirectoryError), opener.open("data", "wb") as file:
-                file.write(b"x")
-            with pytest.raises(LookupError):
-                opener.open("old", "w", encoding="unknown")
-            assert contents(root) == before
-        with fs.open("new", "wb", compression="gzip") as file:
-            file.write(b"whole")
-        assert gzip.decompress((root / "new").read_bytes()) == b"whole"
-
-
-def test_error_handlers_can_save_files(root: Path, address: str) -> None:
-    (root / "private").touch(0o600)
-    with FileClient(address) as client:
-        file = client.open("private", "w")
-        try:
-            interrupt(file.write("kept"))
-        except KeyboardInterrupt:
-            file.close()
-        with suppress(KeyboardInterrupt):
-            try:
-                interrupt()
-            finally:
-                with client.open("report", "w") as file:
-                    file.write("kept")
-    assert (root / "private").read_text() == (root / "report").read_text() == "kept"
-    assert (root / "private").stat().st_mode & 0o777 == 0o600
 
 
 def test_download_starts_over_if_the_file_is_replaced(root: Path, address: str) -> None:

@@ -84,14 +84,16 @@ class TestFileSystem(ZlbFixtures):
         assert fs.info(f"{fs_path}/e/f")["ino"] == number
         assert abs(fs.modified(f"{fs_path}/e/f") - datetime.now(UTC)).total_seconds() < 60
 
-    def test_what_is_written_goes_on_where_it_is(self, fs: ZlbFileSystem, fs_path: str) -> None:
+    def test_a_writer_can_seek(self, fs: ZlbFileSystem, fs_path: str) -> None:
         with fs.open(f"{fs_path}/written", "wb") as file:
             for offset, letter in enumerate((b"a", b"b")):
                 assert file.seek(offset) == offset  # so does fsspec's FUSE mount
                 file.write(letter)
-            with pytest.raises(OSError, match="Seek"):
-                file.seek(0)
-        assert fs.cat_file(f"{fs_path}/written") == b"ab"
+            file.seek(0)
+            file.write(b"A")
+            assert file.seek(0, os.SEEK_END) == 2
+            file.write(b"c")
+        assert fs.cat_file(f"{fs_path}/written") == b"Abc"
 
     def test_addresses(self, fs: ZlbFileSystem, files_address: str) -> None:
         assert (

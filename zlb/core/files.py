@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 from enum import IntEnum
 from typing import Annotated, NamedTuple
 
@@ -265,3 +266,8 @@ def split_names(path: bytes) -> list[bytes]:
     if any(len(name) > limits.FILE_NAME_BYTES_MAX for name in names):
         raise OSError(errno.ENAMETOOLONG, "a name too long")
     return names
+
+
+def is_partial(name: bytes) -> bool:
+    """Return whether this is the name of a temporary file, from `zlb.drivers.file_names.partial_name`."""
+    return name.startswith(b".zlb-") and re.fullmatch(rb"\.zlb-[0-9a-f]{16}\.part", name) is not None

@@ -16,7 +16,6 @@ _WINDOWS_UNSAFE = re.compile(
     r"|\A(CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(COM|LPT)[0-9¹²³]) *(\.|\Z)",
     re.IGNORECASE,
 )
-_PARTIAL = re.compile(rb"\.zlb-[0-9a-f]{16}\.part")
 
 
 def check_name(name: bytes, siblings: set[str] | None = None, *, windows: bool = os.name == "nt") -> None:
@@ -52,8 +51,3 @@ def partial_name(key: str | None = None) -> bytes:
     """Return a name for an incomplete file: random, or derived from `key` so that a retry finds it."""
     token = os.urandom(8) if key is None else blake2b(os.fsencode(key), digest_size=8).digest()
     return b".zlb-%b.part" % token.hex().encode()
-
-
-def is_partial(name: bytes) -> bool:
-    """Return whether `partial_name` could have produced `name`."""
-    return _PARTIAL.fullmatch(name) is not None

@@ -8,7 +8,8 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
+from functools import partial
 from typing import IO, Any
 
 from zlb.core import files
@@ -26,6 +27,7 @@ from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
 from zlb.files.replacement import Replacement
 from zlb.files.stable_writer import StableWriter
+from zlb.files.staged_file import StagedBuffer, StagedFile, StagedRandomBuffer, StagedText
 
 Path = str | bytes
 CREATION = {
@@ -76,7 +78,10 @@ class FileClient:
         return _attributes(self._ask(files.Lookup(_encode(path)), path))
 
     def list(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
-        """Return the entries of a directory whose names come after `after`, sorted by name."""
+        """Return the entries of a directory whose names come after `after`, sorted by name, without temporary files."""
+        return (entry for entry in self._list_all(path, after) if not files.is_partial(entry.name))
+
+    def _list_all(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
         more = True
         while more:
             listing = self._ask(files.ListDirectory(_encode(path), after, LISTING_ENTRIES_MAX), path)
@@ -101,13 +106,22 @@ class FileClient:
         self._ask(files.RemoveName(_encode(path), False, self.stat(path).handle), path)
 
     def remove_directory(self, path: Path) -> None:
-        """Remove an empty directory."""
-        self._ask(files.RemoveName(_encode(path), True, self.stat(path).handle), path)
+        """Remove a directory that is empty except for temporary files."""
+        removal = files.RemoveName(_encode(path), True, self.stat(path).handle)
+        try:
+            self._ask(removal, path)
+        except OSError as error:
+            if error.errno != errno.ENOTEMPTY or any(self.list(path)):
+                raise
+            for entry in list(self._list_all(path)):
+                if files.is_partial(entry.name):
+                    self.remove(_encode(path) + b"/" + entry.name)
+            self._ask(removal, path)
 
     def remove_tree(self, path: Path) -> None:
         """Remove a directory with all that is in it."""
         removals = []
-        for entry in list(self.list(path)):
+        for entry in list(self._list_all(path)):
             below = _encode(path) + b"/" + entry.name
             if entry.attributes.kind is FileKind.DIRECTORY:
                 self.remove_tree(below)
@@ -132,27 +146,22 @@ class FileClient:
     def open(self, path: Path, mode: str = "r", **text: Any) -> IO[Any]:
         """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`.
 
-        With `w` and `x`, the content appears when the file is closed, and not at all if the writer fails.
+        With `w` and `x`, the old content stays until the first `flush` or `close`, and if the writer fails before.
         """
         kind, updating = mode.replace("b", "").replace("t", "").replace("+", ""), "+" in mode
         if kind not in ("r", "w", "a", "x") or len(mode) != len(set(mode)):
             raise ValueError(f"invalid mode: {mode!r}")
         access = os.O_RDWR if updating else os.O_RDONLY if kind == "r" else os.O_WRONLY
         if kind in ("w", "x"):
-            raw = self._open_replacement(path, updating, exclusive=kind == "x")
-        else:
-            raw = self.open_raw(path, access | CREATION[kind])
+            return self._open_staged(path, mode, text)
+        raw = self.open_raw(path, access | CREATION[kind])
         size = FILE_PIECE_BYTES
         buffered: Any
         if updating:
             buffered = io.BufferedRandom(raw, size)
         else:
             buffered = io.BufferedReader(raw, size) if kind == "r" else io.BufferedWriter(raw, size)
-        with ExitStack() as on_error:  # an unknown encoding must not leave an empty file
-            on_error.enter_context(buffered)
-            opened: IO[Any] = buffered if "b" in mode else io.TextIOWrapper(buffered, **text)
-            on_error.pop_all()
-        return opened
+        return buffered if "b" in mode else io.TextIOWrapper(buffered, **text)
 
     def prepare_replacement(self, path: Path) -> Replacement:
         """Return a replacement for the file at `path`. Nothing is created yet."""
@@ -209,18 +218,24 @@ class FileClient:
         """Return the attributes of an open file."""
         return _attributes(self._ask(files.GetAttributes(handle), name))
 
-    def _open_replacement(self, path: Path, readable: bool, exclusive: bool) -> RemoteFile:
-        replacement = self.prepare_replacement(path)
-        if exclusive:
+    def _open_staged(self, path: Path, mode: str, text: dict[str, Any]) -> IO[Any]:
+        replacement, existing = self.prepare_replacement(path), None
+        if "x" in mode:
             replacement.reserve(self.connection)
         else:
             with suppress(FileNotFoundError):
-                self.stat(path)
-                self.create(path)  # fails like `open` for a directory or a write-protected file
+                if self.stat(path).kind is FileKind.DIRECTORY:
+                    raise os_error(errno.EISDIR, path)
+                existing = self.create(path)  # fails like `open` for a write-protected file
+        open_handle = partial(RemoteFile, self, name=path, readable=True, writable=True, appends=False)
+        raw = StagedFile(path, "+" in mode, replacement, lambda: self.connection, open_handle)
         try:
-            return _ReplacingFile(self, replacement.begin(self.connection), path, readable, replacement)
-        except BaseException:
-            replacement.discard(self.connection)
+            raw.begin(existing.handle if existing else None, existing is not None and existing.links > 1)
+            buffered = (StagedRandomBuffer if "+" in mode else StagedBuffer)(raw, FILE_PIECE_BYTES)
+            return buffered if "b" in mode else StagedText(buffered, **text)
+        except BaseException as error:  # such as an unknown encoding
+            raw.abort(error)
+            raw.close()
             raise
 
     def _ask(self, operation: files.Operation, name: Path | None) -> FileResult | None:
@@ -317,33 +332,6 @@ class RemoteFile(io.RawIOBase):
         self._ahead.stop()
         self._client.resize(self._handle, size, self.name)
         return size
-
-
-class _ReplacingFile(RemoteFile):
-    def __init__(
-        self, client: FileClient, handle: Handle, name: Path, readable: bool, replacement: Replacement
-    ) -> None:
-        super().__init__(client, handle, name, readable, writable=True, appends=False)
-        self._replacement = replacement
-
-    def write(self, data: Any) -> int:
-        try:
-            return super().write(data)
-        except BaseException:
-            self._replacement.is_incomplete = True
-            raise
-
-    def close(self) -> None:
-        if self.closed:
-            return
-        try:
-            if self._replacement.has_failed():
-                self._writer = None  # nothing needs syncing
-                self._replacement.discard(self._client.connection)
-            super().close()
-            self._replacement.commit(self._client.connection)
-        finally:
-            self._replacement.discard(self._client.connection)
 
 
 def _attributes(result: FileResult | None) -> Attributes:

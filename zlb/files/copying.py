@@ -18,9 +18,9 @@ from hashlib import blake2b
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.files import FileKind, SmallFile
+from zlb.core.files import FileKind, SmallFile, is_partial
 from zlb.core.limits import COPY_TARGETS_MAX, FILE_BATCH_MAX, FILE_PATH_BYTES_MAX, FILE_PIECE_BYTES
-from zlb.drivers.file_names import check_name, decode_name, encode_name, is_partial, partial_name
+from zlb.drivers.file_names import check_name, decode_name, encode_name, partial_name
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -115,14 +116,18 @@ def write_partial(
 def inherit_mode(directory: int, partial: bytes, name: bytes) -> None:
     """Give `partial` the permissions of the file it is about to replace, so that a private file stays private."""
     try:
-        mode = os.stat(name, dir_fd=directory, follow_symlinks=False).st_mode
+        old = os.stat(name, dir_fd=directory, follow_symlinks=False)
     except FileNotFoundError:
         return
-    if stat.S_ISREG(mode):
+    if stat.S_ISREG(mode := old.st_mode):
         fd = os.open(partial, os.O_RDONLY | O_NOFOLLOW | O_NONBLOCK, dir_fd=directory)
         try:
-            if os.fstat(fd).st_mode != mode:
+            if (new := os.fstat(fd)).st_mode != mode:
                 os.chmod(fd, mode & 0o777)
+            if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
+                with suppress(OSError):  # only members may set a group, and only root an owner
+                    shutil.chown(fd, group=old.st_gid)
+                    shutil.chown(fd, user=old.st_uid)
         finally:
             os.close(fd)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import os
+import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Any
@@ -23,6 +24,7 @@ from zlb.drivers.file_names import decode_name, encode_name
 from zlb.files.address import SCHEME, show_address
 from zlb.files.client import FileClient, ReadAhead
 from zlb.files.connection import PATIENCE_NS
+from zlb.files.replacement import find_new_failure, warn_unsaved
 from zlb.files.stable_writer import StableWriter
 from zlb.files.transfers import retry_if_replaced
 
@@ -237,8 +239,11 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
 class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
     """An open file. A written one gets its name when it is closed, so that others see the old or the new content."""
 
+    loc: int
+
     def __init__(self, fs: ZlbFileSystem, path: str, mode: str, *arguments: Any, **options: Any) -> None:
         self._client, self._replacement = fs.client, fs.client.prepare_replacement(path)
+        self._earlier_error = sys.exception()
         self._writer: StableWriter | None = None
         if mode in ("rb", "ab"):
             found = fs.client.stat(path) if mode == "rb" else fs.create(path)
@@ -253,14 +258,41 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
         super().__init__(fs, path, mode, *arguments, **options)
 
     def seek(self, loc: int, whence: int = os.SEEK_SET) -> int:
-        """Move to an offset. Files opened for writing cannot move: fsspec's FUSE mount asks only for where they are."""
+        """Move to an offset. Unlike in fsspec, a writer can too: FUSE mounts and zipfile need that."""
         if self.mode != "rb" and (loc, whence) == (self.loc, os.SEEK_SET):
             return loc
-        return int(super().seek(loc, whence))
+        if self.mode not in ("wb", "xb") or self.closed or self.forced:
+            return int(super().seek(loc, whence))
+        try:
+            if self._writer is None:
+                self.offset = 0
+                self._initiate_upload()
+            self._upload_chunk()
+        except BaseException:
+            self.discard()
+            raise
+        if whence == os.SEEK_END:
+            loc += self._client.get_attributes(self._handle, self.path).size
+        elif whence == os.SEEK_CUR:
+            loc += self.loc
+        if loc < 0:
+            raise ValueError("Seek before start of file")
+        self.loc, self.offset, self.buffer = loc, loc, io.BytesIO()
+        return loc
 
     def flush(self, force: bool = False) -> None:
-        """Send a full buffer, or with `force` finish the file. If the writer has failed, discard the new content."""
-        if force and self.mode in ("wb", "xb") and self._replacement.has_failed():
+        """Send a full buffer, or with `force` finish the file.
+
+        fsspec's `OpenFile`, pandas and pyarrow call a plain `close()` while an exception unwinds them. So a file that
+        is closed while a new exception is being handled keeps its old content, with a warning.
+        """
+        if (
+            force
+            and not self.closed
+            and self.mode in ("wb", "xb")
+            and (error := find_new_failure(self._earlier_error))
+        ):
+            warn_unsaved(self.path, error)
             self.discard()
             return
         try:
@@ -293,7 +325,10 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
 
     def commit(self) -> None:
         """Give the new content its name."""
-        self._replacement.commit(self._client.connection)
+        try:
+            self._replacement.commit(self._client.connection)
+        finally:
+            self._replacement.discard(self._client.connection)
 
     def discard(self) -> None:
         """Remove the new content, and close the file."""

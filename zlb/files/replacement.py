@@ -1,12 +1,7 @@
-"""Replaces a remote file atomically, and only if its writer succeeded.
-
-Checking the argument of `__exit__` is not enough: text wrappers, gzip, fsspec and pandas all call a plain `close()`
-while an exception unwinds them. So a file that is being closed looks for that exception itself.
-"""
+"""Replaces a remote file atomically, through a temporary file in the same directory."""
 
 from __future__ import annotations
 
-import dis
 import logging
 import posixpath
 import sys
@@ -27,10 +22,6 @@ class Replacement:
         self._partial = posixpath.join(posixpath.dirname(path), partial_name())
         self._created: dict[bytes, files.Handle] = {}
         """The files that `discard` has to remove."""
-        self._earlier_error = sys.exception()
-        """A file opened during error handling, such as a crash report, has not failed."""
-        self.is_incomplete = False
-        """Set when a write has failed."""
 
     def reserve(self, connection: FileConnection) -> None:
         """Create `path` as an empty file. Raise `FileExistsError` if it exists."""
@@ -40,21 +31,14 @@ class Replacement:
         """Create the temporary file."""
         return self._create(connection, self._partial)
 
-    def has_failed(self) -> bool:
-        """Return whether a write has failed, or an exception is unwinding the writer."""
-        error = sys.exception()
-        return self.is_incomplete or (
-            error is not None and error is not self._earlier_error and _is_unwinding(error)
-        )
-
-    def commit(self, connection: FileConnection) -> None:
-        """Rename the temporary file, unless it was discarded."""
-        try:
-            if handle := self._created.get(self._partial):
-                connection.ask(files.RenameFile(self._partial, self._path, handle), self._name)
-                self._created.clear()
-        finally:
-            self.discard(connection)
+    def commit(self, connection: FileConnection) -> files.Handle | None:
+        """Rename the temporary file and return its new handle; None if it was discarded."""
+        if (handle := self._created.get(self._partial)) is None:
+            return None
+        renamed = connection.ask(files.RenameFile(self._partial, self._path, handle), self._name)
+        assert isinstance(renamed, Attributes)
+        self._created.clear()
+        return renamed.handle
 
     def discard(self, connection: FileConnection) -> None:
         """Remove what was created and not committed."""
@@ -80,23 +64,21 @@ def remove_leftover(connection: FileConnection, path: bytes, handle: files.Handl
         log.warning("cannot remove the incomplete file %r: %s", path.decode(errors="replace"), error.strerror)
 
 
-def _is_unwinding(error: BaseException) -> bool:
-    """Return whether a failure is passing through `with` or `finally`.
+def is_failure(error: BaseException | None) -> bool:
+    """Return False for no exception, and for those that end a program or generator normally."""
+    return not (
+        error is None
+        or isinstance(error, GeneratorExit)
+        or (isinstance(error, SystemExit) and not error.code)
+    )
 
-    `except EOFError: file.close()` is a deliberate close that must keep its data. Only the handler's bytecode tells
-    the two apart: an `except` clause matches the exception, or pops it at once if it is bare.
-    """
-    if isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and not error.code):
-        return False
-    if error.__traceback__ is None:
-        return True
-    frame = error.__traceback__.tb_frame
-    is_caught, previous = False, ""
-    for instruction in dis.get_instructions(frame.f_code):
-        if instruction.offset > frame.f_lasti:
-            break
-        if previous == "PUSH_EXC_INFO":
-            is_caught = instruction.opname == "POP_TOP"
-        is_caught |= instruction.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH")
-        previous = instruction.opname
-    return not is_caught
+
+def find_new_failure(earlier: BaseException | None) -> BaseException | None:
+    """Return the failure that is being handled, unless it is `earlier`, as when a crash report is written."""
+    error = sys.exception()
+    return error if error is not earlier and is_failure(error) else None
+
+
+def warn_unsaved(name: str | bytes, error: BaseException | None) -> None:
+    """Report discarded content. The program may catch `error`, and must not believe that the file was saved."""
+    log.warning("%r was not saved: it was closed during or after %s", name, type(error).__name__)

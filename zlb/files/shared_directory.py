@@ -7,9 +7,11 @@ a rename at the wrong moment, leads out of the shared directory.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import stat
 import threading
+import time
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -19,9 +21,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from zlb.core import files
-from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile, split_names
-from zlb.core.limits import OPEN_FILES_MAX
-from zlb.drivers.file_names import check_name, is_partial
+from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile, is_partial, split_names
+from zlb.core.limits import OPEN_FILES_MAX, PARTIAL_FILE_KEPT_NS
+from zlb.drivers.file_names import check_name
 from zlb.drivers.system.birth_times import birth_time_ns
 from zlb.drivers.system.durable_files import sync_file
 from zlb.drivers.system.errors import os_error
@@ -38,6 +40,8 @@ T = TypeVar("T")
 DIRECTORY = os.O_RDONLY | O_DIRECTORY | O_NOFOLLOW
 FILE = O_NOFOLLOW | O_NONBLOCK
 """Opening a pipe must not wait for its other end."""
+FIRST_SWEEP_S, SWEEP_INTERVAL_S = 10, 24 * 3600
+"""When expired temporary files are looked for. That walks the whole tree."""
 LISTINGS_KEPT = 8
 """Sorted names of large directories, so that their next page need not sort them again."""
 RENAMED_KEPT = 1_024
@@ -66,11 +70,39 @@ class SharedDirectory(FileContents):
         identity = f"{found.st_dev} {found.st_ino} {birth_time_ns(self._root)}".encode()
         self.server = int.from_bytes(blake2b(identity, digest_size=8).digest())
         """The same at every start, so that handles outlive the process."""
+        self._closed = threading.Event()
+        self._sweeper = threading.Thread(target=self._sweep, name="zlb-sweep", daemon=True)
+        if writable:
+            self._sweeper.start()
 
     def close(self) -> None:
         """Close all files."""
+        self._closed.set()
+        if self._writable:
+            self._sweeper.join()
         self._open.close()
         os.close(self._root)
+
+    def _remove_abandoned(self) -> None:
+        """Remove the expired temporary files of writers that were killed."""
+        for _, _, names, directory in os.fwalk(b".", dir_fd=self._root):
+            if self._closed.is_set():
+                return
+            for name in filter(is_partial, names):
+                with suppress(FileNotFoundError, PermissionError):  # finished meanwhile, or another user's
+                    found = os.stat(name, dir_fd=directory, follow_symlinks=False)
+                    if time.time_ns() - found.st_ctime_ns > PARTIAL_FILE_KEPT_NS:  # copies backdate mtime
+                        os.unlink(name, dir_fd=directory)
+                        self._open.close(found.st_ino)
+
+    def _sweep(self) -> None:
+        pause_s = FIRST_SWEEP_S
+        while not self._closed.wait(pause_s):
+            try:
+                self._remove_abandoned()
+            except OSError as error:
+                logging.getLogger(__name__).warning("cannot remove expired temporary files: %s", error)
+            pause_s = SWEEP_INTERVAL_S
 
     def perform(self, operation: files.FileOperation) -> FileResult | None:
         """Perform one operation."""

@@ -188,6 +188,16 @@ def test_files_without_a_name_are_removed_after_a_while(
     assert tree.find(b"d/kept").handle == kept
 
 
+def test_temporary_files_expire(storage: NumberedFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = Tree(storage)
+    kept, partial = tree.create(b"kept"), tree.create(b".zlb-0123456789abcdef.part")
+    tree.run(Directories().remove_nameless())
+    assert partial.number in tree.numbers()
+    monkeypatch.setattr("zlb.core.limits.PARTIAL_FILE_KEPT_NS", -(10**12))
+    tree.run(Directories().remove_nameless())
+    assert partial.number not in tree.numbers() and kept.number in tree.numbers()
+
+
 def test_large_directory(storage: NumberedFiles) -> None:
     tree = Tree(storage)
     names = [b"%05d" % number + b"x" * 250 for number in range(0, 3000, 7)]

@@ -123,13 +123,20 @@ class Directories:
     # -- what changes names
 
     def remove_nameless(self) -> Steps[None]:
-        """Remove files that have lost all names in a crash, or one of several. No name may change meanwhile."""
+        """Remove files that have lost all their names, and expired temporary files. No name may change meanwhile."""
         probe = yield files.CreateNumber()
         assert isinstance(probe, Attributes)
         root = yield from self._walk([])
         named, unread = {root.handle}, [root]
         while unread:
-            for entry in (yield from self._read(unread.pop())).entries.values():
+            directory = yield from self._read(unread.pop())
+            for entry in list(directory.entries.values()):
+                if entry.kind is FileKind.FILE and files.is_partial(entry.name):
+                    age_ns = probe.created_ns - (yield from self._describe(entry)).modified_ns
+                    if age_ns > limits.PARTIAL_FILE_KEPT_NS:
+                        yield from self._write(directory, entry.name, None)
+                        yield from self._free(entry)
+                        continue
                 if entry.handle not in named and entry.kind is FileKind.DIRECTORY:
                     unread.append(entry)
                 named.add(entry.handle)

@@ -1,0 +1,163 @@
+"""Writes keep the old content if they fail, and otherwise behave like those of the built-in `open`."""
+
+import gzip
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pandas as pd
+import pytest
+
+from tests.files.test_directory_copies import contents, interrupt
+from tests.support.processes import ENOUGH_S, Process
+from zlb.files import FileClient, shared_directory
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    (tmp_path / "root/data").mkdir(parents=True)
+    (tmp_path / "root/old").write_text("old")
+    return tmp_path / "root"
+
+
+@pytest.fixture
+def address(root: Path, spawn: Callable[..., Process]) -> str:
+    """A server that is subject to file permissions, even as root."""
+    prefix = () if os.geteuid() else ("setpriv", "--bounding-set=-dac_override")
+    options = str(root), "--writable", "--quota", "20Mi", "--listen", "tcp://127.0.0.1:*"
+    return spawn(Process, "zlb.cli.main", "files", "serve", *options, prefix=prefix).wait_for("zlb://[^/]+")[
+        0
+    ]
+
+
+def test_failed_writes_change_nothing(root: Path, address: str) -> None:
+    before = contents(root)
+    fs, _ = fsspec.url_to_fs(address, skip_instance_cache=True)
+    writers: list[tuple[Callable[[str], Any], Any]] = [
+        (lambda name: fs.open(name, "wb"), bytes(5 << 20)),
+        (lambda name: fs.open(name, "w"), "half"),
+        (lambda name: fs.open(name + "2", "xb"), b"half"),
+        (lambda name: fsspec.core.OpenFile(fs, name, "wt", compression="gzip"), "half"),
+        (lambda name: fs.open(name, "wb", compression="gzip"), b"half"),
+        (lambda name: fs.open(name, "w", compression="bz2"), "half"),
+        (lambda name: fs.client.open(name, "w+"), "half"),
+        (lambda name: fs.client.open(name + "2", "xb"), b"half"),
+    ]
+    with fs.client:
+        for open_file, data in writers:
+            for name in ("old", "new"):
+                with pytest.raises(KeyboardInterrupt), open_file(name) as file:
+                    interrupt(file.write(data))
+                del file
+                assert contents(root) == before
+        for opener in (fs, fs.client):
+            with opener.open("old", "wb") as file, pytest.raises(OSError, match="quota"):
+                file.write(bytes(22 << 20))
+            with pytest.raises(IsADirectoryError), opener.open("data", "wb") as file:
+                file.write(b"x")
+            with pytest.raises(LookupError):
+                opener.open("old", "w", encoding="unknown")
+            assert contents(root) == before
+        with fs.open("new", "wb", compression="gzip") as file:
+            file.write(b"whole")
+        assert gzip.decompress((root / "new").read_bytes()) == b"whole"
+
+
+def test_error_handlers_can_save_files(root: Path, address: str) -> None:
+    (root / "private").touch(0o600)
+    with FileClient(address) as client:
+        file = client.open("private", "w")
+        try:
+            interrupt(file.write("kept"))
+        except KeyboardInterrupt:
+            file.close()
+        with suppress(KeyboardInterrupt):
+            try:
+                interrupt()
+            finally:
+                with client.open("report", "w") as file:
+                    file.write("kept")
+    assert (root / "private").read_text() == (root / "report").read_text() == "kept"
+    assert (root / "private").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_flushed_log_is_visible_and_survives_its_writer(root: Path, address: str) -> None:
+    def write_log(mode: str, before: str) -> None:
+        with FileClient(address) as client, client.open("old", mode) as log:
+            print("one", file=log, flush=True)
+            assert (root / "old").read_text() == before + "one\n"
+            interrupt(log.write("two\n"))
+
+    for mode, before in (("w", ""), ("w+", ""), ("a", "one\ntwo\n")):
+        with pytest.raises(KeyboardInterrupt):
+            write_log(mode, before)
+        assert contents(root) == {"data": None, "old": f"{before}one\ntwo\n".encode()}
+
+
+def test_hard_links_and_read_only_directories(root: Path, address: str) -> None:
+    (root / "link").hardlink_to(root / "old")
+    (root / "data/file").write_text("old")
+    (root / "data").chmod(0o555)
+    with FileClient(address) as client:
+        with pytest.raises(PermissionError):
+            client.open("data/new", "w")
+        for name, seen in (("link", root / "old"), ("data/file", root / "data/file")):
+            with pytest.raises(KeyboardInterrupt), client.open(name, "wb") as file:
+                interrupt(file.write(bytes(1 << 20)))
+            with pytest.raises(OSError, match="quota"), client.open(name, "wb") as file:
+                file.write(bytes(22 << 20))
+            assert seen.read_text() == "old"
+            with client.open(name, "w+") as file:
+                file.write("n")
+                file.seek(0)
+                assert file.read() == "n"
+            assert seen.read_text() == "n"
+
+
+def test_pandas_fails_half_way(root: Path, address: str, caplog: pytest.LogCaptureFixture) -> None:
+    class Unprintable:
+        __str__ = interrupt
+
+    table = pd.DataFrame({"x": [1, 2, Unprintable()]})
+    for compression in (None, "gzip", "zip"):
+        options = {"compression": compression, "chunksize": 1, "index": False}
+        table[:2].to_csv(f"{address}/old", **options)
+        before = contents(root)
+        with pytest.raises(KeyboardInterrupt):
+            table[1:].to_csv(f"{address}/old", **options)
+        with (
+            pytest.raises(KeyboardInterrupt),
+            FileClient(address) as client,
+            client.open("old", "wb") as file,
+        ):
+            table[1:].to_csv(file, **options)
+        assert contents(root) == before
+        assert list(pd.read_csv(root / "old", compression=compression)["x"]) == [1, 2]
+    assert caplog.text.count("was not saved") == 6
+
+
+def test_a_killed_writer_leaves_a_hidden_file_that_expires(
+    root: Path, address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened = f"[FileClient({address!r}).open(name, 'w') for name in ('old', 'data/new')]"
+    program = f"import os; from zlb.files import FileClient; files = {opened}; os._exit(0)"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=ENOUGH_S)
+    assert len(list(root.rglob("*.part"))) == 2
+    with FileClient(address) as client:
+        client.remove_directory("data")
+        assert [entry.name for entry in client.list("")] == [b"old"]
+    monkeypatch.setattr(shared_directory, "FIRST_SWEEP_S", 0)
+    monkeypatch.setattr(shared_directory, "PARTIAL_FILE_KEPT_NS", 0)
+    with closing(shared_directory.SharedDirectory(root, writable=True)):
+        deadline = time.monotonic() + ENOUGH_S
+        while any(root.glob("*.part")) and time.monotonic() < deadline:
+            time.sleep(0.01)
+    assert contents(root) == {"old": b"old"}
