@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.simulated import two_clusters
-from tests.simulated.scenario import ScenarioFailure
+from tests.simulated.scenario import ScenarioFailure, ScenarioOutcome
 from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.replica import Configuration, Snapshot
@@ -83,13 +83,20 @@ def replies_are_taken_from_anybody(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("zlb.protocols.tracker.client.explain_conflict", lambda one, other: "")
 
 
-BUGS = [
-    ids_are_not_compared,
-    anybody_has_a_say_in_the_log,
-    removed_is_believed_from_anybody,
-    the_id_is_not_in_the_log,
-    replies_are_taken_from_anybody,
-]
+BUGS = {
+    ids_are_not_compared: two_clusters.run,
+    anybody_has_a_say_in_the_log: two_clusters.run_with_liar,
+    removed_is_believed_from_anybody: two_clusters.run,
+    the_id_is_not_in_the_log: two_clusters.run_growth,
+    replies_are_taken_from_anybody: two_clusters.run,
+}
+"""Each bug with the scenario whose faults are aimed at it."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("run", [two_clusters.run_growth, two_clusters.run_with_liar])
+def test_correct_trackers_survive_aimed_faults(run: Callable[[int], ScenarioOutcome]) -> None:
+    assert sum(run(seed).fault_counts["lies"] for seed in range(4)) > 0
 
 
 @pytest.mark.parametrize("plant", BUGS)
@@ -99,7 +106,7 @@ def test_planted_bugs_are_found(
     plant(monkeypatch)
     for seed in range(SEEDS_TO_FIND_A_BUG):
         try:
-            two_clusters.run(seed)
+            BUGS[plant](seed)
         except ScenarioFailure:
             return
     pytest.fail(f"{SEEDS_TO_FIND_A_BUG} seeds did not notice: {plant.__doc__}")

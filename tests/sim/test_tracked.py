@@ -136,24 +136,30 @@ def an_incarnation_is_what_the_clock_says(patch: pytest.MonkeyPatch) -> None:
 
 
 BUGS = {
-    reports_are_kept_on_arrival: 0,
-    results_are_dropped_on_a_hand_over: 0,
-    nothing_is_adopted: 405,
-    stale_checkpoints_are_taken: 64,
-    a_restarted_peer_goes_on_in_its_old_epoch: 0,
-    an_acknowledgement_overtakes_hits: 0,
-    adverts_are_numbered_by_job: 540,
-    an_incarnation_is_what_the_clock_says: 0,
+    reports_are_kept_on_arrival: tracker.run_takeover,
+    results_are_dropped_on_a_hand_over: tracker.run_takeover,
+    nothing_is_adopted: tracker.run_takeover,
+    stale_checkpoints_are_taken: partial(tracker.run_takeover, isolates=True),
+    a_restarted_peer_goes_on_in_its_old_epoch: tracker.run,
+    an_acknowledgement_overtakes_hits: tracker.run,
+    adverts_are_numbered_by_job: tracker.run_takeover,
+    an_incarnation_is_what_the_clock_says: tracker.run,
 }
-"""And a seed from which on they are soon found."""
+"""Each bug with the scenario whose faults are aimed at it."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("isolates", [False, True])
+def test_correct_nodes_survive_a_takeover(isolates: bool) -> None:
+    assert max(tracker.run_takeover(seed, isolates).epochs for seed in range(3)) > 1
 
 
 @pytest.mark.parametrize("plant", BUGS)
 def test_planted_bugs_are_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    for seed in range(BUGS[plant], BUGS[plant] + SEEDS_TO_FIND_A_BUG):
+    for seed in range(SEEDS_TO_FIND_A_BUG):
         try:
-            tracker.run(seed)
+            BUGS[plant](seed)
         except ScenarioFailure:
             return
     pytest.fail(f"{SEEDS_TO_FIND_A_BUG} seeds did not notice: {plant.__doc__}")

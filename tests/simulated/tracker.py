@@ -18,24 +18,27 @@ from tests.simulated.partitions import Partitions
 from tests.simulated.scenario import ScenarioOutcome, report_failure
 from tests.simulated.tracker_checks import ObservedPeer, TrackerChecks
 from tests.simulated.tracker_clients import TrackerUser, WatchedJob
-from tests.simulated.tracker_jobs import draw_job
-from zlb.core.config import PeerConfig, RaftConfig, WorkerConfig
+from tests.simulated.tracker_jobs import DrawnJob, draw_job
+from zlb.core.config import Method, PeerConfig, RaftConfig, WorkerConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Answered, Event
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import MS, SECOND
+from zlb.core.message import Message
 from zlb.core.node import Node
 from zlb.core.replica import Configuration, ReplicaRecord, Saved, fold
-from zlb.core.work import Contacts, Rate, Record
+from zlb.core.work import Contacts, Rate, Record, StopRule
 from zlb.nodes.client import Client
 from zlb.nodes.peer import Peer
 from zlb.nodes.tracker import Tracker
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
-from zlb.protocols.tracker.commands import Status
+from zlb.protocols.tracker.commands import Status, Submit
 from zlb.protocols.tracker.registry import Registry
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
+from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
+from zlb.wire.tracker_messages import Heartbeat, Roster
 
 RECOVERY_NS = 120 * SECOND
 """How long jobs may take after the last fault: far longer than they take without faults."""
@@ -75,6 +78,13 @@ NodeT = TypeVar("NodeT")
 def run(seed: int) -> TrackedOutcome:
     """Simulate the trackers of `seed` until all jobs have ended. Raises `ScenarioFailure` if a check fails."""
     scenario = _TrackerScenario(seed)
+    with report_failure(scenario.world):
+        return scenario.run()
+
+
+def run_takeover(seed: int, isolates: bool = False) -> TrackedOutcome:
+    """Like `run`, with one aimed fault: a busy coordinator crashes, or with `isolates` is replaced unawares."""
+    scenario = _TakeoverScenario(seed, isolates)
     with report_failure(scenario.world):
         return scenario.run()
 
@@ -134,8 +144,12 @@ class Isolation:
 
 
 class _TrackerScenario:
+    TRACKER_COUNTS, USER_COUNTS, PEER_RANGE = (1, 3, 3, 3, 5), (1, 2, 3), (2, 5)
+    RATES, SLOTS = (2e3, 1e4, 5e4), (1, 2, 4)
+    _draw_faults, _draw_job = staticmethod(draw_tracker_faults), staticmethod(draw_job)
+
     def __init__(self, seed: int) -> None:
-        self.seed, self.faults = seed, draw_tracker_faults(seed)
+        self.seed, self.faults = seed, self._draw_faults(seed)
         self._rng = rng = stream(seed, "tracked")
         self.mild = not (self.faults.crash or self.faults.pause or self.faults.loss)
         self.mild &= self.faults.delay_ns_max <= 20 * MS
@@ -143,9 +157,9 @@ class _TrackerScenario:
         """Probability at each step that a coordinator dies or is isolated."""
         self.fair = self.mild and not self.kills and not self.faults.leaves
         self.world = World(seed, self.faults, self._on_event)
-        users = [NodeId(f"c{i}") for i in range(rng.choice([1, 2, 3]))]
+        users = [NodeId(f"c{i}") for i in range(rng.choice(self.USER_COUNTS))]
         self.jobs = {
-            job: draw_job(job, rng, self.faults.end_ns)
+            job: self._draw_job(job, rng, self.faults.end_ns)
             for name in users
             for job in [JobId(f"{name}j{number}") for number in range(rng.choice([1, 1, 2]))]
         }
@@ -154,9 +168,9 @@ class _TrackerScenario:
         self.checks = self.world.observer = TrackerChecks(self.world, self.jobs, self.mild)
         self.trackers = {
             NodeId(f"t{i}"): Endpoint(f"tcp://127.0.0.1:{7101 + i}")
-            for i in range(rng.choice([1, 3, 3, 3, 5]))
+            for i in range(rng.choice(self.TRACKER_COUNTS))
         }
-        self.peers = [NodeId(f"p{i}") for i in range(rng.randint(2, 5))]
+        self.peers = [NodeId(f"p{i}") for i in range(rng.randint(*self.PEER_RANGE))]
         self._coordinated: dict[tuple[JobId, int], int] = {}
         """The time, after the last fault, since which a job has had the coordinator of that epoch."""
         self.users = {name: self._make_user(name) for name in users}
@@ -354,7 +368,7 @@ class _TrackerScenario:
 
     def _add_peer(self, name: NodeId, number: int) -> None:
         rng = self._rng
-        slots, rate = rng.choice([1, 2, 4]), rng.choice([2e3, 1e4, 5e4])
+        slots, rate = rng.choice(self.SLOTS), rng.choice(self.RATES)
         config = PeerConfig(worker=WorkerConfig(slots=slots))
         listens = number == 0 or rng.random() < 0.8
         moves = stream(self.seed, f"{name}/moves").random() < MOVING
@@ -406,3 +420,52 @@ class _TrackerScenario:
                 return []
 
             self.world.call(self._rng.randint(0, self.faults.end_ns), name, die)
+
+
+class _TakeoverScenario(_TrackerScenario):
+    """There are as many jobs as peers, or more, and they outlast the takeover."""
+
+    TRACKER_COUNTS, USER_COUNTS, PEER_RANGE = (1,), (3,), (3, 3)
+    RATES, SLOTS = (1e4,), (1,)
+    STRIKE_NS = 3 * SECOND
+
+    def __init__(self, seed: int, isolates: bool) -> None:
+        super().__init__(seed)
+        self._isolates = isolates
+        self.fair, self.checks.mild = False, not isolates
+
+    @staticmethod
+    def _draw_faults(seed: int) -> Faults:
+        calm = dict.fromkeys(("loss", "double", "crash", "pause", "submitter_dies", "leaves", "late"), 0)
+        delays = {"delay_ns_min": MS, "delay_ns_max": 20 * MS, "restart_ns_max": 15 * SECOND}
+        return replace(draw_faults(seed), **calm, **delays, end_ns=10 * SECOND)
+
+    @staticmethod
+    def _draw_job(job: JobId, _rng: random.Random, _faults_end_ns: int) -> DrawnJob:
+        spec = Submit(
+            job, "", "", "sha256", job.encode(), ((0, 80_000),), StopRule.ALL, 0, verify=Method.NONE
+        )
+        return DrawnJob(spec, KnownHits([]), 0, [])
+
+    def _disturb(self) -> None:
+        jobs = self._get_registry().open_jobs.values()
+        busy = [NodeId(entry.coordinator) for entry in jobs if entry.coordinator and entry.tested]
+        if self.world.now < self.STRIKE_NS or not busy or self.world.counts["takeovers"]:
+            return
+        self.world.counts["takeovers"] += 1
+        if self._isolates:
+            self._lose(Heartbeat, busy[0], NodeId("t0"))
+            self._lose(Roster, NodeId("t0"), busy[0])
+        else:
+            self.world.crash(self.world.machines[busy[0]])
+
+    def _lose(self, kind: type[Message], sender: NodeId, receiver: NodeId) -> None:
+        """Lose one kind of message until the faults end. The link stays up, so stale checkpoints still arrive."""
+        node = self.world.machines[receiver].node
+        deliver = node.on_message
+
+        def on_message(now: int, src: NodeId, message: Message) -> list[Effect]:
+            is_lost = isinstance(message, kind) and src == sender and now < self.faults.end_ns
+            return [] if is_lost else deliver(now, src, message)
+
+        node.on_message = on_message

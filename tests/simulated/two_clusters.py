@@ -11,6 +11,7 @@ import hashlib
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import reduce
 
 from tests.simulated.fault_mixes import (
     draw_replica_faults,
@@ -52,6 +53,22 @@ LIES = 0.1
 def run(seed: int) -> ScenarioOutcome:
     """Simulate the two clusters of `seed`. Raises `ScenarioFailure` if a check fails."""
     scenario = _ClustersScenario(seed)
+    with report_failure(scenario.world):
+        return scenario.run()
+
+
+def run_growth(seed: int) -> ScenarioOutcome:
+    """Like `run`, but a lone founder first admits an empty tracker, which random mistakes rarely bring about."""
+    scenario = _ClustersScenario(seed, sizes=(1,))
+    with report_failure(scenario.world):
+        scenario.add_newcomer()
+        return scenario.run()
+
+
+def run_with_liar(seed: int) -> ScenarioOutcome:
+    """Like `run`, but the stranger always lies, to clusters that have followers."""
+    scenario = _ClustersScenario(seed, sizes=(3,))
+    scenario.lies = LIES
     with report_failure(scenario.world):
         return scenario.run()
 
@@ -121,13 +138,13 @@ class _User:
 
 
 class _ClustersScenario:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, sizes: tuple[int, ...] = (1, 3)) -> None:
         self.seed, self._rng = seed, stream(seed, "clusters")
         rng = self._rng
         self.faults: Faults = replace(draw_replica_faults(seed), end_ns=FAULTS_END_NS, delay_ns_max=20 * MS)
         self.world = World(seed, self.faults, self._on_event)
         self.world.observer = _OneLogEach()
-        self.clusters = {letter: rng.choice([1, 3]) for letter in "ab"}
+        self.clusters = {letter: rng.choice(sizes) for letter in "ab"}
         self.places = {
             NodeId(f"{letter}{number}"): Endpoint(f"tcp://127.0.0.1:{7100 + 10 * row + number}")
             for row, (letter, count) in enumerate(self.clusters.items())
@@ -254,6 +271,27 @@ class _ClustersScenario:
                 assert voters <= {"", histories[leader.me]}, f"{leader.me} leads voters of {sorted(voters)}"
 
     # -- machines
+
+    def add_newcomer(self) -> None:
+        """Add a tracker with an empty disk to cluster `a`, and wait until it has the cluster's id."""
+        world, founder = self.world, NodeId("a0")
+        name, endpoint = NodeId("a1"), Endpoint("tcp://127.0.0.1:7101")
+
+        def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
+            known, saved = {founder: self.places[founder]}, reduce(fold, disk, Saved())
+            return Tracker(name, incarnation, endpoint, "zlb", known, saved, RaftConfig(), rng)
+
+        def ask(client: Client, now: int) -> list[Effect]:
+            client.tracker_client.ask(now, AskKind.STEERING, commands.pack(admin.Add(name, endpoint)))
+            return []
+
+        world.add(name, boot, _no_cpu, listen=endpoint, syncs=True)
+        while not any(node.me == name and node.registry.history for node in self._list_trackers()):
+            assert world.now < RECOVERY_NS, f"{name} never learns the id of its cluster"
+            world.call(world.now, NodeId("u-a"), ask)
+            world.run(world.now + SECOND)
+            if world.now == FAULTS_END_NS:
+                world.end_faults()
 
     def _add_tracker(self, name: NodeId) -> None:
         """Add a founder of a cluster. Some know the trackers of both clusters."""
