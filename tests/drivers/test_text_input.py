@@ -1,6 +1,7 @@
 """Saved and pasted files give the result of the clean file, or a message with the file, line and cause."""
 
 import io
+import subprocess
 import sys
 from itertools import repeat
 
@@ -12,6 +13,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.limits import FEED_VALUE_BYTES_MAX
 from zlb.core.text_input import SNIFF_BYTES, InputError, decode_lines, decode_pem, decode_words
 from zlb.drivers.input_files import read_chunks
+from zlb.drivers.state_dir import State
 from zlb.gateway.backend_list import read_backends
 
 UNICODE = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
@@ -148,3 +150,31 @@ def test_no_part_of_an_oversized_line_becomes_a_feed_value(monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\n".join([largest, largest * 3, b"b"]))))
     publish_lines(lambda value, _number: sizes.append(len(value)))
     assert sizes == [FEED_VALUE_BYTES_MAX, FEED_VALUE_BYTES_MAX + 1, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="needs /dev/stdin")
+@pytest.mark.parametrize(
+    ("command", "line", "cause"),
+    [
+        ("sim balance --replay -", b"y", b"line 1"),
+        ("verify /dev/stdin", b"y", b"line 1"),
+        ("verify /dev/stdin", b"{}", b"line 1"),
+        ("verify /dev/stdin", b"{", b"line 1"),
+        ("verify /dev/stdin", b"", b"blank lines in a row"),
+    ],
+)
+def test_a_stream_is_refused_before_its_end(command, line, cause):
+    pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen([sys.executable, "-m", "zlb", *command.split()], **pipes) as process:
+        with pytest.raises(BrokenPipeError):
+            process.stdin.writelines(repeat((line + b"\n") * 4096, 1000))
+        assert cause in process.stderr.read()
+
+
+@pytest.mark.parametrize("encoding", UNICODE)
+def test_an_edited_trust_file_keeps_its_bans_or_is_reported(tmp_path, encoding, caplog):
+    (tmp_path / "trust.json").write_text('{"p": [0, 20, 0, 0, 0, 0]}', encoding)
+    assert [standing.node for standing in State(tmp_path).standings()] == ["p"]
+    (tmp_path / "trust.json").write_text('{"p": [0, 20, 0, 0, 0, 0],}', encoding)
+    assert not State(tmp_path).standings() and "line 1" in caplog.text

@@ -78,7 +78,7 @@ class State:
         """Guards the two below."""
         self._unsaved: dict[object, Record] = {}
         self._saver: threading.Thread | None = None
-        self._has_warned = False
+        self._has_warned = self._has_reported_trust = False
 
     def __enter__(self) -> Self:
         return self
@@ -160,12 +160,19 @@ class State:
     def standings(self) -> list[Standing]:
         """Return what earlier jobs have shown about peers, the latest last."""
         try:
-            found = json.loads((self.path / "trust.json").read_text())
+            found = json.loads((self.path / "trust.json").read_bytes())  # editors may add a BOM
             return [
                 Standing(NodeId(str(node)), float(a), float(b), float(c), float(d), int(row), int(batch))
                 for node, (a, b, c, d, row, batch) in found.items()
             ]
-        except (OSError, ValueError, AttributeError, TypeError):  # then everybody is a stranger again
+        except OSError:
+            return []
+        except (ValueError, AttributeError, TypeError) as error:
+            if not self._has_reported_trust:
+                self._has_reported_trust = True
+                log.warning(
+                    "%s is damaged, so earlier bans are forgotten: %s", self.path / "trust.json", error
+                )
             return []
 
     def save(self, records: Sequence[Record]) -> None:

@@ -71,6 +71,9 @@ def tasks(
     """
     from zlb.tasks.submit import run_tasks
 
+    source = Path(name_input(file))
+    if record is not None and record.is_file() and source.is_file() and record.samefile(source):
+        raise click.UsageError("--record would overwrite the task file")
     wanted = list(read_tasks(file))
     if not wanted:
         raise click.UsageError("FILE has no tasks")

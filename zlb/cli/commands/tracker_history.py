@@ -13,7 +13,9 @@ from zlb.cli.options.command import option
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
-from zlb.core.limits import PRIORITY_DEFAULT
+from zlb.core.limits import PRIORITY_DEFAULT, RECORDED_RUN_BYTES_MAX
+from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.input_files import read_chunks
 
 
 @shared.command("record")
@@ -44,11 +46,13 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
     from zlb.tracker.history_clients import HistoryClients
 
     try:
-        file = history.open("w")
+        file = history.open("a", encoding="utf-8")  # an earlier history survives a failed run
     except OSError as error:
         raise ZlbError(f"file {history}: {error.strerror}", ExitCode.USAGE) from None
     with file:
         found = HistoryClients(tracker or (Endpoint(types.DEFAULT_TRACKER),), clients, duration).run()
+        if history.is_file():
+            file.truncate(0)
         file.writelines(dump(found))
     unknown = sum(operation.returned_at is None for operation in found)
     click.echo(f"{humanize.count(len(found), 'operation')}, {unknown} of them with an unknown outcome")
@@ -63,8 +67,7 @@ def check(path: Path) -> None:
     from zlb.tracker.history_clients import LIST
 
     try:
-        with path.open() as file:
-            found = load(file)
+        found = load(decode_lines(read_chunks(path, RECORDED_RUN_BYTES_MAX), str(path)))
         if any(not operation.arguments for operation in found):
             raise ValueError("an operation without a key")
         parts: dict[bool, list[Operation]] = {True: [], False: []}
@@ -74,6 +77,8 @@ def check(path: Path) -> None:
             linearizability.check(parts[True], linearizability.AppendLog()),
             linearizability.check(parts[False], linearizability.Register(PRIORITY_DEFAULT)),
         )
+    except InputError:
+        raise
     except ValueError as error:
         raise ZlbError(f"{path}: {error}", ExitCode.USAGE) from None
     for verdict in verdicts:

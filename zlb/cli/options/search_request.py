@@ -73,7 +73,7 @@ def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
 
     Raise `click.UsageError` if the command line asks for such a thing.
     """
-    if target.trackers and flags.checkpoint is not None:
+    if target.trackers and flags.checkpoint is not None and flags.words is None:
         raise click.UsageError(
             "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
         )
