@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory
 
 import click
 import common  # noqa: F401 - puts this checkout on the path
+from uv import find_uv_bin
 
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
@@ -68,6 +69,7 @@ def make_python_without_sklearn(directory: Path) -> str:
     for path in Path(sysconfig.get_path("purelib")).iterdir():
         if not path.name.startswith(HIDDEN):
             (packages / path.name).symlink_to(path)
+    (directory / "bin" / "uv").symlink_to(find_uv_bin())
     python = str(directory / "bin" / "python")
     subprocess.run(
         [python, "-c", "import importlib.util as u; assert not u.find_spec('sklearn')"], check=True

@@ -1,5 +1,7 @@
 """joblib's calls run on a grid."""
 
+import os
+
 import pytest
 
 import zlb
@@ -7,6 +9,11 @@ import zlb
 pytestmark = pytest.mark.slow
 
 joblib = pytest.importorskip("joblib")
+
+
+def test_a_grid_with_one_slot_is_not_bypassed():
+    with zlb.Grid(1) as grid, grid.joblib():
+        assert os.getpid() not in joblib.Parallel()(joblib.delayed(os.getpid)() for _ in range(3))
 
 
 def test_joblib_runs_its_calls_on_the_grid():

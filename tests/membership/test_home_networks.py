@@ -76,6 +76,16 @@ def test_a_peer_relays_calls_and_searches_between_two_nats(machines: GridMachine
     assert run(laptop, "-c", CALL, "200000") == "home\n"
 
 
+def test_the_first_count_of_slots_includes_a_distant_peer(machines: GridMachines, start: Start) -> None:
+    hub, laptop = machines.add("hub"), machines.add("laptop")
+    far = machines.add("far", peers=(hub.endpoint(7401),), nat=True, rtt_ms=100)
+    options = "--slots", "1", "--listen", "tcp://*:7401", "--functions-from", laptop.fingerprint
+    for machine in (hub, far):
+        start(machine, "peer", *options, until="integers a second")
+    run(laptop, *SEARCH, "--peer", hub.endpoint(7401))  # by its end the peers are linked
+    assert run(laptop, "-c", f"import zlb; print(zlb.Grid({hub.endpoint(7401)!r}).count_slots())") == "2\n"
+
+
 def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, start: Start) -> None:
     hub, laptop = machines.add("hub", GridRole.TRACKER), machines.add("laptop", nat=True)
     tracker = "--tracker", hub.endpoint(7101)

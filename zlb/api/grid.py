@@ -227,12 +227,12 @@ class Grid(Executor):
     def count_slots(self) -> int:
         """Return how many calls run at once. For a grid elsewhere this finds out who is there."""
         self._check_process()
-        return self._tasks.count_slots()
+        return self._tasks.discover_slots()
 
     @property
     def _max_workers(self) -> int:
         """Dask reads this attribute of an executor to decide how many tasks it submits at once."""
-        return max(1, self.count_slots())
+        return self.count_slots()
 
     def search(
         self,

@@ -100,6 +100,9 @@ class Runner(Protocol):
     def slots(self) -> int:
         """How many batches run at once."""
 
+    def discover(self) -> None:
+        """Wait until `slots` includes the peers that are about to answer."""
+
     def kick(self) -> None:
         """Take from the feed what there is room for."""
 
@@ -151,6 +154,11 @@ class CallQueue:
     def count_slots(self) -> int:
         """Return how many batches run at once."""
         return max(1, (self._runner or self._start_runner()).slots)
+
+    def discover_slots(self) -> int:
+        """Like `count_slots`, for callers that ask only once. It may block for some round trips."""
+        (self._runner or self._start_runner()).discover()
+        return self.count_slots()
 
     def begin(
         self, work: BatchSource, function: PackedFunction, arguments: PackedArguments | None = None

@@ -99,6 +99,9 @@ class EngineRunner:
         self._running: dict[Batch, Any] = {}
         self._numbers = itertools.count()
 
+    def discover(self) -> None:
+        """All slots are known from the start."""
+
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
         while (room := 2 * self.slots - len(self._running)) > 0:

@@ -41,12 +41,16 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         """Return how many calls run at once: `n_jobs`, or as many as there are slots if it is negative or None."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
-        slots = self._count_slots()
-        return slots if n_jobs is None else n_jobs if n_jobs > 0 else max(1, slots + 1 + n_jobs)
+        if n_jobs is not None and n_jobs > 0:
+            return n_jobs
+        # With 1, joblib would bypass the grid and run everything in this process.
+        return max(2, self._count_slots() + 1 + (n_jobs or -1))
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Any], None] | None = None) -> Future[Any]:
         """Run a batch of calls."""
-        future = self._context.copy().run(self.grid.submit, operator.call, _split_arguments(func))
+        future: Future[Any] = self._context.copy().run(
+            lambda: self.grid.submit(operator.call, _split_arguments(func))
+        )
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
         if callback is not None:

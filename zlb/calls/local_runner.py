@@ -20,6 +20,9 @@ class LocalRunner:
         self._pool.submit(self._group, ())
         self._group.feed = feed
 
+    def discover(self) -> None:
+        """All slots are known from the start."""
+
     def kick(self) -> None:
         self._pool.wake()
 

@@ -50,6 +50,8 @@ UNNAMED_S = 1.0
 """The same if the user has not named the grid, in which case local processes are the fallback."""
 DISTANT_S = 3.0
 """The least wait for another machine: a link with keys takes five round trips."""
+LINK_S_MIN = 0.1
+"""The least wait for further peers when slots are counted."""
 REFUSED_S = 0.5
 """How long other peers may still accept after a refusal."""
 RELAYED_S = 10.0
@@ -101,15 +103,25 @@ class PeerRunner:
         self._failure = ""
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
         self._thread.start()
+        began = time.monotonic()
         try:
             self._wait_for_peer(endpoints, patience_s)
         except BaseException:
             self.close()
             raise
+        self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
+        """How long a peer may take to answer once another has named it."""
+        self._discover_until = time.monotonic() + RELAYED_S
 
     @property
     def slots(self) -> int:
         return self._calls.count_slots()
+
+    def discover(self) -> None:
+        with self._answered:
+            while time.monotonic() < self._discover_until and threading.current_thread() is not self._thread:
+                if not self._answered.wait(self._link_s) and not self._calls.is_discovering():
+                    self._discover_until = 0
 
     def kick(self) -> None:
         if self._failure:

@@ -32,7 +32,7 @@ def pin_used_packages() -> list[str]:
     """Return `name==version` for each package that the program imports, and for their dependencies."""
     providers = _map_modules_to_packages()
     loaded = {name for module in list(sys.modules) for name in providers.get(module, ())}
-    pending = {name for module in _find_imported_libraries() for name in providers.get(module, ())}
+    imported = pending = {name for module in _find_imported_libraries() for name in providers.get(module, ())}
     pins = {"zlb": ""}
     while pending := pending - pins.keys():
         name = pending.pop()
@@ -40,7 +40,7 @@ def pin_used_packages() -> list[str]:
         with suppress(metadata.PackageNotFoundError):  # a dependency that the program runs without
             package = metadata.distribution(name)
             pins[name] = _pin(name, package)
-            pending.update(_list_dependencies(package, loaded))
+            pending.update(_list_dependencies(package, loaded if name in imported else set()))
     return sorted(filter(None, pins.values()))
 
 
@@ -63,7 +63,10 @@ def _pin(name: str, package: metadata.Distribution) -> str:
 
 
 def _list_dependencies(package: metadata.Distribution, loaded: set[str]) -> Iterator[str]:
-    """Yield unconditional dependencies, and optional ones in use. uv adds those of the peer's platform."""
+    """Yield unconditional dependencies, and optional ones that are `loaded`, as pyarrow is by pandas.
+
+    uv adds those of the peer's platform.
+    """
     for line in package.requires or ():
         try:
             requirement = Requirement(line)
