@@ -37,6 +37,7 @@ from zlb.wire import gateway_messages as gateway
 from zlb.wire import membership_messages as g
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as raft
+from zlb.wire import status_messages as status
 from zlb.wire import tracker_messages as t
 from zlb.wire import transport_messages as transport
 from zlb.wire.capabilities import Software
@@ -54,6 +55,12 @@ SIGNED = g.SignedByGrid(b"\x91\x01", b"\x02" * 64)
 TOKEN = b"\x07" * 16
 
 SAMPLES: list[Message] = [
+    status.StatusRequest(True, False),
+    status.NodeStatus(7, "on battery", ("c1",), (status.CallsStatus("c2", 1, 2, 3, "KeyError"),),
+                      status.MiningStatus("regtest", 101, 1, 9, (status.AccountStatus("bcrt1q", 4.0, 5, 6),))),
+    status.JobStatus("j", 1, "sha256", "shares", "running", "", 3, 1, 1, 2, 1, 9, (Hit(0, b"d"),),
+                     (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0)),
+    status.Forwarded("u1", "c1", b"frame", "browser-1"),
     m.Hello("p1", 1, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002", "tcp://127.0.0.1:7003"),
     m.Hello("~" * 64, TOP, "inproc://a", "", ""),
     m.Hello("t1", 1, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002", "", "main"),

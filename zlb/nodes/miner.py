@@ -10,22 +10,26 @@ from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect, Publish, Send
 from zlb.core.events import SILENT, Event, NeighbourLost, NeighbourUp, Stopped
 from zlb.core.ids import Endpoint, NodeId, RunId
-from zlb.core.limits import SECOND
+from zlb.core.limits import SECOND, STATUS_ROWS_MAX
 from zlb.core.message import Message
 from zlb.core.work import Outcome
-from zlb.nodes.linked_node import LinkedNode
+from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
+from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.worker.worker import Worker
 from zlb.wire.messages import TaskReport, TaskRequest
 from zlb.wire.mining_messages import PayoutClaim
+from zlb.wire.status_messages import AccountStatus, MiningStatus, NodeStatus
 
 LEAVE = "leave"
 
 
-class Miner(LinkedNode):
+class Miner(MonitoredNode):
     """Has `jobs` hashed by all peers that `endpoints` lead to, or else by a `worker` in this process."""
+
+    browser_messages = TaskRequest, TaskReport, PayoutClaim
 
     def __init__(
         self,
@@ -63,6 +67,29 @@ class Miner(LinkedNode):
         """Collect the last reports, for at most a second."""
         self.timers.set(LEAVE, now + SECOND)
         return self.switch(now, iter(()))
+
+    def _list_coordinators(self) -> Iterable[Coordinator]:
+        return self.jobs.coordinators
+
+    def _describe(self, now: int) -> NodeStatus:
+        status, credit = self.summary or MiningSummary({}, [])
+        height, blocks, shares = (
+            count if isinstance(count := status.get(name), int) else 0
+            for name in ("height", "blocks", "accepted")
+        )
+        accounts = tuple(
+            AccountStatus(row.address, float(row.hashes), row.owed, row.paid)
+            for row in credit[:STATUS_ROWS_MAX]
+        )
+        return NodeStatus(
+            mining=MiningStatus(str(status.get("chain") or ""), height, blocks, shares, accounts)
+        )
+
+    def _on_browser_up(self, now: int, browser: NodeId) -> None:
+        self._absorb(now, self.jobs.on_neighbour(now, browser))
+
+    def _on_browser_lost(self, now: int, browser: NodeId, is_silent: bool) -> None:
+        self._absorb(now, self.jobs.on_lost(now, browser, is_silent))
 
     def _on_timer(self, now: int, name: str) -> None:
         self._absorb(now, self.neighbours.on_stop(now))

@@ -24,7 +24,15 @@ from zlb.core.events import (
     Stopped,
 )
 from zlb.core.ids import Endpoint, JobId, NodeId, RunId
-from zlb.core.limits import COORDINATORS_DIALLED_MAX, LOAD_NS_MAX, MS, NEIGHBOURS_MAX, SECOND
+from zlb.core.limits import (
+    COORDINATORS_DIALLED_MAX,
+    LOAD_NS_MAX,
+    MS,
+    NEIGHBOURS_MAX,
+    SECOND,
+    STATUS_ROWS_MAX,
+    TEXT_BYTES_MAX,
+)
 from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
@@ -40,7 +48,7 @@ from zlb.core.work import (
     SearchRange,
     cannot_check,
 )
-from zlb.nodes.linked_node import LinkedNode
+from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
@@ -50,6 +58,7 @@ from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
 from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
+from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.protocols.tracker.registration import Registration
@@ -88,6 +97,7 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
+from zlb.wire.status_messages import NodeStatus
 from zlb.wire.tracker_messages import AskKind, HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
 
@@ -97,7 +107,7 @@ MEASURE_NS = 100 * MS
 """Aimed length of the measurement, on every slot at once, the kernel warm. Longer: a steadier first guess."""
 
 
-class Peer(LinkedNode):
+class Peer(MonitoredNode):
     """Neighbours, gossip and a worker, which pulls only once its rate was measured, now or by an earlier process; and,
     where there are trackers, a place on their roster and the jobs they give us to coordinate.
 
@@ -164,6 +174,7 @@ class Peer(LinkedNode):
         """Messages between our own coordinators and our worker."""
         self._stop_at = NEVER
         self._stopped = False
+        self.rest_reason = ""
         self._leaving = 0
         """The ask that takes us off the roster."""
         self._busy_at: int | None = None
@@ -231,6 +242,7 @@ class Peer(LinkedNode):
 
     def on_rest(self, now: int, why: str) -> list[Effect]:
         """Give leases back, and take none until `on_resume`: the owner of the machine needs it."""
+        self.rest_reason = why
         if not self.worker.resting:
             self._emit(Notice(f"resting: {why}"))
             self._absorb(now, self.tasks.on_rest(now))
@@ -253,6 +265,14 @@ class Peer(LinkedNode):
         """Link with a peer that may listen there, if more links are needed."""
         self.view.hear_of(now, (endpoint,))
         return self.flush()
+
+    def _list_coordinators(self) -> Iterable[Coordinator]:
+        return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
+
+    def _describe(self, now: int) -> NodeStatus:
+        reason = self.rest_reason if self.worker.resting else self.worker.explain_idleness()
+        submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
+        return NodeStatus(self.worker.tested, reason[:TEXT_BYTES_MAX], submitters[:STATUS_ROWS_MAX])
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:
         """Stop if there has been nothing to do for as long as is allowed."""

@@ -23,7 +23,7 @@ from zlb.core.events import (
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.message import Message
 from zlb.core.work import Oracle, SearchJob
-from zlb.nodes.linked_node import LinkedNode
+from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.scheduling.checkpoints import ResumedState
 from zlb.protocols.scheduling.coordinator import NOTHING_DONE, Coordinator
@@ -32,7 +32,7 @@ from zlb.wire.messages import ErrorReply, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
 
 
-class Submitter(LinkedNode):
+class Submitter(MonitoredNode):
     """Has the peers at `endpoints`, and those they name if it explores, complete `job`; then it stops."""
 
     def __init__(
@@ -74,6 +74,13 @@ class Submitter(LinkedNode):
         """Cancel the job if it has not ended, and leave."""
         self._absorb(now, self.coordinator.on_cancel(now, INTERRUPTED))
         return self.flush()
+
+    def on_pause(self, now: int, is_paused: bool) -> list[Effect]:
+        self._absorb(now, self.coordinator.on_steered(now, is_paused, self.coordinator.priority))
+        return self.flush()
+
+    def _list_coordinators(self) -> Iterable[Coordinator]:
+        return (self.coordinator,)
 
     def _on_timer(self, now: int, name: str) -> None:
         if name == UNREACHABLE:

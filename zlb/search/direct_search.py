@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import time
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -40,12 +41,24 @@ class DirectSearch(SearchRun):
         self.checkpoint = SearchCheckpoint(request.job, request.checkpoint)
         self.checkpoint.load(request.make_oracle())
         self.checkpoint.save()
+        self._reactor: Reactor | None = None
+
+    def pause(self, is_paused: bool) -> None:
+        """Stop or resume leasing, from any thread. Raise `ValueError` unless the job is running on peers."""
+        from zlb.nodes.submitter import Submitter
+
+        if self._reactor is None or not isinstance(node := self._reactor.node, Submitter):
+            raise ValueError("the job is not running on peers")
+        self._reactor.call(lambda now: node.on_pause(now, is_paused))
+
+    def _attach(self, reactor: Reactor) -> None:
+        self._reactor = reactor
 
     def run(self, on_event: OnEvent, stop: StopToken) -> JobEnded:
         with self.state, self.checkpoint.record(self._collect_hits(on_event)) as listen:
             if not self.request.target.peers:
                 keep_kernels_in(self.state.kernel_dir())
-            return coordinate(self.request, self.checkpoint.resumed, self.state, listen, stop)
+            return coordinate(self.request, self.checkpoint.resumed, self.state, listen, stop, self._attach)
 
 
 def coordinate(
@@ -54,6 +67,7 @@ def coordinate(
     state: State,
     on_event: OnEvent,
     stop: StopToken | None = None,
+    on_start: Callable[[Reactor], None] = lambda reactor: None,
 ) -> JobEnded:
     """Run the job to its end. Raise `ZlbError` (UNREACHABLE) if no peer answers."""
     job, target = request.job, request.target
@@ -69,7 +83,9 @@ def coordinate(
         on_event(event)
 
     prepare = _prepare_for_peers if target.peers else _prepare_alone
-    run_reactor(prepare(request, resumed, state, watch), stop)
+    reactor = prepare(request, resumed, state, watch)
+    on_start(reactor)
+    run_reactor(reactor, stop)
     if not ended:
         raise ZlbError("shutdown timed out: the job's result is unknown", ExitCode.FAILED)
     if ended[0].detail == UNREACHABLE:

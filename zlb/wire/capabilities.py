@@ -22,6 +22,8 @@ from zlb.version import __version__
 class Capability(StrEnum):
     """Protocol extensions since release 0.1.0. A node announces all of them. Never rename or reuse a value."""
 
+    STATUS = "status"
+
     BULK_LANE = "bulk-lane"
     CALLS = "calls"
 

@@ -22,6 +22,7 @@ from zlb.wire import (
     messages,
     mining_messages,
     raft_messages,
+    status_messages,
     tracker_messages,
     transport_messages,
 )
@@ -106,6 +107,10 @@ KINDS: dict[int, type[Message]] = {
     85: balancing_messages.TasksCancel,
     88: feed_messages.FeedPush,
     89: feed_messages.FeedTable,
+    104: status_messages.StatusRequest,
+    105: status_messages.NodeStatus,
+    106: status_messages.JobStatus,
+    107: status_messages.Forwarded,
     112: mining_messages.PayoutClaim,
     96: call_messages.RunOpen,
     97: call_messages.RunOpened,

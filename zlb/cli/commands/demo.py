@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zlb.cli.commands.web import require_web_extra
 from zlb.cli.options import command as shared
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -76,19 +77,55 @@ WIDTH_MAX = 100
 
 
 @shared.command("demo")
-def demo() -> None:
+@shared.option("--web", heading="Output", is_flag=True, help="Also show it on a dashboard, until Ctrl-C.")
+def demo(web: bool) -> None:
     """Watch a search survive three crashes.
 
     Starts three trackers and three peers on this machine, then kills a peer, the coordinator and the Raft leader. It
     takes half a minute and leaves nothing behind. Ctrl-C ends it early.
     """
+    if web:
+        require_web_extra()
     with ExitStack() as stack:
         stack.enter_context(chdir(stack.enter_context(TemporaryDirectory(prefix="zlb-demo-"))))
         grid = DemoGrid()
         stack.callback(grid.close)
         for number in list_stop_signals():
             signal.signal(number, grid.leave)  # which raises nothing, so that `close` is never disturbed
+        if web:
+            _serve_dashboard(grid, stack)
         Show(grid, stack).play()
+        if web:
+            click.echo("The dashboard stays open. Ctrl-C ends it.")
+            with suppress(KeyboardInterrupt):
+                while True:
+                    grid.pause()
+
+
+def _serve_dashboard(grid: DemoGrid, stack: ExitStack) -> None:
+    """Serve it in a thread, and return once somebody has opened it."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    from zlb.drivers.stop_token import StopToken
+    from zlb.membership.grid_target import GridTarget
+    from zlb.web.routes import WebApp
+    from zlb.web.server import WebOptions, serve
+
+    started: list[WebApp] = []
+
+    def announce(url: str, app: WebApp) -> None:
+        click.echo(f"The demo begins when you open {url}")
+        started.append(app)
+
+    target = GridTarget(Path("web.state"), 0, trackers=grid.tracker_endpoints)
+    options, stop = WebOptions(("127.0.0.1", 0), owner="demo"), StopToken()
+    server = stack.enter_context(ThreadPoolExecutor(1)).submit(serve, target, options, announce, stop)
+    stack.callback(server.result)
+    stack.callback(stop.request)
+    while not (started and started[0].viewers):
+        if server.done():
+            server.result()
+        grid.pause()
 
 
 class DemoGrid:
@@ -128,13 +165,21 @@ class DemoGrid:
         self._trackers = Trackers(tuple(at[name] for name in TRACKERS))
         self._trackers.unwanted = lambda: not self._left.empty()
 
+    @property
+    def tracker_endpoints(self) -> tuple[Endpoint, ...]:
+        return tuple(self._endpoints[name] for name in TRACKERS)
+
+    def pause(self) -> None:
+        """Wait a moment. Raise `KeyboardInterrupt` after `leave`."""
+        with suppress(Empty):
+            self._left.get(timeout=LOOK_S)
+            raise KeyboardInterrupt
+
     def look(self) -> None:
         """Learn how things are after a moment. Raises `ZlbError`, UNREACHABLE while no tracker leads."""
         from zlb.protocols.tracker.queries import WatchJob
 
-        with suppress(Empty):
-            self._left.get(timeout=LOOK_S)
-            raise KeyboardInterrupt
+        self.pause()
         for name, process in self._processes.items():
             if name not in self.killed and process.poll() is not None:
                 said = Path(f"{name}.log").read_text("utf-8", "replace").strip().rpartition("\n")[2]

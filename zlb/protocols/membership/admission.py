@@ -42,6 +42,7 @@ from zlb.wire.membership_messages import (
     SignedByGrid,
 )
 from zlb.wire.mining_messages import PayoutClaim
+from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitOpen, Fragment, FragmentAck
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -76,6 +77,7 @@ NEEDS: dict[type[Message], GridRole] = {
         (
             *(m.Hello, m.Welcome, m.Goodbye, m.LoadUpdate, t.Heartbeat, m.TaskRequest, m.TaskReport),
             *(ReachRequest, ReachReply),
+            NodeStatus,
             PayoutClaim,
             *(Fragment, FragmentAck),  # The reassembled message is checked again.
         ),
@@ -94,6 +96,7 @@ NEEDS: dict[type[Message], GridRole] = {
     **dict.fromkeys(
         (
             *(m.JobAdvert, m.TaskTransfer, m.TaskAck, m.TaskCancel, m.TaskShrink, m.JobClosed),
+            *(StatusRequest, JobStatus, Forwarded),
             # Who serves a feed could forge its values.
             *(feed.FeedServer, feed.FeedValue, feed.FeedUnchanged, feed.FeedReferral),
             *(feed.FeedSubscribed, feed.FeedPush, feed.FeedTable, GatewayLoad, ServerLoad),
@@ -190,6 +193,10 @@ class Admission:
         if member is not None and now_s < member.expires_s:
             return GridRole(min(member.role, GridRole.OWNER))
         return GridRole.GUEST if self.is_open else GridRole.STRANGER
+
+    def find_node_role(self, node: str, now_s: int) -> GridRole:
+        """Return the role of the machine that a node id belongs to."""
+        return self.find_role(next((key for key in self._members if is_of_key(node, key)), b""), now_s)
 
     def on_credential(self, key: bytes, certificate: SignedByGrid) -> None:
         """Take in the certificate of the machine with that CURVE key. Invalid ones are ignored."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 
 from zlb.core.config import CoordinatorConfig
@@ -23,7 +24,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import HitFound, JobEnded, JobProgress, JobSnapshot, JobWaits, Notice
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, PRIORITY_DEFAULT, SECOND
+from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, PRIORITY_DEFAULT, SECOND, STATUS_HITS_MAX
 from zlb.core.mining_limits import DRAIN_NS_MAX
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
@@ -100,6 +101,7 @@ class Coordinator(Core):
             job, oracle, config, rng, self.ledger, self.checkpoints, epoch, trust or {}, resumed.loose
         )
         self.ended: JobEnded | None = None
+        self.last_hits: deque[Hit] = deque(maxlen=STATUS_HITS_MAX)
         self.hits = 0 if resumed.lowest is not None and job.rule is StopRule.LOWEST else resumed.hits
         self._lowest: tuple[int, bytes, NodeId] | None = None
         if resumed.lowest is not None and job.rule is StopRule.LOWEST:
@@ -267,6 +269,10 @@ class Coordinator(Core):
         for lease in self.ledger.leases.values() if self._drain_until != NEVER else ():
             self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
 
+    @property
+    def wait_reason(self) -> str:
+        return self._waits
+
     def report_progress(self, now: int) -> JobProgress:
         """Return how much is done, and by whom."""
         elapsed_ns = max(now - self._started_at, 1)
@@ -306,6 +312,7 @@ class Coordinator(Core):
 
     def _apply(self, now: int, src: NodeId, accepted: AcceptedReport) -> None:
         """Count new hits, and put what is new into the next checkpoint."""
+        self.ledger.range_map.add_done(src, accepted.done)
         hits = accepted.hits
         if hits and self.job.rule in (StopRule.FIRST, StopRule.COUNT):
             hits = hits[: self.job.hits_wanted - self.hits]  # with them the job is over
@@ -328,6 +335,7 @@ class Coordinator(Core):
             self._out += self.supervisor.flush()
             return
         self.hits += 1
+        self.last_hits.append(Hit(n, digest))
         self._emit(HitFound(self.job.id, n, digest, src))
         if self.job.rule is not StopRule.ALL and self.hits >= self.job.hits_wanted:
             self._end(now, "found", "")
@@ -399,6 +407,7 @@ class Coordinator(Core):
         if self._lowest is not None:
             n, digest, src = self._lowest
             self.hits, self._lowest = 1, None
+            self.last_hits.append(Hit(n, digest))
             self._emit(HitFound(self.job.id, n, digest, src))
             self._end(now, "found", "")
         else:

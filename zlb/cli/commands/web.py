@@ -1,0 +1,197 @@
+"""`zlb web`: serves the dashboard, metrics and the lending page."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import click
+
+from zlb.cli.commands.signals import stop_on_signals
+from zlb.cli.options import command as shared
+from zlb.cli.options import types
+from zlb.cli.options.command import option
+from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
+from zlb.core.ids import Endpoint
+from zlb.core.limits import SECOND
+
+if TYPE_CHECKING:
+    from zlb.drivers.stop_token import StopToken
+    from zlb.membership.grid_target import GridTarget
+    from zlb.web.routes import WebApp
+
+PORT = 8700
+SERVER, LENDING = "Server", "Browser volunteers"
+
+
+@shared.command("web")
+@reaching_peers("Grid")
+@option(
+    "--listen",
+    heading=SERVER,
+    type=types.AddressType(listening=True),
+    show_default=f"127.0.0.1:{PORT}; with --lend 0.0.0.0:{PORT}",
+    help="Address to listen on.",
+)
+@option(
+    "--host", multiple=True, metavar="NAME", help="Accept this host name, and use it in links; repeatable."
+)
+@option(
+    "--cert",
+    type=types.EXISTING_FILE,
+    metavar="PATH",
+    help="TLS certificate (PEM). Reloaded when it changes.",
+)
+@option("--key", type=types.EXISTING_FILE, metavar="PATH", help="Its private key, if in a separate file.")
+@option(
+    "--token", envvar="ZLB_WEB_TOKEN", show_envvar=True, show_default="random", help="A fixed access token."
+)
+@option("--json", is_flag=True, help="Print the links as a JSON object.")
+@option(
+    "--lend", heading=LENDING, is_flag=True, help="Print a link and QR code for browsers to join as workers."
+)
+@option("--offer", multiple=True, metavar="JOB", help="Offer only this job, or 'mining'; repeatable.")
+@option(
+    "--expires", type=types.DurationType(), default="24h", show_default=True, help="Lifetime of the link."
+)
+@option("--owner", metavar="NAME", show_default="this machine's name", help="Whose grid the pages say it is.")
+def web(**given: Any) -> None:
+    """Serve a live dashboard of the grid, with JSON and Prometheus routes.
+
+    Starts a peer if no grid is named or running. Ctrl-C ends it.
+    """
+    if given["key"] and not given["cert"]:
+        raise click.UsageError("--key needs --cert")
+    if given["offer"] and not given["lend"]:
+        raise click.UsageError("--offer needs --lend")
+    if given["token"] is not None and not re.fullmatch(r"[\w-]{16,128}", given["token"], re.ASCII):
+        raise click.UsageError("--token must have 16 to 128 letters, digits, - or _")
+    if not all(re.fullmatch(r"[\w.-]+", host, re.ASCII) for host in given["host"]):
+        raise click.UsageError("--host takes a name without a scheme or port, such as grid.example.org")
+    require_web_extra()
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.web.server import WebOptions, serve
+
+    options = WebOptions(
+        listen=given["listen"] or ("0.0.0.0" if given["lend"] else "127.0.0.1", PORT),
+        hosts=given["host"],
+        token=given["token"] or "",
+        certificate=given["cert"],
+        key=given["key"],
+        lend_s=given["expires"] / SECOND if given["lend"] else 0,
+        offers=given["offer"],
+        owner=given["owner"] or "",
+    )
+    prepare_process()
+    with stop_on_signals() as stop, _reach_grid(given["peer"], given["tracker"], stop) as (target, started):
+        serve(target, options, partial(_announce, given["json"], started), stop)
+
+
+def require_web_extra() -> None:
+    from zlb.drivers.extras import require_extra
+
+    for module in ("aiohttp", "prometheus_client", "segno"):
+        require_extra("web", module)
+
+
+@contextmanager
+def _reach_grid(
+    peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...], stop: StopToken
+) -> Iterator[tuple[GridTarget, Endpoint | None]]:
+    """Yield the grid, and the endpoint of the peer that had to be started, if any."""
+    from zlb.drivers.state_dir import default_state_dir
+    from zlb.membership.grid_target import GridTarget
+    from zlb.membership.peer_status import survey
+
+    target = GridTarget(default_state_dir(), 0, peers, trackers, is_named=True)
+    if not (peers or trackers):
+        peers = find_endpoints((), ())
+        found = survey((*peers, Endpoint(types.DEFAULT_TRACKER)), only_who=True)
+        target = target._replace(
+            peers=peers, trackers=tuple(node.endpoint for node in found if node.is_tracker)
+        )
+        if not found:
+            with _run_peer(target, stop) as endpoint:
+                yield target._replace(peers=(endpoint,)), endpoint
+            return
+    yield target, None
+
+
+@contextmanager
+def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
+    """Run a peer in a thread. If it fails, request `stop` and raise its error."""
+    from concurrent.futures import ThreadPoolExecutor
+    from queue import SimpleQueue
+
+    from zlb.core import endpoints
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.drivers.state_dir import State
+    from zlb.drivers.stop_token import StopToken
+    from zlb.membership.grid_membership import find_grid
+    from zlb.peer.run_peer import PeerOptions, PeerStarted, run_peer
+
+    grid, stop_peer = find_grid(), StopToken()
+    options = PeerOptions(Endpoint((grid.record.listen if grid else "") or types.DEFAULT_PEER), grid=grid)
+    started: SimpleQueue[Endpoint | None] = SimpleQueue()
+
+    def on_event(event: object) -> None:
+        if isinstance(event, PeerStarted):
+            started.put(event.endpoint)
+
+    def run() -> None:
+        try:
+            run_peer(options, state, on_event, stop_peer)
+        finally:
+            started.put(None)
+            stop.request()
+
+    with State(target.state_dir) as state, ThreadPoolExecutor(1) as thread:
+        prepare_process(state.kernel_dir())
+        peer = thread.submit(run)
+        try:
+            if endpoint := started.get():
+                yield Endpoint(endpoints.with_host(endpoint, "127.0.0.1"))
+        finally:
+            stop_peer.request()
+        peer.result()
+
+
+def _announce(as_json: bool, peer: Endpoint | None, url: str, app: WebApp) -> None:
+    from zlb.core import endpoints
+    from zlb.web.access import is_loopback
+
+    if as_json:
+        fields = {"url": url, "lend_url": app.lending_url or None, "peer": peer}
+        click.echo(shared.as_json({"event": "listening", **fields}))
+        return
+    click.echo(f"Dashboard: {url}")
+    if peer:
+        click.echo(f"No grid was running, so a peer was started on {endpoints.shown(peer)}.")
+    if app.lending_url:
+        click.echo(f"Lend a browser: {app.lending_url}")
+        _print_qr_code(app.lending_url)
+        if is_loopback(urlsplit(app.lending_url).hostname):
+            click.echo("Only this machine can open that link: see --listen.")
+        if not (app.grid.node.offers_by_default or app.grid.node.offers):
+            click.echo("The grid is closed: offer jobs to browsers on the dashboard, or with --offer.")
+
+
+def _print_qr_code(url: str) -> None:
+    import segno
+
+    from zlb.cli.output.console import SafeConsole
+
+    rows = [list(row) for row in segno.make_qr(url).matrix_iter(border=2)]
+    console = SafeConsole(highlight=False)
+    if console.options.ascii_only:
+        lines = ["".join("  " if dark else "##" for dark in row) for row in rows]
+    else:
+        pairs = zip(rows[::2], [*rows[1::2], rows[0]], strict=True)
+        lines = [
+            "".join("█▄▀ "[top + 2 * bottom] for top, bottom in zip(*pair, strict=True)) for pair in pairs
+        ]
+    console.print("\n".join(lines), style="bright_white on black", soft_wrap=True)

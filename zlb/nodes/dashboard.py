@@ -1,0 +1,196 @@
+"""The node of `zlb web`: an observer that also polls for status, and hosts the workers of browser volunteers."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from zlb.core.config import Method
+from zlb.core.effects import Effect
+from zlb.core.errors import RemoteProtocolError
+from zlb.core.events import Event, NeighbourLost, NeighbourUp
+from zlb.core.ids import Endpoint, NodeId, RunId
+from zlb.core.limits import NEIGHBOURS_MAX, OPEN_JOBS_MAX, SECOND
+from zlb.core.message import Message
+from zlb.core.work import Outcome
+from zlb.nodes.observer import Observer, PeerWatched
+from zlb.protocols.mining.volunteer import Payee
+from zlb.protocols.worker.browser_workers import BrowserWorkers
+from zlb.wire import codec
+from zlb.wire.capabilities import Capability
+from zlb.wire.messages import ErrorReply, JobAdvert
+from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
+
+POLL, POLL_NS = "poll", SECOND
+STALE_NS = 5 * SECOND
+MINING = "mining"
+"""Stands for all mining jobs in `offers`, as their ids change with each block template."""
+
+
+class ReportedNode(NamedTuple):
+    status: NodeStatus
+    at: int
+    via: NodeId
+
+
+class ReportedJob(NamedTuple):
+    status: JobStatus
+    at: int
+    coordinator: NodeId
+
+
+class Observation(NamedTuple):
+    """A copy of the node's knowledge that another thread may read."""
+
+    at: int
+    peers: list[PeerWatched]
+    hidden: list[NodeId]
+    releases: dict[NodeId, str]
+    nodes: dict[NodeId, ReportedNode]
+    jobs: dict[str, ReportedJob]
+    offered: dict[str, bool]
+    """Whether each job that browsers could run is offered to them."""
+
+
+class DashboardNode(Observer):
+    """`may_coordinate` says whether a neighbour's role allows FORWARDED. Without `browser_rates` nothing is lent."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        incarnation: int,
+        endpoints: Iterable[Endpoint],
+        rng: random.Random,
+        may_coordinate: Callable[[NodeId], bool],
+        browser_rates: Mapping[str, float],
+    ) -> None:
+        super().__init__(me, incarnation, endpoints, rng)
+        self.browsers = BrowserWorkers(incarnation, browser_rates, self._forward)
+        self.parts = (self.browsers,)
+        self.offers: dict[str, bool] = {}
+        self.offers_by_default = False
+        self._may_coordinate = may_coordinate
+        self._polled: dict[NodeId, bool] = {}
+        """The peers that report their status, and whether each may forward."""
+        self._nodes: dict[NodeId, ReportedNode] = {}
+        self._reported_jobs: dict[str, ReportedJob] = {}
+
+    def observe(self, now: int) -> Observation:
+        peers, nodes = self.list_peers(now), dict(self._nodes)
+        releases = {peer.node: self.neighbours.software_of(peer.node).release for peer in peers}
+        for name, browser in self.browsers.present.items():
+            peers.append(PeerWatched(name, "", browser.worker.load()))
+            nodes[name] = ReportedNode(
+                NodeStatus(browser.worker.tested, "waiting for an offered job"), now, name
+            )
+        jobs = dict(self._reported_jobs)
+        offered = {job: self._is_offered(job, jobs[job].coordinator) for job in jobs if self._can_lend(job)}
+        return Observation(now, peers, self.list_hidden(now), releases, nodes, jobs, offered)
+
+    def on_start(self, now: int) -> list[Effect]:
+        self.timers.set(POLL, now + POLL_NS)
+        return super().on_start(now)
+
+    def on_join(self, now: int, browser: NodeId, slots: int, payee: Payee | None = None) -> list[Effect]:
+        self.browsers.add(now, browser, slots, payee)
+        return self.flush()
+
+    def on_leave(self, now: int, browser: NodeId) -> list[Effect]:
+        self.browsers.remove(now, browser)
+        return self.flush()
+
+    def on_offer(self, now: int, job: str, is_offered: bool) -> list[Effect]:
+        self.offers[job] = is_offered
+        if not is_offered:
+            self.browsers.withdraw(now, job)
+        return self.flush()
+
+    def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
+        self.browsers.on_done(now, run_id, outcome)
+        return self.flush()
+
+    def flush(self) -> list[Effect]:
+        return super().flush() + self.browsers.flush()
+
+    def _on_timer(self, now: int, name: str) -> None:
+        self.timers.set(POLL, now + POLL_NS)
+        since = now - STALE_NS
+        self._nodes = {node: report for node, report in self._nodes.items() if report.at > since}
+        self._reported_jobs = {
+            job: report for job, report in self._reported_jobs.items() if report.at > since
+        }
+        routes: dict[str, NodeId] = {}
+        for peer, may_forward in self._polled.items():
+            self._poll(peer)
+            report = self._nodes.get(peer)
+            if may_forward and report is not None:
+                for submitter in report.status.submitters:
+                    # Keep to the first peer, unless it has missed a poll that this one answered.
+                    best = self._nodes[routes.setdefault(submitter, peer)]
+                    if report.at - best.at > POLL_NS * 3 // 4:
+                        routes[submitter] = peer
+        frame = bytes(codec.encode(StatusRequest(bool(self.browsers.rates))))
+        for submitter, via in routes.items():
+            if submitter not in self._polled:
+                self._send(via, Forwarded(self.neighbours.me, submitter, frame))
+
+    def _poll(self, peer: NodeId) -> None:
+        self._send(peer, StatusRequest(bool(self.browsers.rates), introduce=self._polled[peer]))
+
+    def _on_event(self, now: int, event: Event) -> None:
+        super()._on_event(now, event)
+        match event:
+            case NeighbourUp(node) if self.neighbours.supports(node, Capability.STATUS):
+                if not self.neighbours.cluster_of(node) and self._may_coordinate(self.neighbours.me):
+                    self._polled[node] = self._may_coordinate(node)
+                    self._poll(node)
+            case NeighbourLost(node):
+                self._polled.pop(node, None)
+
+    def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
+        if not isinstance(message, Forwarded):
+            super()._on_linked(now, src, message)
+            self._on_report(now, src, src, message, "")
+            return
+        try:
+            inner = codec.decode(message.frame)
+        except RemoteProtocolError as error:
+            self._send(src, ErrorReply(error.code, error.detail))
+        else:
+            self._on_report(now, NodeId(message.source), src, inner, message.browser)
+
+    def _on_report(self, now: int, source: NodeId, via: NodeId, message: Message, browser: str) -> None:
+        match message:
+            case NodeStatus() if source in self._nodes or len(self._nodes) < NEIGHBOURS_MAX:
+                if message.mining is None or self._polled.get(via):
+                    self._nodes[source] = ReportedNode(message, now, via)
+            case JobStatus(job, epoch):
+                known = self._reported_jobs.get(job)
+                if (epoch >= known.status.epoch) if known else (len(self._reported_jobs) < OPEN_JOBS_MAX):
+                    self._reported_jobs[job] = ReportedJob(message, now, source)
+            case JobAdvert(node, job=job) if node != source or not self._is_offered(job, source):
+                pass
+            case _ if browser:
+                self.browsers.on_message(now, source, NodeId(browser), message)
+            case JobAdvert(ancestors=()):
+                self.browsers.on_advert(now, message)
+
+    def _can_lend(self, job: str) -> bool:
+        """Strangers must be checked, and a quorum would let one visitor vote once per tab."""
+        status = self._reported_jobs[job].status
+        return status.kernel in self.browsers.rates and status.verify in (Method.SHARES, Method.SPOT)
+
+    def _is_offered(self, job: str, coordinator: NodeId) -> bool:
+        if coordinator not in self._nodes:
+            return False
+        if self._nodes[coordinator].status.mining is not None:
+            return self.offers.get(MINING, False)
+        report = self._reported_jobs.get(job)
+        is_known = report is not None and report.coordinator == coordinator
+        return is_known and self._can_lend(job) and self.offers.get(job, self.offers_by_default)
+
+    def _forward(self, coordinator: NodeId, message: Message, browser: str) -> None:
+        if (report := self._nodes.get(coordinator)) is not None:
+            frame = bytes(codec.encode(message))
+            self._send(report.via, Forwarded(self.neighbours.me, coordinator, frame, browser))

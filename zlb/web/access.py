@@ -1,0 +1,173 @@
+"""Decides who may read, change and lend, and bounds connections and request rates."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+import time
+import weakref
+from collections.abc import Collection
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import urlsplit
+
+from aiohttp import web
+
+from zlb.core.limits import WEB_CONNECTIONS_MAX, WEB_CONNECTIONS_PER_HOST_MAX, WEB_REQUESTS_PER_SECOND
+
+SECURITY_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; img-src 'self'; "
+        "connect-src 'self'; worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    ),
+    "X-Frame-Options": "DENY",
+    "X-Content-Type-Options": "nosniff",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",
+    "Server": "zlb",
+}
+SUBPROTOCOL = "zlb"
+PROXY_HEADERS = "Forwarded", "X-Forwarded-For", "X-Real-IP"
+BURST_S = 10
+IDLE_S = 15.0
+"""A connection that sends no complete request for this long is closed."""
+
+
+def is_loopback(host: str | None) -> bool:
+    return host == "localhost" or (_is_ip_address(host) and ip_address(host or "").is_loopback)
+
+
+def _is_ip_address(host: str | None) -> bool:
+    try:
+        ip_address(host or "")
+    except ValueError:
+        return False
+    return True
+
+
+def _read_host(request: web.Request) -> str | None:
+    try:
+        return urlsplit("//" + request.headers.get("Host", "")).hostname
+    except ValueError:
+        return None
+
+
+def _presents(request: web.Request, token: str) -> bool:
+    """Browsers cannot set headers on a WebSocket, so there the token is the last subprotocol."""
+    header = request.headers.get("Authorization") or request.headers.get("Sec-WebSocket-Protocol", "")
+    given = header.replace(",", " ").rpartition(" ")[2]
+    return given.isascii() and secrets.compare_digest(given, token)
+
+
+class RateLimit:
+    """A token bucket."""
+
+    def __init__(self) -> None:
+        self._full_at = 0.0
+
+    def admit(self, cost: float = 1) -> bool:
+        now = time.monotonic()
+        if self._full_at > now + BURST_S:
+            return False
+        self._full_at = max(self._full_at, now) + cost / WEB_REQUESTS_PER_SECOND
+        return True
+
+
+class LendingLink:
+    def __init__(self, lifetime_s: float) -> None:
+        self._lifetime_s = lifetime_s
+        self.renew()
+
+    @property
+    def is_valid(self) -> bool:
+        return time.time() < self.expires_at
+
+    def renew(self) -> None:
+        self.token, self.expires_at = secrets.token_urlsafe(16), time.time() + self._lifetime_s
+
+    def revoke(self) -> None:
+        self.expires_at = 0.0
+
+    def require(self, request: web.Request) -> None:
+        if not (self.is_valid and _presents(request, self.token)):
+            raise web.HTTPForbidden(text="This link is incomplete, expired or revoked. Ask for a new one.")
+
+
+class WebAccess:
+    """`names` are the DNS names of this server. Others are refused, which defeats DNS rebinding."""
+
+    def __init__(self, token: str, names: Collection[str]) -> None:
+        self.token = token
+        self._names = {"localhost", *map(str.lower, names)}
+        self._rates: dict[str | None, RateLimit] = {}
+
+    def check_source(self, request: web.Request) -> None:
+        host = _read_host(request)
+        if host not in self._names and not _is_ip_address(host):
+            raise web.HTTPMisdirectedRequest(text="Unknown host name. Start zlb web with --host NAME.")
+        if request.headers.get("Origin") not in (
+            None,
+            f"{request.scheme}://{request.host}",
+            f"https://{request.host}",
+        ):
+            raise web.HTTPForbidden(text="Requests from other sites are not allowed.")
+        if not self._is_local(request):
+            rate = self._rates[request.remote] = self._rates.pop(request.remote, None) or RateLimit()
+            if len(self._rates) > WEB_CONNECTIONS_MAX:
+                del self._rates[next(iter(self._rates))]
+            if not rate.admit():
+                raise web.HTTPTooManyRequests(text="Too many requests.", headers={"Retry-After": "1"})
+
+    def require_reader(self, request: web.Request) -> None:
+        if not (self._is_local(request) or _presents(request, self.token)):
+            raise web.HTTPUnauthorized(
+                text="Open the URL that zlb web printed, including its token.",
+                headers={"WWW-Authenticate": "Bearer"},
+            )
+
+    def explain_read_only(self, request: web.Request) -> str:
+        if not _presents(request, self.token):
+            return "Changes need the token in the URL that zlb web printed."
+        if not (self._is_local(request) or request.secure):
+            return "Changes from another machine need TLS. Start zlb web with --cert."
+        return ""
+
+    def _is_local(self, request: web.Request) -> bool:
+        is_proxied = any(header in request.headers for header in PROXY_HEADERS)
+        return is_loopback(request.remote) and is_loopback(_read_host(request)) and not is_proxied
+
+
+class BoundedListener(socket.socket):
+    """Closes surplus connections as it accepts them, before a TLS handshake costs anything."""
+
+    def __init__(self, host: str, port: int) -> None:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        super().__init__(fileno=socket.create_server((host, port), family=family).detach())
+        self._hosts: weakref.WeakKeyDictionary[socket.socket, str] = weakref.WeakKeyDictionary()
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        connection, address = super().accept()
+        hosts = [host for other, host in self._hosts.items() if other.fileno() >= 0]
+        is_greedy = hosts.count(address[0]) >= WEB_CONNECTIONS_PER_HOST_MAX and not is_loopback(address[0])
+        if is_greedy or len(hosts) >= WEB_CONNECTIONS_MAX:
+            connection.close()
+            raise ConnectionAbortedError  # asyncio ignores it and keeps listening
+        self._hosts[connection] = address[0]
+        return connection, address
+
+
+async def open_websocket(request: web.Request, size_max: int) -> web.WebSocketResponse:
+    websocket = web.WebSocketResponse(
+        protocols=(SUBPROTOCOL,), heartbeat=IDLE_S, max_msg_size=size_max, compress=False, timeout=1
+    )
+    await websocket.prepare(request)
+    return websocket
+
+
+async def read_body(request: web.Request) -> bytes:
+    try:
+        return await asyncio.wait_for(request.read(), IDLE_S)
+    except TimeoutError:
+        raise web.HTTPRequestTimeout from None

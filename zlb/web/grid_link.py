@@ -1,0 +1,192 @@
+"""The web server's side of the grid: a dashboard node and a tracker client, each in its own thread."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+import zmq
+
+from zlb.core.effects import Effect
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import Event
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import PEERS_KNOWN_MAX, SECOND, STATUS_HITS_MAX, WEB_SEARCHES_MAX
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.drivers.run_executor import RunExecutor
+from zlb.membership.grid_membership import open_bus
+from zlb.membership.grid_target import GridTarget
+from zlb.nodes.dashboard import DashboardNode, Observation
+from zlb.protocols.membership.admission import Admission, GridRole
+from zlb.protocols.tracker.admin import TrackerState
+from zlb.protocols.tracker.commands import OPEN, Status, Steer
+from zlb.protocols.tracker.queries import CreditLine, JobLine, ListCredit, PeerLine, WatchJob
+from zlb.search.direct_search import DirectSearch
+from zlb.search.request import SearchRequest
+from zlb.search.start import open_search
+from zlb.tracker.tracker_client import Trackers
+from zlb.web.searches import HostedSearch, SearchForm
+
+T = TypeVar("T")
+Hits = Sequence[tuple[int, bytes]]
+ENDED_SHOWN = 50
+"""Ended jobs whose hits and map are kept."""
+PATIENCE_NS = 3 * SECOND
+
+
+class TrackerPoll(NamedTuple):
+    """The last answers of the trackers. With `error`, they are out of date."""
+
+    state: TrackerState | None = None
+    peers: Sequence[PeerLine] = ()
+    jobs: Sequence[JobLine] = ()
+    hits: Mapping[tuple[str, int], Hits] = {}
+    """The last hits, by job and its number of hits."""
+    credit: Sequence[CreditLine] = ()
+    error: str = ""
+
+
+class GridLink:
+    """Use it from one event loop. `browser_rates` are as for `DashboardNode`."""
+
+    def __init__(self, target: GridTarget, browser_rates: Mapping[str, float]) -> None:
+        self.target = target
+        self.tracked = TrackerPoll()
+        self.hosted: dict[str, HostedSearch] = {}
+        self._loop = asyncio.get_running_loop()
+        self._bus = open_bus(
+            draw_node_id("u"), zmq.Context.instance(), target.peers + target.trackers, insecure=True
+        )
+        self.node = DashboardNode(
+            self._bus.me, time.time_ns(), target.peers, random.Random(), self._may_coordinate, browser_rates
+        )
+        self._trackers = Trackers(target.trackers, PATIENCE_NS) if target.trackers else None
+        self._tracker_thread = ThreadPoolExecutor(1)
+        """`Trackers` takes one request at a time."""
+        self._reachable: tuple[Endpoint, ...] = ()
+
+    def start(
+        self, runs: RunExecutor, on_event: Callable[[Event], None], on_failure: Callable[[], None]
+    ) -> None:
+        """The callbacks run in the node's thread."""
+        reactor = Reactor(self.node, self._bus, on_event, runs)
+        self.call = reactor.call
+        self._thread = ReactorThread(reactor, "dashboard")
+        self._thread.on_failure = on_failure
+
+    def close(self) -> None:
+        for search in self.hosted.values():
+            search.steer(Status.CANCELLED)
+        for search in self.hosted.values():
+            search.thread.join()
+        if self._trackers is not None:
+            self._trackers.unwanted = lambda: True
+            self._tracker_thread.shutdown()
+            self._trackers.close()
+        self._thread.join()
+
+    async def observe(self) -> Observation:
+        answers: asyncio.Queue[Observation] = asyncio.Queue()
+
+        def step(now: int) -> list[Effect]:
+            self._loop.call_soon_threadsafe(answers.put_nowait, self.node.observe(now))
+            return []
+
+        self.call(step)
+        observation = await answers.get()
+        self._reachable = tuple(
+            Endpoint(peer.endpoint)
+            for peer in observation.peers
+            if peer.endpoint.startswith(("tcp:", "ipc:"))
+        )
+        return observation
+
+    async def poll_trackers(self) -> None:
+        if self._trackers is None:
+            return
+        try:
+            self.tracked = await self._ask(self._poll)
+        except ZlbError as error:
+            self.tracked = self.tracked._replace(error=str(error))
+        for peer in self.tracked.peers[:PEERS_KNOWN_MAX]:
+            if peer.endpoint and peer.endpoint not in self._reachable:
+                self.call(partial(self.node.try_dialling, endpoint=Endpoint(peer.endpoint)))
+
+    async def submit(self, form: SearchForm) -> str:
+        # The peers that were named at the start may have left since.
+        request = form.to_request(self.target._replace(peers=self._reachable[:8] or self.target.peers))
+        if form.offer is not None:
+            self.offer(request.job.id, form.offer)
+        if self._trackers is not None:
+            await asyncio.to_thread(_submit_to_trackers, request)
+            return request.job.id
+        ended = [job for job, search in self.hosted.items() if search.line.status not in OPEN]
+        if len(self.hosted) - len(ended) >= WEB_SEARCHES_MAX:
+            raise ZlbError(f"{WEB_SEARCHES_MAX} searches are open: cancel one first", ExitCode.FAILED)
+        for job in ended[:-ENDED_SHOWN]:
+            del self.hosted[job]
+        search = open_search(request)
+        assert isinstance(search, DirectSearch)
+        self.hosted[request.job.id] = HostedSearch(search)
+        return request.job.id
+
+    def offer(self, job: str, is_offered: bool) -> None:
+        self.call(lambda now: self.node.on_offer(now, job, is_offered))
+
+    async def steer(self, job: str, status: Status) -> None:
+        if job not in self.hosted and status is Status.CANCELLED:
+            await self._ask(lambda trackers: trackers.cancel(job))
+        elif job not in self.hosted:
+            await self._ask(lambda trackers: trackers.tell(Steer(job, status), once=True))
+        elif self.hosted[job].line.status in OPEN:
+            self.hosted[job].steer(status)
+        else:
+            raise ZlbError(f"the job has ended: {job}", ExitCode.FAILED)
+
+    async def fetch_hits(self, job: str) -> Hits:
+        if job in self.hosted:
+            return sorted(self.hosted[job].hits)
+        hits: list[tuple[int, bytes]] = []
+        while True:
+            view = await self._ask(partial(Trackers.ask, query=WatchJob(job, len(hits))))
+            hits += view.hits
+            if not view.hits or len(hits) >= view.line.hits:
+                return sorted(hits)
+
+    async def _ask(self, question: Callable[[Trackers], T]) -> T:
+        if self._trackers is None:
+            raise ZlbError("the job belongs to the process that submitted it", ExitCode.FAILED)
+        return await self._loop.run_in_executor(self._tracker_thread, question, self._trackers)
+
+    def _poll(self, trackers: Trackers) -> TrackerPoll:
+        state = trackers.state()
+        if not state.leader:
+            return self.tracked._replace(state=state, error="the trackers have no leader")
+        jobs = trackers.list_jobs()
+        hits = {
+            (line.job, line.hits): self.tracked.hits.get((line.job, line.hits))
+            or trackers.ask(WatchJob(line.job, max(0, line.hits - STATUS_HITS_MAX))).hits[:STATUS_HITS_MAX]
+            for line in jobs[-ENDED_SHOWN:]
+            if line.hits
+        }
+        return TrackerPoll(state, trackers.list_peers(), jobs, hits, trackers.ask(ListCredit()))
+
+    def _may_coordinate(self, node: NodeId) -> bool:
+        if (keys := self._bus.keys) is None:
+            return True
+        assert isinstance(keys.rules, Admission)
+        if keys.rules.certificate is not None:  # nodes of this machine may be linked without showing it
+            keys.rules.on_credential(keys.own.public, keys.rules.certificate)
+        is_unkeyed = "." not in node  # which only this machine can be
+        return is_unkeyed or keys.rules.find_node_role(node, int(time.time())) >= GridRole.SUBMITTER
+
+
+def _submit_to_trackers(request: SearchRequest) -> None:
+    with open_search(request) as search:
+        search.submit()

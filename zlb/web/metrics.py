@@ -1,0 +1,85 @@
+"""A snapshot as Prometheus metrics. All are gauges: even finished work shrinks when a cheater is caught."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from zlb.protocols.tracker.commands import OPEN, Status
+from zlb.web.snapshot import GridSnapshot, Row
+
+Gauges = dict[str, tuple[str, str]]
+"""By name, the snapshot's field and the help text."""
+
+PEER: Gauges = {
+    "peer_slots": ("slots", "Cores that the peer lends."),
+    "peer_hashrate": ("hashrate", "Integers per second that the peer can search."),
+    "peer_speed": ("speed", "Integers per second that the peer is searching."),
+    "peer_load_seconds": ("load_s", "Queued work."),
+    "peer_trust_ratio": ("trust", "Lower confidence bound on the share of correct results."),
+}
+JOB: Gauges = {
+    "job_size_integers": ("size", "Size of an open job."),
+    "job_done_integers": ("done", "Searched part of an open job."),
+    "job_recomputed_integers": ("recomputed", "Estimate of the integers searched more than once."),
+    "job_hits": ("hits", "Hits of an open job."),
+    "job_eta_seconds": ("eta_s", "Estimated time until the whole range is searched."),
+}
+CALLS: Gauges = {
+    f"calls_{field}": (field, f"Python calls of a recent program that are {field}.")
+    for field in ("running", "done", "failed")
+}
+TRACKER: Gauges = {
+    "tracker_up": ("up", "Whether the tracker is reachable."),
+    "tracker_leader": ("leader", "Whether the tracker is the Raft leader."),
+    "tracker_lag_entries": ("lag", "Log entries behind the leader."),
+}
+MINING: Gauges = {
+    "mining_height": ("height", "Height of the block being mined."),
+    "mining_blocks": ("blocks", "Blocks found."),
+    "mining_shares": ("shares", "Shares accepted."),
+}
+
+
+class SnapshotCollector(Collector):
+    def __init__(self, snapshot: GridSnapshot) -> None:
+        self._snapshot = snapshot
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        snapshot = self._snapshot
+        yield GaugeMetricFamily("zlb_grid_up", "Whether the grid answers.", value=not snapshot.problem)
+        yield _count("peers", snapshot.peers, "state", ["busy", "idle", "resting", "unreachable"])
+        yield _count("jobs", snapshot.jobs, "status", [status.value for status in Status])
+        yield from _gauges(PEER, snapshot.peers, "node")
+        # Prometheus reserves the label `job` for the scrape configuration.
+        jobs = [job | {"id": job["job"]} for job in snapshot.jobs if job["status"] in OPEN]
+        yield from _gauges(JOB, jobs, "id", "name")
+        yield from _gauges(CALLS, snapshot.calls, "node", "submitter")
+        trackers = [
+            row | {"leader": row["role"] == "leader", "up": row["role"] not in ("unknown", "unreachable")}
+            for row in snapshot.trackers
+        ]
+        yield from _gauges(TRACKER, trackers, "node")
+        yield from _gauges(MINING, snapshot.mining, "node", "chain")
+        yield from _gauges({"credit_integers": ("integers", "Credited work.")}, snapshot.credit, "node")
+
+
+def _count(name: str, rows: list[Row], field: str, values: list[str]) -> GaugeMetricFamily:
+    family = GaugeMetricFamily(f"zlb_{name}", f"Number of {name} by {field}.", labels=[field])
+    counts = Counter(row[field] for row in rows)
+    for value in values:
+        family.add_metric([value], counts[value])
+    return family
+
+
+def _gauges(gauges: Gauges, rows: list[Row], *labels: str) -> Iterator[GaugeMetricFamily]:
+    series = {tuple(row[label] for label in labels): row for row in rows}
+    for name, (field, description) in gauges.items():
+        family = GaugeMetricFamily(f"zlb_{name}", description, labels=labels)
+        for values, row in series.items():
+            if row[field] is not None:
+                family.add_metric(values, float(row[field]))
+        yield family

@@ -1,0 +1,326 @@
+"""The one model behind the page, the JSON routes and the metrics. docs/reference/web.md lists its fields."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from zlb.api.status_fields import job_fields, peer_fields, roster_fields
+from zlb.core import humanize
+from zlb.core.ids import NodeId
+from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, PRIORITY_DEFAULT, SECOND, STATUS_HITS_MAX
+from zlb.core.load import Load
+from zlb.nodes.dashboard import Observation, ReportedJob
+from zlb.nodes.observer import PeerWatched
+from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
+from zlb.protocols.tracker.commands import OPEN, Status
+from zlb.protocols.tracker.queries import JobLine
+from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
+from zlb.web.searches import HostedSearch
+from zlb.wire.status_messages import BROWSER_PREFIX, WorkerStatus
+
+Row = dict[str, Any]
+HISTORY_SAMPLES = 60
+SPEED_SAMPLES = 6
+EVENTS_MAX = 50
+
+
+class GridSnapshot(Struct):
+    peers: list[Row] = []
+    jobs: list[Row] = []
+    calls: list[Row] = []
+    trackers: list[Row] = []
+    mining: list[Row] = []
+    credit: list[Row] = []
+    events: list[Row] = []
+    throughput: list[float] = []
+    problem: str = ""
+
+
+class Trend:
+    """The recent speed of a counter, and a history of loads."""
+
+    def __init__(self) -> None:
+        self.loads: deque[float] = deque(maxlen=HISTORY_SAMPLES)
+        self._samples: deque[tuple[int, int]] = deque(maxlen=SPEED_SAMPLES)
+
+    def measure(self, at: int, count: int) -> float:
+        if not self._samples or at - self._samples[-1][0] > SECOND // 2:
+            self._samples.append((at, count))
+        since, before = self._samples[0]
+        return max(0, count - before) * SECOND / max(at - since, SECOND // 2)
+
+
+class JobPicture:
+    """The latest report of a job, and a map that outlives its coordinators."""
+
+    def __init__(self, report: ReportedJob, is_listed: bool) -> None:
+        self.report = report
+        self.is_listed = is_listed
+        """Mining has a job per block template, and its own panel instead."""
+        self.submitted_wall_ns = max(0, time.time_ns() - report.status.elapsed_ns)
+        self._inherited: dict[int, tuple[str, int]] = {}
+        self._cells: list[tuple[str, int]] = []
+        self.map: Row = {}
+
+    def update(self, report: ReportedJob) -> None:
+        before, status, self.report = self.report.status, report.status, report
+        if status.cell_size != before.cell_size:
+            self._inherited = {}
+        elif status.epoch != before.epoch:
+            self._inherited = dict(enumerate(self._cells))
+        names = {number: worker.node for number, worker in enumerate(status.workers, 1)}
+        self._cells = []
+        for index, cell in enumerate(status.cells):
+            owner, flags = names.get(cell >> FLAG_BITS, ""), cell & (LEASED | DONE | REDONE)
+            former, old_flags = self._inherited.get(index, ("", 0))
+            if flags & DONE and not owner:
+                owner, flags = former, flags | old_flags & REDONE
+            elif old_flags:
+                flags |= REDONE
+            self._cells.append((owner, flags))
+        owners = {
+            owner: number for number, owner in enumerate(sorted({"", *(cell[0] for cell in self._cells)}))
+        }
+        self.map = {
+            "cell_size": str(status.cell_size),
+            "nodes": list(owners),
+            "cells": [owners[owner] << FLAG_BITS | flags for owner, flags in self._cells],
+        }
+
+    def to_line(self, is_reported: bool) -> JobLine:
+        """Describe a job that neither a tracker nor this process knows."""
+        status = self.report.status
+        shared = {name: value for name, value in asdict(status).items() if name in JobLine.__struct_fields__}
+        shared["status"] = Status(status.status) if status.status in list(Status) else Status.RUNNING
+        if shared["status"] in OPEN and not is_reported:
+            shared |= {
+                "status": Status.FAILED,
+                "detail": "its coordinator stopped answering; the outcome is unknown",
+            }
+        return JobLine(
+            name="",
+            priority=PRIORITY_DEFAULT,
+            coordinator=self.report.coordinator,
+            submitted_wall_ns=self.submitted_wall_ns,
+            **shared,
+        )
+
+
+class SnapshotBuilder:
+    """Merges what the node, the trackers and the hosted searches know, and remembers the recent past."""
+
+    def __init__(self) -> None:
+        self.latest = GridSnapshot()
+        self.credit = Counter[str]()
+        """Integers by worker, in all jobs that were observed."""
+        self._untracked_credit = Counter[str]()
+        self._trust: dict[str, float] = {}
+        self._names: dict[str, str] = {}
+        self._pictures: dict[str, JobPicture] = {}
+        self._trends: defaultdict[str, Trend] = defaultdict(Trend)
+        self._throughput: deque[float] = deque(maxlen=2 * HISTORY_SAMPLES)
+        self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
+        self._sample_at = 0
+
+    def update(self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]) -> None:
+        is_sample = seen.at >= self._sample_at
+        self._absorb_reports(seen)
+        peers = self._list_peers(seen, tracked, is_sample)
+        jobs = self._list_jobs(seen, tracked, hosted)
+        if is_sample:
+            self._sample_at = seen.at + SECOND * 3 // 4
+            self._throughput.append(sum(peer["speed"] or 0 for peer in peers))
+        credit = self._untracked_credit + Counter({line.node: line.integers for line in tracked.credit})
+        snapshot = GridSnapshot(
+            peers=peers,
+            jobs=jobs,
+            calls=[
+                {
+                    "node": node,
+                    "name": self._name(node),
+                    "program": humanize.shorten(calls.submitter),
+                    **asdict(calls),
+                }
+                for node, report in seen.nodes.items()
+                for calls in report.status.calls
+            ],
+            trackers=_list_trackers(tracked),
+            mining=[
+                asdict(mining) | {"node": node, "accounts": list(map(asdict, mining.accounts))}
+                for node, report in seen.nodes.items()
+                if (mining := report.status.mining) is not None
+            ],
+            credit=[
+                {"node": node, "name": self._name(node), "integers": str(integers)}
+                for node, integers in (credit if tracked.state else +self.credit).most_common()
+            ],
+            throughput=list(self._throughput),
+            problem=tracked.error or ("" if peers or tracked.state else "no peer answers"),
+        )
+        self._log_changes(self.latest, snapshot)
+        snapshot.events = list(self._events)
+        self.latest = snapshot
+        self._forget_old(seen)
+
+    def _name(self, node: str) -> str:
+        return self._names.get(node) or short_name(node)
+
+    def _log(self, level: str, text: str) -> None:
+        self._events.appendleft({"at": time.time(), "level": level, "text": text})
+
+    def _absorb_reports(self, seen: Observation) -> None:
+        for job, report in seen.jobs.items():
+            picture, status = self._pictures.get(job), report.status
+            before: dict[str, WorkerStatus] = {}
+            if picture is None:
+                node = seen.nodes.get(report.coordinator)
+                picture = self._pictures[job] = JobPicture(report, not (node and node.status.mining))
+            elif picture.report is report:
+                continue
+            elif picture.report.status.epoch == status.epoch:
+                before = {worker.node: worker for worker in picture.report.status.workers}
+            for worker in status.workers:
+                old = before.get(worker.node) or replace(worker, credit=0, banned="")
+                self.credit[worker.node] += worker.credit - old.credit
+                if not status.epoch:
+                    self._untracked_credit[worker.node] += worker.credit - old.credit
+                self._trust[worker.node] = worker.trust
+                if worker.banned and not old.banned:
+                    self._log("bad", f"{self._name(worker.node)} is banned from {job}: {worker.banned}")
+            picture.update(report)
+
+    def _list_peers(self, seen: Observation, tracked: TrackerPoll, is_sample: bool) -> list[Row]:
+        rows: dict[str, Row] = {peer.node: peer_fields(peer) for peer in seen.peers}
+        unknown = dict.fromkeys(peer_fields(PeerWatched(NodeId(""), "", Load(0, 0, 0, 0)))) | {
+            "event": "peer"
+        }
+        for line in tracked.peers:
+            rows[line.node] = unknown | roster_fields(line) | rows.get(line.node, {})
+        for hidden in seen.hidden:
+            if hidden not in self._names:  # else we had a link, and the mention is stale
+                rows.setdefault(hidden, unknown | {"node": hidden})
+        bans = {
+            worker.node: f"banned: {worker.banned}"
+            for report in seen.jobs.values()
+            for worker in report.status.workers
+            if worker.banned
+        }
+        for node, row in rows.items():
+            report, trend = seen.nodes.get(NodeId(node)), self._trends[node]
+            if row["load_s"] is None:
+                state, reason = "unreachable", "no link to this dashboard"
+            else:
+                is_busy = row["queue"] or (report and any(calls.running for calls in report.status.calls))
+                state = "busy" if is_busy else "idle" if row["slots"] else "resting"
+                reason = "" if is_busy else bans.get(node) or (report.status.idle_reason if report else "")
+                socket_name = (row["endpoint"] or "").partition("ipc://")[2]
+                self._names[node] = socket_name.rpartition("/")[2]
+            if is_sample:
+                trend.loads.append(round(row["load_s"] or 0, 1))
+            row |= {
+                "name": self._name(node),
+                "state": state,
+                "idle_reason": reason,
+                "speed": trend.measure(report.at, report.status.tested) if report else None,
+                "trust": self._trust.get(node),
+                "version": seen.releases.get(NodeId(node)),
+                "browser": node.startswith(BROWSER_PREFIX) and node not in seen.releases,
+                "load_history": list(trend.loads),
+            }
+        return sorted(rows.values(), key=lambda row: (row["browser"], row["name"]))
+
+    def _list_jobs(
+        self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]
+    ) -> list[Row]:
+        known: dict[str, tuple[JobLine, Hits, bool]] = {}
+        for job, picture in self._pictures.items():
+            if picture.is_listed:
+                hits = [(hit.n, hit.digest) for hit in picture.report.status.last_hits]
+                known[job] = picture.to_line(job in seen.jobs), hits, False
+        for job, search in hosted.items():
+            line = search.line
+            if line.status in OPEN and job in seen.jobs:
+                status, _, coordinator = seen.jobs[job]
+                line = replace(
+                    line, coordinator=coordinator, recomputed=status.recomputed, detail=status.detail
+                )
+            known[job] = line, search.hits[-STATUS_HITS_MAX:], True
+        for line in tracked.jobs:
+            known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), True
+        ordered = sorted(known.values(), key=lambda entry: entry[0].submitted_wall_ns)
+        return [self._describe_job(seen, *entry) for entry in ordered]
+
+    def _describe_job(self, seen: Observation, line: JobLine, hits: Hits, is_managed: bool) -> Row:
+        speed = self._trends[line.job].measure(seen.at, line.done) if line.status in OPEN else 0
+        picture = self._pictures.get(line.job)
+        return job_fields(line) | {
+            "speed": speed,
+            "eta_s": (line.size - line.done) / speed if speed and line.status is Status.RUNNING else None,
+            "last_hits": hit_fields((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits),
+            "managed": is_managed,
+            "offered": seen.offered.get(line.job) if line.status in OPEN else None,
+            "map": picture and picture.map | {"names": list(map(self._name, picture.map["nodes"]))},
+        }
+
+    def _log_changes(self, before: GridSnapshot, after: GridSnapshot) -> None:
+        had, has = ({peer["node"] for peer in snapshot.peers} for snapshot in (before, after))
+        for node in sorted(had - has):
+            self._log("bad", f"{self._name(node)} left")
+        for node in sorted(has - had):
+            self._log("info", f"{self._name(node)} joined")
+        jobs = {job["job"]: job for job in before.jobs}
+        for job in after.jobs:
+            old, title = jobs.get(job["job"]), job["name"] or job["job"]
+            if old["status"] != job["status"] if old else job["status"] in OPEN:
+                level = {"failed": "bad", "found": "good", "complete": "good"}.get(job["status"], "info")
+                self._log(level, f"{title}: {job['status']}")
+            elif old and job["epoch"] > 1 and job["coordinator"] not in (None, old["coordinator"]):
+                self._log("good", f"{self._name(job['coordinator'])} took over {title}")
+        roles = {tracker["node"]: tracker["role"] for tracker in before.trackers}
+        for tracker in after.trackers:
+            node, role = tracker["node"], tracker["role"]
+            if role != roles.get(node) and role in ("leader", "unreachable"):
+                self._log("good" if role == "leader" else "bad", f"Tracker {node} is {role}")
+
+    def _forget_old(self, seen: Observation) -> None:
+        over = {job: picture for job, picture in self._pictures.items() if job not in seen.jobs}
+        for job in over.keys() - [job for job in over if over[job].is_listed][-ENDED_SHOWN:]:
+            del self._pictures[job]
+        live = {peer["node"] for peer in self.latest.peers} | {job["job"] for job in self.latest.jobs}
+        for name in self._trends.keys() - live:
+            del self._trends[name]
+        for table in (self.credit, self._untracked_credit, self._trust, self._names):
+            if len(table) > CREDITED_TOLD_MAX:
+                for node in [node for node in table if node not in live][: len(table) - CREDITED_TOLD_MAX]:
+                    del table[node]
+
+
+def short_name(node: str) -> str:
+    return node.partition(".")[0] if node.startswith(BROWSER_PREFIX) else humanize.shorten(node)
+
+
+def hit_fields(hits: Iterable[tuple[int, bytes]]) -> list[Row]:
+    return [{"n": str(n), "digest": digest.hex()} for n, digest in hits]
+
+
+def _list_trackers(tracked: TrackerPoll) -> list[Row]:
+    rows, state = [], tracked.state
+    if state is None:
+        return []
+    for member in state.members:
+        is_self = member.node == state.node
+        role = "leader" if member.node == state.leader else "follower" if member.votes else "learner"
+        if tracked.error and state.leader:
+            role = "unknown"
+        elif not (member.linked or is_self):
+            role = "unreachable"
+        knows_lag = state.node == state.leader and not tracked.error
+        lag = (0 if is_self else max(0, state.last - member.match)) if knows_lag else None
+        rows.append({"node": member.node, "role": role, "term": state.term, "lag": lag})
+    return rows

@@ -1,0 +1,161 @@
+// The list of jobs, each with its range map and controls.
+
+import { explain, request } from "./connection.js";
+import * as format from "./format.js";
+import { find, resize, show, table, tint } from "./widgets.js";
+
+/**
+ * @typedef {{n: string, digest: string}} Hit
+ * @typedef {{cell_size: string, nodes: string[], names: string[], cells: number[]}} RangeMap
+ * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
+ *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
+ *   managed: boolean, offered: ?boolean, map: ?RangeMap}} Job
+ */
+
+// As in protocols/scheduling/range_map.py.
+const FLAGS = ["leased", "done", "redone"];
+const LEGEND_MAX = 10;
+const ENDED_MAX = 10;
+const EXPANDED_MAX = 3;
+
+/** @type {Map<string, HTMLDetailsElement>} */
+const cards = new Map();
+
+/** @param {Job} job */
+export const isOpen = (job) => job.status === "running" || job.status === "paused";
+
+/**
+ * @param {Job[]} jobs oldest first
+ * @param {boolean} canChange
+ */
+export function drawJobs(jobs, canChange) {
+  const ended = jobs.filter((job) => !isOpen(job)).slice(-ENDED_MAX);
+  const shown = [...ended, ...jobs.filter(isOpen)].reverse();
+  const ids = new Set(shown.map((job) => job.job));
+  for (const [id, card] of cards) {
+    if (ids.has(id)) continue;
+    card.remove();
+    cards.delete(id);
+  }
+  const list = find("#jobs");
+  const isFirst = cards.size === 0;
+  shown.forEach((job, index) => {
+    const card = cards.get(job.job) ?? addCard(job, index < EXPANDED_MAX && (!isFirst || !index || isOpen(job)));
+    if (list.children[index] !== card) list.insertBefore(card, list.children[index] ?? null);
+    card.ontoggle = () => drawJob(card, job, canChange);
+    drawJob(card, job, canChange);
+  });
+}
+
+/**
+ * @param {Job} job
+ * @param {boolean} isExpanded
+ */
+function addCard(job, isExpanded) {
+  const template = /** @type {HTMLTemplateElement} */ (find("#job"));
+  const card = /** @type {HTMLDetailsElement} */ (find("details", template.content).cloneNode(true));
+  card.open = isExpanded;
+  cards.set(job.job, card);
+  return card;
+}
+
+/**
+ * @param {HTMLDetailsElement} card
+ * @param {Job} job
+ * @param {boolean} canChange
+ */
+function drawJob(card, job, canChange) {
+  const share = Number(job.done) / Number(job.size);
+  show(find(".title", card), job.name || job.job);
+  show(find(".answer", card), job.status === "found" && job.hits === "1" ? (job.last_hits[0]?.n ?? "") : "");
+  show(find(".state", card), job.status, `state ${job.status}`);
+  show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
+  if (!card.open) return;
+  Object.assign(find("progress", card), { hidden: Boolean(job.map), value: share || 0 });
+  drawMap(card, job);
+  const facts = Object.entries({
+    Searched: format.count(job.done),
+    Range: format.count(job.size),
+    Speed: format.rate(isOpen(job) ? job.speed : Number(job.done) / (job.elapsed_s || 1)),
+    ...(isOpen(job) ? { ETA: format.duration(job.eta_s) } : { Took: format.duration(job.elapsed_s) }),
+    "Searched twice": format.count(job.recomputed),
+    Hits: job.hits,
+  });
+  const pair = document.createElement("div");
+  pair.append(document.createElement("dt"), document.createElement("dd"));
+  resize(find(".facts", card), facts.length, pair).forEach((fact, index) => {
+    show(find("dt", fact), facts[index][0]);
+    show(find("dd", fact), facts[index][1]);
+  });
+  show(find(".detail", card), job.detail);
+  table(find(".hits", card), "Latest hits", [...job.last_hits].reverse(), [
+    { title: "Integer", value: (hit) => hit.n, style: "mono" },
+    { title: "Digest", value: (hit) => hit.digest, style: "mono muted clip" },
+  ]);
+  const control = isOpen(job) && !job.managed ? " · controlled by its submitter" : "";
+  show(find(".about", card), `${job.job} · ${job.kernel}${control}`);
+  bindButtons(card, job, canChange);
+}
+
+/**
+ * @param {HTMLElement} card
+ * @param {Job} job
+ */
+function drawMap(card, { map, size }) {
+  const element = find(".map", card);
+  element.hidden = !map;
+  if (!map) return;
+  resize(element, map.cells.length, "i").forEach((cell, index) => {
+    const value = map.cells[index];
+    const flags = FLAGS.filter((_, bit) => value & (1 << bit));
+    show(cell, "", ["cell", ...flags].join(" "));
+    tint(cell, map.nodes[value >> FLAGS.length]);
+    cell.title = [map.names[value >> FLAGS.length], ...flags].filter(Boolean).join(", ");
+  });
+  const counts = FLAGS.map((flag) => `${element.getElementsByClassName(flag).length} ${flag}`);
+  element.ariaLabel = `The range in ${map.cells.length} parts: ${counts.join(", ")}`;
+  const names = map.names.slice(1, 1 + LEGEND_MAX);
+  const notes = [];
+  if (map.names.length > 1 + LEGEND_MAX) notes.push(`and ${map.names.length - 1 - LEGEND_MAX} more`);
+  const extent = Number(map.cell_size) * map.cells.length;
+  if (extent < Number(size)) notes.push(`The map shows the first ${format.count(extent)}.`);
+  const entries = [...names, ...notes];
+  resize(find(".owners", card), entries.length, "span").forEach((entry, index) => {
+    show(entry, entries[index], index < names.length ? "peer" : "");
+    tint(entry, map.nodes[index + 1] ?? "");
+  });
+}
+
+/**
+ * @param {HTMLElement} card
+ * @param {Job} job
+ * @param {boolean} canChange
+ */
+function bindButtons(card, job, canChange) {
+  const path = `/api/jobs/${encodeURIComponent(job.job)}`;
+  /** @type {(selector: string, isShown: boolean, label: string, act: () => Promise<unknown>) => void} */
+  const bind = (selector, isShown, label, act) => {
+    const button = find(selector, card);
+    button.hidden = !isShown;
+    show(button, label);
+    button.onclick = async () => show(find(".notice", card), await act().then(() => "", explain));
+  };
+  const canSteer = canChange && job.managed && isOpen(job);
+  const isPaused = job.status === "paused";
+  bind(".pause", canSteer, isPaused ? "Resume" : "Pause", () =>
+    request(`${path}/${isPaused ? "resume" : "pause"}`, {}),
+  );
+  bind(".cancel", canSteer, "Cancel", async () => {
+    if (confirm(`Cancel ${job.name || job.job}? It cannot be resumed.`)) await request(`${path}/cancel`, {});
+  });
+  bind(".offer", canChange && job.offered !== null, job.offered ? "Withdraw from browsers" : "Offer to browsers", () =>
+    request(`${path}/${job.offered ? "withdraw" : "offer"}`, {}),
+  );
+  bind(".download", job.managed && job.hits !== "0", "Download hits", async () => {
+    /** @type {Hit[]} */
+    const hits = await request(`${path}/hits`);
+    const href = URL.createObjectURL(new Blob(hits.map((hit) => `${hit.n}\t${hit.digest}\n`)));
+    Object.assign(document.createElement("a"), { href, download: `${job.job}.tsv` }).click();
+    URL.revokeObjectURL(href);
+  });
+}

@@ -1,0 +1,125 @@
+// Draws a snapshot, as web/snapshot.py builds it.
+
+import * as format from "./format.js";
+import { drawJobs, isOpen } from "./jobs.js";
+import { chart, find, findInput, show, table } from "./widgets.js";
+
+/**
+ * @typedef {object} Snapshot
+ * @property {{node: string, name: string, state: string, idle_reason: string, slots: ?number, speed: ?number,
+ *   trust: ?number, version: ?string, browser: boolean, load_history: number[]}[]} peers
+ * @property {import("./jobs.js").Job[]} jobs
+ * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
+ *   last_error: string}[]} calls
+ * @property {{node: string, role: string, term: number, lag: ?number}[]} trackers
+ * @property {{chain: string, height: number, blocks: number, shares: number,
+ *   accounts: {address: string, hashes: number, owed: number, paid: number}[]}[]} mining
+ * @property {{node: string, name: string, integers: string}[]} credit
+ * @property {{at: number, level: string, text: string}[]} events
+ * @property {number[]} throughput
+ * @property {string} problem
+ */
+
+const CREDITED_MAX = 50;
+
+/**
+ * @param {Snapshot} snapshot
+ * @param {boolean} canChange
+ */
+export function draw(snapshot, canChange) {
+  find("#grid").hidden = false;
+  drawSummary(snapshot);
+  drawPeers(snapshot);
+  drawJobs(snapshot.jobs, canChange);
+  drawCalls(snapshot);
+  drawMining(snapshot);
+  drawSidebar(snapshot);
+}
+
+/** @param {Snapshot} snapshot */
+function drawSummary({ peers, jobs, throughput }) {
+  show(find("#speed"), format.rate(throughput.at(-1) ?? 0));
+  show(find("#busy"), `${peers.filter((peer) => peer.state === "busy").length} of ${peers.length}`);
+  show(find("#cores"), String(peers.reduce((sum, peer) => sum + (peer.slots ?? 0), 0)));
+  show(find("#open-jobs"), String(jobs.filter(isOpen).length));
+  show(
+    find("#peak"),
+    `Peak ${format.rate(Math.max(0, ...throughput))} in the last ${format.duration(Math.max(30, throughput.length))}`,
+  );
+  chart(find("#throughput"), throughput);
+}
+
+/** @param {Snapshot} snapshot */
+function drawPeers({ peers }) {
+  const wanted = findInput("#filter").value.trim().toLowerCase();
+  const rows = peers.filter((peer) =>
+    `${peer.name} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
+  );
+  table(find("#peers"), "Peers", rows, [
+    { title: "Peer", value: (peer) => peer.name, style: "peer" },
+    {
+      title: "State",
+      value: (peer) => peer.state + (peer.idle_reason && ` · ${peer.idle_reason}`),
+      style: (peer) => `state ${peer.state}`,
+    },
+    { title: "Cores", value: (peer) => format.count(peer.slots), style: "number" },
+    { title: "Speed", value: (peer) => format.rate(peer.speed), style: "number" },
+    { title: "Load", value: (peer) => peer.load_history },
+    { title: "Trust", value: (peer) => format.percent(peer.trust), style: "number" },
+    {
+      title: "Version",
+      value: (peer) => (peer.browser ? "browser" : (peer.version ?? format.UNKNOWN)),
+      style: "muted clip",
+    },
+  ]);
+}
+
+/** @param {Snapshot} snapshot */
+function drawCalls({ calls }) {
+  table(find("#calls"), "Python calls", calls, [
+    { title: "Peer", value: (row) => row.name, style: "peer" },
+    { title: "Program", value: (row) => row.program },
+    { title: "Running", value: (row) => format.count(row.running), style: "number" },
+    { title: "Done", value: (row) => format.count(row.done), style: "number" },
+    { title: "Failed", value: (row) => format.count(row.failed), style: "number" },
+    { title: "Last failure", value: (row) => row.last_error, style: "mono bad" },
+  ]);
+}
+
+/** @param {Snapshot} snapshot */
+function drawMining({ mining }) {
+  find("#mining").hidden = !mining.length;
+  table(find("#miners"), "Miners", mining, [
+    { title: "Chain", value: (miner) => miner.chain },
+    { title: "Height", value: (miner) => String(miner.height || format.UNKNOWN), style: "number" },
+    { title: "Shares", value: (miner) => format.count(miner.shares), style: "number" },
+    { title: "Blocks", value: (miner) => format.count(miner.blocks), style: "number" },
+  ]);
+  const accounts = mining.flatMap((miner) => miner.accounts);
+  table(find("#accounts"), "Payouts", accounts, [
+    { title: "Address", value: (account) => account.address || "operator", style: "mono" },
+    { title: "Hashes", value: (account) => format.count(account.hashes), style: "number" },
+    { title: "Owed, BTC", value: (account) => format.bitcoin(account.owed), style: "number" },
+    { title: "Paid, BTC", value: (account) => format.bitcoin(account.paid), style: "number" },
+  ]);
+}
+
+/** @param {Snapshot} snapshot */
+function drawSidebar({ trackers, credit, events }) {
+  show(find("#term"), trackers.length ? `Term ${trackers[0].term}` : "");
+  table(find("#trackers"), "Trackers", trackers, [
+    { title: "Tracker", value: (tracker) => tracker.node },
+    { title: "Role", value: (tracker) => tracker.role, style: (tracker) => `state ${tracker.role}` },
+    { title: "Lag", value: (tracker) => format.count(tracker.lag), style: "number" },
+  ]);
+  const total = credit.reduce((sum, row) => sum + Number(row.integers), 0);
+  table(find("#credit"), "Credit", credit.slice(0, CREDITED_MAX), [
+    { title: "Peer", value: (row) => row.name, style: "peer" },
+    { title: "Searched", value: (row) => format.count(row.integers), style: "number" },
+    { title: "Share", value: (row) => format.percent(Number(row.integers) / total, 1), style: "number" },
+  ]);
+  table(find("#events"), "Activity", events, [
+    { title: "Time", value: (event) => format.time(event.at), style: "time" },
+    { title: "Event", value: (event) => event.text, style: (event) => event.level },
+  ]);
+}

@@ -1,0 +1,97 @@
+"""Messages of dashboards and browser volunteers, sent only to nodes with `Capability.STATUS`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from zlb.core import limits
+from zlb.core.message import Count, Message, Name, NodeOrNone, Text
+from zlb.wire.messages import WireHit
+
+BROWSER_PREFIX = "browser-"
+
+
+class Forwarded(Message, frozen=True):
+    """Carries a frame between a dashboard and a coordinator, through one peer if neither of them listens.
+
+    With `browser`, the frame is from or for that volunteer of the dashboard.
+    """
+
+    source: Name
+    target: Name
+    frame: bytes
+    browser: NodeOrNone = ""
+
+
+class StatusRequest(Message, frozen=True):
+    """Asks for NODE_STATUS and a JOB_STATUS per job, and subscribes to the end of jobs for a few seconds."""
+
+    wants_adverts: bool = False
+    introduce: bool = False
+    """Whether to forward this request to submitters as they connect, so that short jobs are seen too."""
+
+
+class CallsStatus(Struct, array_like=True, frozen=True, gc=False):
+    """The Python calls of one program on one peer."""
+
+    submitter: Name
+    running: Count
+    done: Count
+    failed: Count
+    last_error: Text
+
+
+class AccountStatus(Struct, array_like=True, frozen=True, gc=False):
+    address: Text
+    hashes: Annotated[float, Meta(ge=0)]
+    owed: int
+    paid: Count
+
+
+class MiningStatus(Struct, array_like=True, frozen=True, gc=False):
+    chain: Text
+    height: Count
+    blocks: Count
+    shares: Count
+    accounts: Annotated[tuple[AccountStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)]
+
+
+class NodeStatus(Message, frozen=True):
+    """`tested` counts integers since the process started. `submitters` are neighbours that advertise jobs."""
+
+    tested: Count = 0
+    idle_reason: Text = ""
+    submitters: Annotated[tuple[Name, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
+    calls: Annotated[tuple[CallsStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
+    mining: MiningStatus | None = None
+
+
+class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):
+    node: Name
+    credit: Count
+    trust: Annotated[float, Meta(ge=0, le=1)]
+    banned: Text
+
+
+class JobStatus(Message, frozen=True):
+    """A job as its coordinator sees it. Counts saturate at 2**64 - 1."""
+
+    job: Name
+    epoch: Count
+    kernel: Name
+    verify: Name
+    status: Name
+    detail: Text
+    size: Count
+    done: Count
+    hits: Count
+    tested: Count
+    recomputed: Count
+    elapsed_ns: Count
+    last_hits: Annotated[tuple[WireHit, ...], Meta(max_length=limits.STATUS_HITS_MAX)]
+    workers: Annotated[tuple[WorkerStatus, ...], Meta(max_length=limits.STATUS_WORKERS_MAX)]
+    cell_size: Count
+    cells: Annotated[tuple[Count, ...], Meta(max_length=limits.MAP_CELLS)]
+    """See `protocols.scheduling.range_map`."""
