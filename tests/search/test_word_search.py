@@ -105,6 +105,15 @@ def test_a_compressed_or_missing_list_is_refused(grid, tmp_path):
         grid.search("md5", words=tmp_path / "list", digest="ab...")
 
 
+def test_a_checkpoint_restores_hits_with_their_words(grid, words, tmp_path):
+    digest = hashlib.md5(b"word7").hexdigest()
+    for _ in range(2):
+        job = grid.search(has_md5, words=words, digest=digest, until="all", checkpoint=tmp_path / "c")
+        assert [(hit.n, hit.word) for hit in job] == [(8, "word7")]
+    with pytest.raises(ValueError, match="different parameters"):
+        grid.search(has_md5, words=words, digest="", until="all", checkpoint=tmp_path / "c")
+
+
 def test_a_search_needs_something_to_search(grid):
     with pytest.raises(ValueError, match="words=FILE"):
         grid.search("sha256", difficulty=1)

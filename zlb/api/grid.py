@@ -269,12 +269,14 @@ class Grid(Executor):
             raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)
         if words is not None:
-            if numbers is not None or verify is not None or name or checkpoint is not None:
-                raise ValueError("words cannot be combined with numbers, verify, name or checkpoint")
+            if numbers is not None or verify is not None or name:
+                raise ValueError("words cannot be combined with numbers, verify or name")
             from zlb.search.word_search import WordJob, start_word_search
 
             return WordJob(
-                start_word_search(self, kernel, words, choose_rule(until)[1], rules.timeout, params)
+                start_word_search(
+                    self, kernel, words, choose_rule(until)[1], rules.timeout, params, checkpoint
+                )
             )
         if numbers is None:
             raise ValueError("what is searched? Give a range of integers, or words=FILE")
