@@ -30,6 +30,9 @@ class Returned(NamedTuple):
     interrupted: bool
     load_failed: bool = False
     import_failed: bool = False
+    done: int = 0
+    failed: int = 0
+    last_error: str = ""
 
 
 BatchEnd = Returned | Died | NotRun | Recalled

@@ -119,8 +119,9 @@ class WorkerHandle(WorkerProcess):
             if len(data) < READ_BYTES:
                 break
         while len(received) >= REPLY.size:
-            flags, busy_ns, size = REPLY.unpack_from(received)
-            end = REPLY.size + (0 if flags & loop.IN_FILE else size)
+            flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
+            start = REPLY.size + error_size
+            end = start + (0 if flags & loop.IN_FILE else size)
             if len(received) < end:
                 break
             if flags == loop.READY:
@@ -128,7 +129,8 @@ class WorkerHandle(WorkerProcess):
                 self.is_ready, self.since = True, time.monotonic_ns()
                 continue
             batch = self.batches.popleft()
-            results: bytes | Blob = bytes(received[REPLY.size : end])
+            results: bytes | Blob = bytes(received[start:end])
+            error = received[REPLY.size : start].decode(errors="ignore")
             del received[:end]
             if flags & loop.IN_FILE:
                 results = Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
@@ -137,7 +139,7 @@ class WorkerHandle(WorkerProcess):
                 flags & loop.LOAD_FAILED > 0,
                 flags & loop.IMPORT_FAILED > 0,
             )
-            on_end(batch, Returned(results, busy_ns, *failures))
+            on_end(batch, Returned(results, busy_ns, *failures, done, failed, error))
             self.answered += 1
             self.is_retired |= flags & loop.GROWN > 0 or self.answered >= self._tasks_max
             self.since, self.kill_at = time.monotonic_ns(), NEVER

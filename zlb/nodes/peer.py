@@ -272,7 +272,12 @@ class Peer(MonitoredNode):
     def _describe(self, now: int) -> NodeStatus:
         reason = self.rest_reason if self.worker.resting else self.worker.explain_idleness()
         submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
-        return NodeStatus(self.worker.tested, reason[:TEXT_BYTES_MAX], submitters[:STATUS_ROWS_MAX])
+        return NodeStatus(
+            self.worker.tested,
+            reason[:TEXT_BYTES_MAX],
+            submitters[:STATUS_ROWS_MAX],
+            self.calls.list_status(),
+        )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:
         """Stop if there has been nothing to do for as long as is allowed."""

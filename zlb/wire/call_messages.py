@@ -103,6 +103,10 @@ class Finished(CallItem, frozen=True, tag=8):
     """No call has started, because the function, its arguments or the initializer failed to load."""
     import_failed: bool = False
     """A call raised `ImportError`."""
+    done: Count = 0
+    failed: Count = 0
+    last_error: str = ""
+    """These three are for dashboards, which cannot read the pickle."""
 
 
 class Died(CallItem, frozen=True, tag=9):

@@ -28,8 +28,9 @@ from zlb.drivers.system.workers.child import ParentLink
 
 LENGTH = struct.Struct("<Q")
 """Precedes each marshalled request."""
-REPLY = struct.Struct("<BQQ")
-"""Flags, run time in ns, and the size of the results."""
+ERROR_BYTES_MAX = 255
+REPLY = struct.Struct("<BQQIIB")
+"""Flags, run time in ns, size of the results, calls done, calls failed, and size of the error summary that follows."""
 INTERRUPTED, GROWN, IN_FILE, LOAD_FAILED, IMPORT_FAILED = 1, 2, 4, 8, 16
 """SIGINT cut the batch short; the process should be replaced to free memory; the results are in `result_path`; no
 call has started; a call could not import a module."""
@@ -81,9 +82,10 @@ class WorkerLoop:
     def _answer(self, ticket: int, batch: list[Any]) -> None:
         began = self._began = time.perf_counter_ns()
         large: list[memoryview] | None = [] if self._uses_files else None
-        flags, results = self._call_all(large, *batch)
+        flags, results, done, errors = self._call_all(large, *batch)
         if os.getpid() != self._pid:  # a call has forked, and the copy has returned
             os._exit(0)
+        summary = _summarise(errors[max(errors)][1]) if errors else b""
         size = len(results)
         if large is not None and (large or size >= BUFFER_BYTES_MIN):
             try:
@@ -105,12 +107,17 @@ class WorkerLoop:
             with suppress(ValueError, AttributeError):  # a call has closed or replaced it
                 stream.flush()
         self._parent.wait_until_output_is_read()
-        self._parent.write(REPLY.pack(flags, spent, size) + results)
+        self._parent.write(
+            REPLY.pack(flags, spent, size, done, len(errors), len(summary)) + summary + results
+        )
 
     def _call_all(
         self, large: list[memoryview] | None, memory: int, key: int, code: list[Source], *arguments: Any
-    ) -> tuple[int, bytes]:
-        """Return flags and packed results. A function that `returns_packed` packs its single result itself."""
+    ) -> tuple[int, bytes, int, dict[int, tuple[bytes, str]]]:
+        """Return flags, packed results, the number of successful calls, and the errors.
+
+        A function that `returns_packed` packs its single result itself.
+        """
         values: list[Any] = []
         errors: dict[int, tuple[bytes, str]] = {}
         flags, function = 0, None
@@ -121,7 +128,7 @@ class WorkerLoop:
             if self._setup is not None:
                 self._program.apply(*self._setup[:2])
                 self._loader.initialize(self._setup[2])
-                self._parent.write(REPLY.pack(READY, 0, 0))
+                self._parent.write(REPLY.pack(READY, 0, 0, 0, 0, 0))
                 self._setup = None
             function = self._loader.load_function(key, code)
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
@@ -143,8 +150,20 @@ class WorkerLoop:
             flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
             errors[-1] = describe_error(error)
         if getattr(function, "returns_packed", False) is True:
-            return flags, values[0] if values and not errors else b""
-        return flags, pack_values(values, errors, large)
+            return flags, values[0] if values and not errors else b"", int(not errors), errors
+        results = pack_values(values, errors, large)  # which may add errors
+        return flags, results, len(values) - len(errors) + (-1 in errors), errors
+
+
+def _summarise(traceback: str) -> bytes:
+    """Return the exception's type and message, which follow the last frame."""
+    lines = traceback.rpartition('\n  File "')[2].splitlines()
+    message = (
+        " ".join(line for line in lines[1:] if not line.startswith(" "))
+        if "\n  File " in traceback
+        else traceback
+    )
+    return message.strip().encode(errors="replace")[:ERROR_BYTES_MAX]
 
 
 def serve(arguments: Sequence[str]) -> None:

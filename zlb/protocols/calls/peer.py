@@ -35,6 +35,7 @@ from zlb.wire.call_messages import (
     ChannelMessage,
     Died,
     Finished,
+    NotRun,
     RecallBatches,
     Recalled,
     ReleaseBlobs,
@@ -48,6 +49,7 @@ from zlb.wire.call_messages import (
     derive_token,
     describe_opening,
 )
+from zlb.wire.status_messages import CallsStatus
 
 CheckOpening = Callable[[RunOpen, bytes], str]
 """Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not."""
@@ -118,6 +120,8 @@ class CallHost(Core):
         self._by_token: dict[bytes, _HostedRun] = {}
         self._pause_reason = ""
         self._was_active = False
+        self._tallies: dict[NodeId, tuple[int, int, str]] = {}
+        """Calls done, calls failed and the last error, for the most recent submitters."""
 
     @property
     def unfinished(self) -> int:
@@ -129,6 +133,14 @@ class CallHost(Core):
         channels = [run.channel for run in self._runs.values()]
         return not (
             self.unfinished or any(channel.backlog_bytes or channel.is_sending_blobs for channel in channels)
+        )
+
+    def list_status(self) -> tuple[CallsStatus, ...]:
+        running = {run.submitter: min(len(run.started), self._slots) for run in self._runs.values()}
+        submitters = list(dict.fromkeys([*running, *reversed(self._tallies)]))[: limits.STATUS_ROWS_MAX]
+        return tuple(
+            CallsStatus(node, running.get(node, 0), *self._tallies.get(node, (0, 0, "")))
+            for node in submitters
         )
 
     def check_activity(self) -> bool:
@@ -285,10 +297,30 @@ class CallHost(Core):
         if reason and (outcome.interrupted if isinstance(outcome, Finished) else isinstance(outcome, Died)):
             run.channel.put(BatchEnded(ended.number, Died(f"the loss of its peer ({reason})")), len(reason))
             return
+        self._tally(run.submitter, ended)
         if blob is not None:
             run.channel.put_blob(blob)
         results = outcome.results if isinstance(outcome, Finished) else None
         run.channel.put(ended, len(results if isinstance(results, bytes) else repr(outcome)))
+
+    def _tally(self, submitter: NodeId, ended: BatchEnded) -> None:
+        done, failed, error = self._tallies.pop(submitter, (0, 0, ""))
+        match ended.outcome:
+            case _ if ended.expired:
+                failed, error = failed + 1, "timed out"
+            case Finished(interrupted=False) as outcome:
+                done, failed, error = (
+                    done + outcome.done,
+                    failed + outcome.failed,
+                    outcome.last_error or error,
+                )
+            case Died(how):
+                failed, error = failed + 1, f"the worker died: {how}"
+            case NotRun(why):
+                failed, error = failed + 1, why
+        self._tallies[submitter] = done, failed, error[: limits.TEXT_BYTES_MAX]
+        if len(self._tallies) > limits.STATUS_PROGRAMS_MAX:
+            del self._tallies[next(iter(self._tallies))]
 
     def _discard_runs_of(self, node: NodeId) -> None:
         for run in [run for run in self._runs.values() if run.submitter == node]:
