@@ -183,7 +183,6 @@ def test_peers_of_a_tracker_join_late_and_only_honest_ones_are_paid(
     miner.wait_for_event("work")
     peer(*at, "--nice", "0", "--pay-to", ALICE, more={"ZLB_CHEAT": "skip=0.3"})
     miner.wait_for("forfeits its unpaid credit")
-    peer(*at, "--nice", "0", "--pay-to", MAINNET)
     peer(*at, "--nice", "0", "--pay-to", honest)
     assert list(wait_for_payout(miner, honest)["payouts"]) == [honest]
 

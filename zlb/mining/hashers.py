@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import random
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -67,6 +68,8 @@ class Hashers:
         self._loop = asyncio.get_running_loop()
         self._extranonces = itertools.count()
         """Never restarts, so work that a pool sends twice yields no duplicate shares."""
+        self._newest: deque[Iterator[MiningJob]] = deque(maxlen=1)
+        """Work that arrives faster than the node can start it is skipped."""
         self._jobs: dict[str, tuple[HashingWork, Versions, bytes]] = {}
         """Used only by the node's thread."""
         me, incarnation, rng = draw_node_id("m"), time.time_ns(), random.SystemRandom()
@@ -86,8 +89,10 @@ class Hashers:
 
     def switch(self, work: HashingWork | None) -> None:
         """Hash `work` from now on, or nothing. Solutions of earlier work may still arrive."""
-        jobs = iter(()) if work is None else self._make_jobs(work)
-        self._thread.reactor.call(lambda now: self._node.switch(now, jobs))
+        self._newest.append(iter(()) if work is None else self._make_jobs(work))
+        self._thread.reactor.call(
+            lambda now: self._node.switch(now, self._newest.pop()) if self._newest else []
+        )
 
     def publish(self, summary: MiningSummary) -> None:
         self._node.summary = summary

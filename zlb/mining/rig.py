@@ -11,6 +11,7 @@ from copy import copy
 
 from msgspec.structs import asdict
 
+from zlb.core import humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import (
     Event,
@@ -34,7 +35,7 @@ from zlb.mining.events import (
 )
 from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
 from zlb.mining.store import MiningStore
-from zlb.mining.waiting import wait_until
+from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
@@ -43,6 +44,7 @@ CONNECT_S = 5.0
 STATUS_S = 1.0
 """Also the interval between saves, and so the most credit that a crash can lose."""
 RATE_SAMPLES = 30
+TYPICAL_CORE_HASHES_PER_S = 30e6
 REPEAT_S, WARNINGS_MAX = 60.0, 100
 """In each such period a warning is given once, and only this many are given."""
 
@@ -76,6 +78,7 @@ class Rig:
         self.is_local = False
         self.operator = ""
         """The address that is credited for workers without one."""
+        self.block_s_min = 0.0
         self.on_forfeit: Callable[[], None] = lambda: None
         self._hashers: Hashers | None = None
         self._linked = asyncio.Event()
@@ -109,7 +112,11 @@ class Rig:
             self._hashers.switch(work)
         if work is not None:
             target = work.template.block_target
+            is_first = not self._hashes_per_block
             self._hashes_per_block = expected_hashes(min(target, TARGET_MAX))
+            if is_first:
+                expected = humanize.seconds(self._expect_seconds(TYPICAL_CORE_HASHES_PER_S))
+                self.report.say(f"expected time to a block on one typical core: {expected}")
             self.report.emit(
                 WorkChanged(work.template.previous[::-1].hex(), difficulty_of(target), self.status.height)
             )
@@ -128,23 +135,26 @@ class Rig:
 
     async def report_regularly(self) -> None:
         while not await wait_until(self.stopping, STATUS_S):
-            self.report_status(measured_s_min=2 * STATUS_S)
+            self.report_status()
             self.store.save()
             if self._hashers is not None:
                 self._hashers.publish(MiningSummary(asdict(self.status), self.store.accounts.list_credit()))
 
-    def report_status(self, measured_s_min: float) -> None:
+    def report_status(self) -> None:
         status, now = self.status, time.monotonic()
         if self._samples and now > self._samples[0][0]:
             since, hashes = self._samples[0]
             self._samples.append((now, self._hashes))
             status.hashes_per_s = rate = (self._hashes - hashes) / (now - since)
-            status.seconds_per_block = self._hashes_per_block / rate if rate else None
-            if status.seconds_per_block and now - since >= measured_s_min and not self._has_estimated:
+            status.seconds_per_block = self._expect_seconds(rate) if rate else None
+            if status.seconds_per_block and now - since >= 2 * STATUS_S and not self._has_estimated:
                 self._has_estimated = True
                 self.report.emit(BlockEstimate(rate, status.seconds_per_block))
         status.peers = len(self._addresses)
         self.report.emit(copy(status))
+
+    def _expect_seconds(self, hashes_per_s: float) -> float:
+        return max(self._hashes_per_block / hashes_per_s, self.block_s_min)
 
     def _on_event(self, event: Event) -> None:
         match event:
@@ -193,11 +203,11 @@ async def open_rig(
         reporting.add_done_callback(lambda _: stopping.set())
         try:
             if target is not None:
-                await rig.connect(target, state)
+                await run_until(stopping, rig.connect(target, state))
             yield rig
         finally:
             stopping.set()
             await rig.disconnect()
             await reporting
             store.save()
-        rig.report_status(measured_s_min=0)
+        rig.report_status()

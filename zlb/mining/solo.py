@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import time
 from contextlib import suppress
@@ -33,8 +34,6 @@ LAST_SUBMISSION_S = 2.0
 SHARE_TARGET = (HASHES >> 28) - 1
 """Shares only feed the display. A core finds one every few seconds."""
 WINDOW_BLOCKS, WINDOW_HASHES_MIN = 2, 1 << 32
-SYNC_LAG_MAX = 2
-"""A synchronised node may briefly know more headers than blocks."""
 OP_TRUE = "51"
 
 
@@ -42,6 +41,7 @@ class _ChainInfo(Struct):
     chain: Annotated[str, Meta(pattern=r"^[a-z0-9]{1,16}\Z")]
     blocks: int
     headers: int
+    initialblockdownload: bool = True
 
 
 class _BlockRound(Struct):
@@ -90,9 +90,10 @@ class SoloMining:
         self._drafts: dict[HeaderTemplate, _BlockDraft] = {}
         self._round = _BlockRound()
         self._due_at = time.monotonic() + options.every_s
+        self._version, self._refresh_at = ("", ""), 0.0
         self._wake = asyncio.Event()
         self._poll: asyncio.Task[BlockTemplate | None] | None = None
-        rig.operator, rig.on_forfeit = options.address, self._wake.set
+        rig.operator, rig.block_s_min, rig.on_forfeit = options.address, options.every_s, self._refresh
 
     async def run(self) -> None:
         """Mine until enough blocks are accepted or the rig is stopped."""
@@ -140,23 +141,33 @@ class SoloMining:
         await self._keeper.submit_pending()
         if self._is_finished:
             return 0
-        if check_sync and self._rig.status.chain != "regtest":  # test networks give templates while syncing
-            info = await self._rpc.call(_ChainInfo, "getblockchaininfo")
-            if info.headers - info.blocks > SYNC_LAG_MAX:
-                raise NodeNotReady(
-                    f"{SYNCING} (block {info.blocks:,} of {info.headers:,})", ExitCode.UNREACHABLE
-                )
+        if check_sync:
+            await self._require_synchronised()
         block = None
         if self._poll is not None and self._poll.done():
             block, self._poll = self._poll.result(), None
         block = block or await self._fetch()
         if not await self._keeper.follow(block) or self._keeper.pending:
             return 0
-        early_s = self._due_at - time.monotonic()
-        await self._hand_out(block, is_due=early_s <= 0)
+        now, version = time.monotonic(), (block.previousblockhash, block.longpollid)
+        if now >= self._refresh_at or version != self._version:  # the long poll also reports our own blocks
+            is_due = now >= self._due_at
+            await self._hand_out(block, is_due)
+            self._version = version
+            self._refresh_at = min(now + self._options.refresh_s, math.inf if is_due else self._due_at)
         if self._poll is None and block.longpollid:
             self._poll = asyncio.create_task(self._long_poll(block.longpollid))
-        return min(self._options.refresh_s, early_s) if early_s > 0 else self._options.refresh_s
+        return self._refresh_at - time.monotonic()
+
+    def _refresh(self) -> None:
+        self._refresh_at = 0.0
+        self._wake.set()
+
+    async def _require_synchronised(self) -> None:
+        """On test networks a node gives templates even while it is far behind."""
+        info = await self._rpc.call(_ChainInfo, "getblockchaininfo")
+        if info.initialblockdownload and info.headers > info.blocks:
+            raise NodeNotReady(f"{SYNCING} (block {info.blocks:,} of {info.headers:,})", ExitCode.UNREACHABLE)
 
     async def _fetch(self) -> BlockTemplate:
         return await self._rpc.call(BlockTemplate, "getblocktemplate", self._request)
@@ -193,9 +204,7 @@ class SoloMining:
         share_target = max(target, SHARE_TARGET) if is_due else SHARE_TARGET
         on_solution = partial(self._on_solution, template)
         work = HashingWork(template, EXTRANONCE_BYTES, share_target, BIP320_MASK, on_solution, terms)
-        rig.switch(
-            work if is_due or not rig.is_local else None
-        )  # only peers gain from waiting busily: credit
+        rig.switch(work if is_due or not rig.is_local else None)  # peers keep hashing, for credit
         self._server.set_work(template)
 
     async def _propose(self, block: BlockTemplate, template: HeaderTemplate) -> None:
@@ -221,7 +230,7 @@ class SoloMining:
         draft.round.is_solved, block = True, draft.block  # a late block is submitted too: it may win the race
         mined = MinedBlock(solution.block_hash, block.previousblockhash, block.height, draft.settlement)
         self._keeper.add(mined, transactions.serialize_block(block, template, solution))
-        self._wake.set()
+        self._refresh()
         if is_current:
             self._rig.switch(None)
             every_s = self._options.every_s

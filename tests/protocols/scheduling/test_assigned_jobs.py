@@ -21,12 +21,14 @@ from zlb.protocols.tracker import queries
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.registry import Registry
+from zlb.protocols.tracker.roster import make_roster
 from zlb.wire.messages import (
     JobAdvert,
     LeaseReport,
     TaskAck,
     TaskReport,
     TaskRequest,
+    TaskShrink,
     TaskTransfer,
     WireHit,
     WireInterval,
@@ -94,11 +96,7 @@ class Office:
 
     def roster(self) -> list[Effect]:
         """The registry's roster comes."""
-        jobs = tuple(
-            RosterJob(job, entry.status, entry.epoch, entry.priority, entry.coordinator, 1, "")
-            for job, entry in self.registry.open_jobs.items()
-        )
-        return self.do(self.core.on_roster(self.now, Roster(self.registry.version, (), jobs)))
+        return self.do(self.core.on_roster(self.now, make_roster(self.registry)))
 
     def do(self, effects: list[Effect]) -> list[Effect]:
         for effect in effects:
@@ -441,3 +439,28 @@ def test_drained_is_who_has_all_it_knows_in_the_log() -> None:
     assert not assigned.core.drained
     assigned.answer()
     assert assigned.core.drained and assigned.registry.jobs[J].done == [(1, 10)]
+
+
+@pytest.mark.parametrize("has_silent_worker", [False, True])
+def test_cancelling_saves_unsaved_and_late_reports(has_silent_worker: bool) -> None:
+    assigned = Office()
+    assigned.begin()
+    first, second = assigned.lease(2)
+    if has_silent_worker:
+        assigned.lease(src=V)
+    assigned.report(first)
+    assigned.commit(c.Steer(J, Status.PAUSED, cancelling=True))
+    assigned.roster()
+    assert assigned.told(TaskShrink, W) == [TaskShrink(J, second[0], 0, halt=True)]
+    assert assigned.lease(sequence=10) == []
+    assigned.report(second, sequence=11)
+    assigned.tick(3 * SECOND * has_silent_worker)
+    for _ in range(3):
+        assigned.answer()
+    entry = assigned.registry.jobs[J]
+    assert (entry.status, entry.detail, list(entry.hits), entry.credit) == (
+        Status.CANCELLED,
+        "",
+        [7, 14],
+        {W: 20},
+    )

@@ -177,7 +177,10 @@ class JobSequence(Core):
                 case Emit(JobProgress()):
                     continue
                 case Emit(JobEnded(job, status, detail)):
-                    del self._open[job]
+                    workers = self._open.pop(job).coordinator.supervisor.workers
+                    for node in self._neighbours:
+                        if node not in workers:  # a resting peer would wait for the job to time out
+                            self._send(node, JobClosed(job, status))
                     if status == "failed":
                         self._emit(Notice(f"hashing has stopped until the next work: {detail}"))
                 case Emit(WorkerAccused(node=node)):
