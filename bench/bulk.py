@@ -46,7 +46,8 @@ class BareSocket:
     """One end of a transfer. The receiver `listens`, and confirms each message."""
 
     def __init__(self, endpoint: Endpoint, state_dir: Path, listens: bool) -> None:
-        self._socket = socket = zmq.Context.instance().socket(zmq.DEALER)
+        socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
+        self._socket = socket
         if key := endpoints.parse(endpoint).key:
             socket.curve_publickey, socket.curve_secretkey = own_curve_key(state_dir)
             socket.set(*((zmq.CURVE_SERVER, 1) if listens else (zmq.CURVE_SERVERKEY, key)))
@@ -141,7 +142,7 @@ def measure(path: str, side: str, state_dir: Path, count: int) -> float:
             f"tcp://{address}:*", own_curve_key(state_dir).public if "keys" in path else b""
         )
         for _ in range(2 if "relayed" in path and side == "zlb" else 1):
-            command = *receiver, endpoint, state_dir, "0"
+            command = *receiver, endpoint, str(state_dir), "0"
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
             stack.callback(process.kill)
             assert process.stdout is not None
