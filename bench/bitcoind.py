@@ -15,8 +15,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Self
 
-_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "zlb-tests", "bitcoin")
-PROGRAM = shutil.which("bitcoind", path=_CACHE) or shutil.which("bitcoind")
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "zlb-tests", "bitcoin")
+PROGRAM = shutil.which("bitcoind", path=CACHE) or shutil.which("bitcoind")
 MISSING = "needs bitcoind: run .ci/unpack-bitcoind"
 OFFLINE = ["-networkactive=0", "-connect=0", "-listen=0", "-dnsseed=0", "-listenonion=0", "-natpmp=0"]
 SETTINGS = "corepolicy=1\nfallbackfee=0.0002\nkeypool=10\nprinttoconsole=0\npar=1\nunsafesqlitesync=1\n"

@@ -156,15 +156,27 @@ def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> float:
 def measure_cpuminer(node: Bitcoind, program: str, threads: int, seconds: float) -> float:
     with MinerProcess(node, *SERVE, "--share-difficulty", "0.1") as miner:
         login = "-o", miner.wait_for("listening")["url"], "-u", ADDRESS, "-p", "x"
-        command = program, "-a", "sha256d", "-t", str(threads), *login, "--hash-meter", "--no-color"
+        command = (
+            program,
+            "-a",
+            "sha256d",
+            "-t",
+            str(threads),
+            *login,
+            "--cpu-priority",
+            "5",
+            "--hash-meter",
+            "--no-color",
+        )
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
             threading.Event().wait(max(seconds, 6))  # it reports when a job ends
             process.terminate()
             output = process.communicate()[0]
-    rates = dict(re.findall(r"Thread (\d+).*?([\d.]+) Mh/s", output))
+    reports = re.findall(r"Thread (\d+).*?([\d.]+) ([kM])h/s", output)
+    rates = {thread: float(rate) * {"k": 1e3, "M": 1e6}[unit] for thread, rate, unit in reports}
     if len(rates) != threads:
         raise click.ClickException(f"cpuminer did not report its rate:\n{output}")
-    return 1e6 * sum(map(float, rates.values()))
+    return sum(rates.values())
 
 
 def measure_connections(node: Bitcoind) -> float:

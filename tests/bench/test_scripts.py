@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from bench import bitcoind
+
 BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
 NO_BENCHMARKS = {"arm_model", "history", "http_suites", "rivals", "sklearn_search", "storm", "storm_calls"}
@@ -21,6 +23,7 @@ PARTS = {
     "flood": ("--kind", "Hello"),
     "gateway": ("--seconds", "0.2"),
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
+    "mining": ("--cores", "1"),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
     "security": ("--subjobs", "2", "--mode", "ping-pong", "--seconds", "0.1"),
@@ -34,6 +37,8 @@ ENOUGH_S = 300
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in NO_BENCHMARKS])
 def test_benchmark_runs_and_leaves_the_results_alone(name: str) -> None:
+    if name == "mining" and bitcoind.PROGRAM is None:
+        pytest.skip(bitcoind.MISSING)
     kept = {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")}
     command = [sys.executable, str(BENCH / f"{name}.py"), *QUICK, *PARTS.get(name, ())]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ENOUGH_S, check=False)

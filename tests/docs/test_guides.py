@@ -12,6 +12,9 @@ from typing import NamedTuple
 
 import pytest
 
+from bench import bitcoind
+
+PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/**/*.md"))]
 BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -45,7 +48,7 @@ def parse_page(text: str) -> Iterator[Step]:
         assert not marker or (kind in {"not run", "test with", "needs"} and argument), f"bad marker: {marker}"
         if kind == "not run" or language in DATA_LANGUAGES:
             continue
-        if kind == "needs" and not shutil.which(argument):
+        if kind == "needs" and not shutil.which(argument, path=PATH):
             pytest.skip(f"needs {argument}")
         code = substitute(printed, argument) if kind == "test with" else printed
         if language == "python":
@@ -90,7 +93,7 @@ def make_clone(home: Path) -> dict[str, str]:
     shutil.copytree(ROOT / "examples", home / "examples")
     return {
         "HOME": str(home),
-        "PATH": f"{home}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PATH": f"{home}/bin:{Path(sys.executable).parent}:{PATH}",
         "PYTHONUNBUFFERED": "1",
         "ZLB_KERNEL_DIR": os.environ["ZLB_KERNEL_DIR"],
     }
