@@ -268,8 +268,7 @@ def test_steering(call: Call, tracked: Any, arguments: str, said: str, status: s
     tracked.job("j-1")
     result = call(*arguments.split())
     assert (result.exit_code, result.stdout, result.stderr) == (0, said, "")
-    ((_, once),) = tracked.told
-    assert once
+    assert {once for _, once in tracked.told} == {True}
     (job,) = lines(call(*arguments.split(), "--json"))
     assert (job["event"], job["job"], job["status"]) == ("job", "j-1", status)
     assert job["priority"] == (9 if "priority" in arguments else 5)

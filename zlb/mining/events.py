@@ -40,7 +40,7 @@ class BlockAccepted(MiningEvent, tag="block"):
     payouts: dict[str, int]
 
 
-class MiningStatus(MiningEvent, tag="status"):
+class RigStatus(MiningEvent, tag="status"):
     """Counts are for this run."""
 
     chain: str

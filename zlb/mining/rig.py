@@ -28,9 +28,9 @@ from zlb.membership.grid_target import GridTarget
 from zlb.mining.events import (
     BlockEstimate,
     MiningNotice,
-    MiningStatus,
     MiningWarning,
     OnMiningEvent,
+    RigStatus,
     WorkChanged,
 )
 from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
@@ -74,7 +74,7 @@ class Rig:
 
     def __init__(self, chain: str, store: MiningStore, report: Reporter, stopping: asyncio.Event) -> None:
         self.store, self.report, self.stopping = store, report, stopping
-        self.status = MiningStatus(chain)
+        self.status = RigStatus(chain)
         self.is_local = False
         self.operator = ""
         """The address that is credited for workers without one."""

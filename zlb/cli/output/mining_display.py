@@ -19,8 +19,8 @@ from zlb.mining.events import (
     BlockEstimate,
     MiningEvent,
     MiningNotice,
-    MiningStatus,
     MiningWarning,
+    RigStatus,
     StratumListening,
     WorkChanged,
 )
@@ -61,7 +61,7 @@ class MiningDisplay:
                 self._say(f"expected time to a block at {_describe_rate(rate)}: {humanize.seconds(seconds)}")
             case WorkChanged(previous, difficulty) if self._output.verbose:
                 self._say(f"new work on {previous}, difficulty {humanize.number(difficulty)}")
-            case MiningStatus():
+            case RigStatus():
                 self._status = describe_status(event)
                 if not self._is_live and time.monotonic() - self._logged_at >= LOG_STATUS_S:
                     self._logged_at = time.monotonic()
@@ -85,7 +85,7 @@ class MiningDisplay:
             unfiltered(self._writer.err).write(f"\r{line[: shutil.get_terminal_size().columns - 1]}\x1b[K")
 
 
-def describe_status(status: MiningStatus) -> str:
+def describe_status(status: RigStatus) -> str:
     parts = [
         _describe_rate(status.hashes_per_s),
         humanize.count(status.blocks, "block"),
