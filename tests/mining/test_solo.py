@@ -47,12 +47,14 @@ def fill_mempool(node) -> None:
         node("sendrawtransaction", node("signrawtransactionwithwallet", raw)["hex"], 0)
 
 
-def test_150_blocks_pay_three_unequal_peers(node, peer, mine, zlb, state_dir) -> None:
+def test_150_blocks_pay_three_unequal_peers(node, peer, start_miner, mine, zlb, state_dir) -> None:
     operator, *addresses = map(node.new_address, ["p2sh-segwit", "bech32", "legacy", "bech32m"])
     options = [*node.options, "--address", operator, "--json"]
     for address, percent in zip(addresses, ["100", "40", "15"], strict=True):
         options += "--peer", peer("--pay-to", address, "--max-cpu", percent, "--nice", "0").endpoint
-    events = mine(*options, "--blocks", "140").events
+    miner = start_miner(*options, "--blocks", "140")
+    events = [miner.wait_for_event("block") for _ in range(140)]
+    assert miner.popen.wait(ENOUGH_S) == 0
     fill_mempool(node)
     events += mine(*options, "--blocks", "5").events
     for _ in range(5):
@@ -105,8 +107,9 @@ def test_kills_and_a_reorganisation_lose_and_repeat_nothing(node, peer, start_mi
     (foreign,) = node("generatetoaddress", 1, ALICE)
     miner.wait_for_event("block")
     assert miner.end(signal.SIGINT) == 0
-    ours = node("getblockcount") - (node("getblockheader", foreign)["confirmations"] > 0)
-    assert sum(check_ledger(node, state_dir).values()) == ours * 50 * 10**8
+    chain = [node("getblockstats", height + 1) for height in range(node("getblockcount"))]
+    rewards = [block["subsidy"] for block in chain if block["blockhash"] != foreign]
+    assert sum(check_ledger(node, state_dir).values()) == sum(rewards)
 
 
 class StratumClient:
