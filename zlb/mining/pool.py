@@ -15,7 +15,7 @@ import time
 from dataclasses import replace
 from functools import partial
 
-from zlb.core import limits, mining_limits
+from zlb.core import limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import decode_pem
 from zlb.drivers.input_files import read_chunks
@@ -103,7 +103,7 @@ class PoolMining:
             )
         session, report = PoolSession(url.user, url.password), self._rig.report
         try:
-            async with asyncio.timeout(mining_limits.STRATUM_LOGIN_NS_MAX / limits.SECOND) as deadline:
+            async with asyncio.timeout(limits.STRATUM_LOGIN_NS_MAX / limits.SECOND) as deadline:
                 while True:
                     writer.write(session.stream.take_output())
                     await writer.drain()
@@ -124,8 +124,7 @@ class PoolMining:
                                 report.warn_sparingly(f"{url} redirects to another host: ignored")
                     if newest is not None:
                         deadline.reschedule(
-                            asyncio.get_running_loop().time()
-                            + mining_limits.POOL_SILENCE_NS_MAX / limits.SECOND
+                            asyncio.get_running_loop().time() + limits.POOL_SILENCE_NS_MAX / limits.SECOND
                         )
                         self._activate(rank, url)
                         submit = partial(self._submit, session, reader, writer, newest)

@@ -14,8 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.limits import TEXT_BYTES_MAX
-from zlb.core.mining_limits import COOKIE_BYTES_MAX, RPC_ANSWER_BYTES_MAX
+from zlb.core.limits import COOKIE_BYTES_MAX, RPC_ANSWER_BYTES_MAX, TEXT_BYTES_MAX
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import read_chunks
 from zlb.mining.urls import ServerUrl

@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
-from zlb.core import mining_limits
+from zlb.core import limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining import transactions
 from zlb.mining.block_keeper import BlockKeeper
@@ -184,7 +184,7 @@ class SoloMining:
 
     async def _hand_out(self, block: BlockTemplate, is_due: bool) -> None:
         options, rig, accounts = self._options, self._rig, self._rig.store.accounts
-        room_max = mining_limits.STRATUM_PAYOUT_BYTES_MAX if options.serve else mining_limits.PAYOUT_BYTES_MAX
+        room_max = limits.STRATUM_PAYOUT_BYTES_MAX if options.serve else limits.PAYOUT_BYTES_MAX
         room = min(block.room_for_payouts(), room_max)
         terms, settlement = accounts.settle(
             block.coinbasevalue, options.address, room, transactions.script_of
@@ -195,7 +195,7 @@ class SoloMining:
         if self._round.is_solved or self._round.previous != block.previousblockhash:
             self._round = _BlockRound(block.previousblockhash)
         self._drafts[template] = _BlockDraft(block, settlement, self._round, is_due)
-        if len(self._drafts) > mining_limits.MINING_TEMPLATES_MAX:
+        if len(self._drafts) > limits.MINING_TEMPLATES_MAX:
             del self._drafts[next(iter(self._drafts))]
         target, rig.status.height = template.block_target, block.height
         accounts.window.size = options.window or max(

@@ -17,7 +17,7 @@ import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
-from zlb.core.mining_limits import RAW_BLOCKS_MAX
+from zlb.core.limits import RAW_BLOCKS_MAX
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.locks import lock_descriptor
 from zlb.protocols.mining.accounts import AddressCredit, MinedBlock, PayoutAccounts

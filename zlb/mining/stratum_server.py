@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import cast
 
-from zlb.core import limits, mining_limits
+from zlb.core import limits
 from zlb.core.endpoints import join_address
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining.events import StratumListening
@@ -31,7 +31,7 @@ class StratumServer:
         self.rig, self.on_solution = rig, on_solution
         self.connections: set[_MinerConnection] = set()
         self.template: HeaderTemplate | None = None
-        self.buffer = bytearray(mining_limits.MINER_LINE_BYTES_MAX)
+        self.buffer = bytearray(limits.MINER_LINE_BYTES_MAX)
         """Small reads keep one connection from holding up the loop."""
         self._difficulty = difficulty
         self._numbers = itertools.count(1)
@@ -89,10 +89,8 @@ class _MinerConnection(asyncio.BufferedProtocol):
         server.connections.add(self)
         self._rig.status.stratum_miners = len(server.connections)
         with self.step() as session:
-            if len(server.connections) > mining_limits.MINER_CONNECTIONS_MAX:
-                raise StratumError(
-                    f"the server is full ({mining_limits.MINER_CONNECTIONS_MAX:,} connections)"
-                )
+            if len(server.connections) > limits.MINER_CONNECTIONS_MAX:
+                raise StratumError(f"the server is full ({limits.MINER_CONNECTIONS_MAX:,} connections)")
             if server.template is not None:
                 session.set_work(server.template)
 
@@ -123,7 +121,7 @@ class _MinerConnection(asyncio.BufferedProtocol):
         if self.transport.is_closing():
             return
         self.transport.write(self._session.stream.take_output())
-        if failure or self.transport.get_write_buffer_size() > mining_limits.MINER_UNREAD_BYTES_MAX:
+        if failure or self.transport.get_write_buffer_size() > limits.MINER_UNREAD_BYTES_MAX:
             host, *_ = self.transport.get_extra_info("peername") or ("an unknown address",)
             self._rig.report.warn_sparingly(
                 f"dropped the Stratum miner at {host}: {failure or 'it does not read'}"

@@ -10,7 +10,7 @@ from btclib.block.block import bip34_commitment
 from btclib.script import ScriptPubKey, Witness
 from btclib.tx import OutPoint, Tx, TxIn, TxOut
 
-from zlb.core.mining_limits import PAYOUT_ACCOUNTS_MAX
+from zlb.core.limits import PAYOUT_ACCOUNTS_MAX
 from zlb.protocols.mining.headers import BIP320_MASK, HeaderTemplate, Solution, merkle_branch
 from zlb.protocols.mining.miner_session import EXTRANONCE_BYTES
 from zlb.protocols.mining.templates import BlockTemplate

@@ -18,8 +18,7 @@ from zlb.core.errors import ErrorCode, ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTracker
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import Endpoint
-from zlb.core.limits import ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS, SECOND
-from zlb.core.mining_limits import DRAIN_NS_MAX
+from zlb.core.limits import DRAIN_NS_MAX, ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS, SECOND
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread

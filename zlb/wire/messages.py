@@ -8,7 +8,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core import limits, mining_limits
+from zlb.core import limits
 from zlb.core.ids import Span
 from zlb.core.load import Load
 from zlb.core.message import Advert, Count, Key, LoadNs, Message, Name, NodeOrNone, Text, Where, Word
@@ -173,7 +173,7 @@ class JobSpec(Struct, array_like=True, frozen=True, gc=False):
     kernel: Name
     params: Annotated[bytes, Meta(max_length=limits.PARAMS_BYTES_MAX)]
     hits_max: Annotated[int, Meta(ge=0, le=limits.HITS_PER_REPORT_MAX)]
-    mining: Annotated[bytes, Meta(max_length=mining_limits.ANNOUNCEMENT_BYTES_MAX)] = b""
+    mining: Annotated[bytes, Meta(max_length=limits.ANNOUNCEMENT_BYTES_MAX)] = b""
     """A packed `MiningAnnouncement` if the job is mining."""
 
 

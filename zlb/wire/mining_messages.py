@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core import mining_limits
+from zlb.core import limits
 from zlb.core.message import Count, Message, Name
 
 Script = Annotated[bytes, Meta(min_length=4, max_length=42)]
@@ -28,7 +28,7 @@ class PayoutTerms(Struct, array_like=True, frozen=True, gc=False):
     operator: Script
     room: Count
     """Bytes available for the outputs."""
-    rows: Annotated[tuple[WindowRow, ...], Meta(max_length=2 * mining_limits.PAYOUT_ACCOUNTS_MAX)]
+    rows: Annotated[tuple[WindowRow, ...], Meta(max_length=2 * limits.PAYOUT_ACCOUNTS_MAX)]
 
 
 class MiningAnnouncement(Struct, array_like=True, frozen=True, gc=False):
@@ -37,7 +37,7 @@ class MiningAnnouncement(Struct, array_like=True, frozen=True, gc=False):
     chain: Name
     terms: PayoutTerms | None = None
     coinbase: bytes = b""
-    branch: Annotated[tuple[Bytes32, ...], Meta(max_length=mining_limits.MERKLE_DEPTH_MAX)] = ()
+    branch: Annotated[tuple[Bytes32, ...], Meta(max_length=limits.MERKLE_DEPTH_MAX)] = ()
 
 
 class PayoutClaim(Message, frozen=True):
@@ -45,6 +45,6 @@ class PayoutClaim(Message, frozen=True):
 
     job: Name
     worker: Name
-    address: Annotated[str, Meta(max_length=mining_limits.ADDRESS_CHARACTERS_MAX)]
+    address: Annotated[str, Meta(max_length=limits.ADDRESS_CHARACTERS_MAX)]
     key: Bytes32
     signature: Annotated[bytes, Meta(max_length=64)]

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.mining import ALICE, BOB, MAINNET, OPERATOR
-from zlb.core import mining_limits
+from zlb.core import limits
 from zlb.core.effects import Send
 from zlb.mining.transactions import build_header_template, script_of
 from zlb.protocols.mining import window
@@ -210,8 +210,8 @@ def test_a_malformed_coinbase_is_refused(tail: bytes) -> None:
 
 
 def test_the_largest_announcement_fits_its_field() -> None:
-    rows = (WindowRow(bytes(34), 1 << 62, 1 << 50),) * 2 * mining_limits.PAYOUT_ACCOUNTS_MAX
+    rows = (WindowRow(bytes(34), 1 << 62, 1 << 50),) * 2 * limits.PAYOUT_ACCOUNTS_MAX
     largest = MiningAnnouncement(
-        "main", PayoutTerms(0, bytes(34), 0, rows), bytes(2 * mining_limits.PAYOUT_BYTES_MAX)
+        "main", PayoutTerms(0, bytes(34), 0, rows), bytes(2 * limits.PAYOUT_BYTES_MAX)
     )
-    assert len(msgspec.msgpack.encode(largest)) < mining_limits.ANNOUNCEMENT_BYTES_MAX
+    assert len(msgspec.msgpack.encode(largest)) < limits.ANNOUNCEMENT_BYTES_MAX

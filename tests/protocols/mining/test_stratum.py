@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.mining import ALICE, BOB, EASY, MAINNET, WORK, answer, find_share, line, parse_lines
-from zlb.core import mining_limits
+from zlb.core import limits
 from zlb.core.limits import SECOND
 from zlb.protocols.mining.headers import DIFFICULTY_1_TARGET, Solution
 from zlb.protocols.mining.miner_session import AcceptedShare, MinerSession
@@ -86,9 +86,7 @@ def test_only_a_new_parent_makes_shares_stale() -> None:
 
 def test_a_job_keeps_its_difficulty_and_takes_a_bounded_number_of_shares() -> None:
     session, job = open_server()
-    shares = [
-        find_share(job, EXTRANONCE1, USER, n) for n in range(mining_limits.MINER_SHARES_PER_JOB_MAX + 1)
-    ]
+    shares = [find_share(job, EXTRANONCE1, USER, n) for n in range(limits.MINER_SHARES_PER_JOB_MAX + 1)]
     *accepted, last = session.receive(SECOND, b"".join(line("mining.submit", *share) for share in shares))
     assert {(share.address, share.hashes) for share in accepted} == {(ALICE, 42)} and last.outcome == "stale"
     sent = parse_lines(session.stream.take_output())

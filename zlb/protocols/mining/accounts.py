@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from zlb.core.mining_limits import PAYOUT_ACCOUNTS_MAX
+from zlb.core.limits import PAYOUT_ACCOUNTS_MAX
 from zlb.protocols.mining.payouts import plan_payouts
 from zlb.protocols.mining.window import Account, WorkWindow
 from zlb.protocols.verification.credit import split

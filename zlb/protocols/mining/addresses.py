@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zlb.core.mining_limits import ADDRESS_CHARACTERS_MAX
+from zlb.core.limits import ADDRESS_CHARACTERS_MAX
 from zlb.protocols.mining.headers import hash256
 
 POOL = "pool"

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from zlb.core import limits, mining_limits
+from zlb.core import limits
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Emit, Persist
 from zlb.core.events import JobEnded, JobProgress, Notice, WorkCredited, WorkerAccused
@@ -82,7 +82,7 @@ class JobSequence(Core):
         """Replace all work. Each of `jobs` starts when the one before it is fully leased."""
         for coordinator in self.coordinators:
             self._absorb(coordinator.drain(now, "replaced"))
-        for coordinator in self.coordinators[: -mining_limits.MINING_JOBS_MAX]:
+        for coordinator in self.coordinators[: -limits.MINING_JOBS_MAX]:
             self._absorb(coordinator.on_cancel(now, "replaced"))
         self._upcoming = jobs
         self._start_next(now)
@@ -142,7 +142,7 @@ class JobSequence(Core):
         return self.flush()
 
     def _start_next(self, now: int) -> None:
-        job = next(self._upcoming, None) if len(self._open) <= mining_limits.MINING_JOBS_MAX else None
+        job = next(self._upcoming, None) if len(self._open) <= limits.MINING_JOBS_MAX else None
         if job is None:
             return
         coordinator = Coordinator(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from zlb.core import mining_limits
+from zlb.core import limits
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.headers import BIP320_MASK, HeaderTemplate, Solution, expected_hashes, target_for
 from zlb.protocols.mining.pool_session import ShareVerdict
@@ -75,7 +75,7 @@ class MinerSession:
     """After each call, the owner sends `stream.take_output()`. `number` is unique among connections, and not 0."""
 
     def __init__(self, now: int, number: int, chain: str, difficulty: float) -> None:
-        self.stream = StratumStream(mining_limits.MINER_LINE_BYTES_MAX)
+        self.stream = StratumStream(limits.MINER_LINE_BYTES_MAX)
         self.users: dict[str, str] = {}
         """Payout addresses by authorized user name."""
         self._chain = chain
@@ -97,9 +97,7 @@ class MinerSession:
 
     def on_tick(self, now: int) -> None:
         is_ready = self._subscribed and self.users
-        if now - self._active_at > (
-            mining_limits.MINER_IDLE_NS_MAX if is_ready else mining_limits.STRATUM_LOGIN_NS_MAX
-        ):
+        if now - self._active_at > (limits.MINER_IDLE_NS_MAX if is_ready else limits.STRATUM_LOGIN_NS_MAX):
             raise StratumError("no valid share for too long" if is_ready else "no login in time")
         self._vardiff.retarget(now)
         self._issue_job()
@@ -107,7 +105,7 @@ class MinerSession:
     def receive(self, now: int, data: bytes) -> Iterator[AcceptedShare | ShareVerdict]:
         for message in self.stream.receive(data):
             self._wasted += 1
-            if self._wasted > mining_limits.MINER_REQUESTS_WASTED_MAX:
+            if self._wasted > limits.MINER_REQUESTS_WASTED_MAX:
                 raise StratumError("too many requests without a valid share")
             try:
                 if message.method == "mining.submit":
@@ -157,7 +155,7 @@ class MinerSession:
         return answer
 
     def _authorize(self, user: str) -> None:
-        if user not in self.users and len(self.users) >= mining_limits.MINER_USERS_MAX:
+        if user not in self.users and len(self.users) >= limits.MINER_USERS_MAX:
             raise _Refusal(RejectCode.UNAUTHORIZED, "too many users on one connection")
         try:
             self.users[user] = parse_address(user.partition(".")[0], self._chain).text
@@ -174,12 +172,12 @@ class MinerSession:
         last = next(reversed(self._jobs.values()), None)
         if last is None or last.difficulty != difficulty:
             self.stream.send(id=None, method="mining.set_difficulty", params=[difficulty])
-        elif last.template is template and len(last.seen) < mining_limits.MINER_SHARES_PER_JOB_MAX // 2:
+        elif last.template is template and len(last.seen) < limits.MINER_SHARES_PER_JOB_MAX // 2:
             return
         self._job_number += 1
         number = self._job_number.to_bytes(JOB_NUMBER_BYTES)
         self._jobs[number.hex()] = _IssuedJob(template, difficulty, set())
-        if len(self._jobs) > mining_limits.MINING_TEMPLATES_MAX:
+        if len(self._jobs) > limits.MINING_TEMPLATES_MAX:
             del self._jobs[next(iter(self._jobs))]
         notify = NotifyParams.of(
             number.hex(), template._replace(before=template.before + number), last is None
@@ -192,7 +190,7 @@ class MinerSession:
         if share.user not in self.users:
             raise _Refusal(RejectCode.UNAUTHORIZED, "unauthorized worker")
         job = self._jobs.get(share.job)
-        if job is None or len(job.seen) >= mining_limits.MINER_SHARES_PER_JOB_MAX:
+        if job is None or len(job.seen) >= limits.MINER_SHARES_PER_JOB_MAX:
             raise _Refusal(RejectCode.STALE, "stale share")
         template, time, rolled = job.template, int(share.time, 16), int(share.version or "0", 16)
         if len(share.extranonce) != 2 * EXTRANONCE2_BYTES:

@@ -8,7 +8,7 @@ from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta
 
-from zlb.core import limits, mining_limits
+from zlb.core import limits
 from zlb.protocols.mining.headers import BIP320_MASK, HeaderTemplate, Solution, target_for
 from zlb.protocols.mining.stratum import (
     DifficultyParams,
@@ -87,7 +87,7 @@ class PoolSession:
     """After each call, the owner sends `stream.take_output()`."""
 
     def __init__(self, user: str, password: str) -> None:
-        self.stream = StratumStream(mining_limits.POOL_LINE_BYTES_MAX)
+        self.stream = StratumStream(limits.POOL_LINE_BYTES_MAX)
         self._user, self._password = user, password
         self._ids = itertools.count(1)
         self._pending: dict[str, str] = {}
@@ -117,8 +117,8 @@ class PoolSession:
         version, nonce = (int.from_bytes(part, "little") for part in (share.header[:4], share.header[76:]))
         if job.generation != self._generation or (version ^ job.template.version) & ~self._mask:
             return False
-        if len(self._pending) >= mining_limits.SHARES_UNANSWERED_MAX:
-            raise StratumError(f"{mining_limits.SHARES_UNANSWERED_MAX:,} shares are unanswered")
+        if len(self._pending) >= limits.SHARES_UNANSWERED_MAX:
+            raise StratumError(f"{limits.SHARES_UNANSWERED_MAX:,} shares are unanswered")
         numbers = [job.template.time, nonce, *([version & self._mask] if self._mask else [])]
         self._request(
             "mining.submit", self._user, job.id, share.extranonce.hex(), *(f"{n:08x}" for n in numbers)

@@ -10,7 +10,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from zlb.core.mining_limits import MERKLE_DEPTH_MAX
+from zlb.core.limits import MERKLE_DEPTH_MAX
 from zlb.protocols.mining.headers import HeaderTemplate
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from zlb.core.mining_limits import PAYOUT_ACCOUNTS_MAX
+from zlb.core.limits import PAYOUT_ACCOUNTS_MAX
 
 SLICES = 64
 """The window moves in steps of this fraction of its size, which bounds its memory."""

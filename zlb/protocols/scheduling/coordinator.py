@@ -24,8 +24,14 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import HitFound, JobEnded, JobProgress, JobSnapshot, JobWaits, Notice
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, PRIORITY_DEFAULT, SECOND, STATUS_HITS_MAX
-from zlb.core.mining_limits import DRAIN_NS_MAX
+from zlb.core.limits import (
+    COUNT_MAX,
+    DRAIN_NS_MAX,
+    HITS_PER_REPORT_MAX,
+    PRIORITY_DEFAULT,
+    SECOND,
+    STATUS_HITS_MAX,
+)
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, SearchJob, StopRule
