@@ -24,6 +24,7 @@ from zlb.calls.environment_cache import use_environment
 from zlb.core import limits
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.process_trees import start_foreground
 
 
 class InstallFailed(Exception):
@@ -102,14 +103,13 @@ class RunEnvironment:
         with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as log:
             source.write("\n".join(self._requirements).encode())
             source.seek(0)
-            with subprocess.Popen(
+            with start_foreground(
                 [_find_uv(), "--color=never", *arguments],
                 stdin=source,
                 stdout=log,
                 stderr=log,
                 cwd=cache_directory(),  # not some project, whose configuration uv would read
                 env=os.environ | {"UV_NO_WRAP": "1"},
-                creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
             ) as self._installer:
                 try:
                     code = self._installer.wait(0 if self._closed.is_set() else limits.INSTALL_SECONDS_MAX)
@@ -130,7 +130,7 @@ def _find_path(directory: Path, name: str) -> Path:
 
 
 def _find_python(directory: Path) -> Path:
-    return _find_path(directory, "scripts") / ("python.exe" if os.name == "nt" else "python")
+    return _find_path(directory, "scripts") / f"python{sysconfig.get_config_var('EXE')}"
 
 
 def _find_uv() -> str:

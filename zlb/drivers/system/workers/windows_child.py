@@ -8,17 +8,17 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from types import FrameType
 
-from zlb.drivers.system.workers import TICKET_BYTES
+from zlb.drivers.system.workers import READ_BYTES, TICKET_BYTES
 
 assert sys.platform == "win32"
 
-SIZE_BYTES = 8
-OUTPUT_POLL_S = 0.001
+OUTPUT_POLL_S = 0.05
 
 
 class WindowsLink:
@@ -27,19 +27,18 @@ class WindowsLink:
     def __init__(self, arguments: Sequence[str]) -> None:
         pid, *handles = map(int, arguments)
         pool, we = _winapi.OpenProcess(_winapi.PROCESS_DUP_HANDLE, False, pid), _winapi.GetCurrentProcess()
-        requests, replies, self._tickets, self._interrupts, *self._output = (
+        requests, self._bell, self._tickets, self._interrupts, self._replies, *self._output = (
             _winapi.DuplicateHandle(pool, handle, we, 0, False, _winapi.DUPLICATE_SAME_ACCESS)
             for handle in handles
         )
         _winapi.CloseHandle(pool)
         self.read = os.fdopen(msvcrt.open_osfhandle(requests, os.O_NOINHERIT), "rb", 1 << 16).read
-        self._replies = os.fdopen(msvcrt.open_osfhandle(replies, os.O_NOINHERIT), "wb")
         self._claimed = 0
 
     def write(self, data: bytes | memoryview) -> None:
-        self._replies.write(len(data).to_bytes(SIZE_BYTES))
-        self._replies.write(data)
-        self._replies.flush()
+        for start in range(0, len(data), READ_BYTES):  # ring before the pipe is full
+            _winapi.WriteFile(self._replies, data[start : start + READ_BYTES])
+            _winapi.WriteFile(self._bell, b"\0")
 
     def claim_ticket(self) -> int:
         """Return the next ticket, or 0 if the pool has taken all back."""
@@ -48,9 +47,10 @@ class WindowsLink:
 
     def wait_until_output_is_read(self) -> None:
         """Ensure that the pool sees a batch's output before its results."""
+        began = time.perf_counter()
         while any(map(count_available, self._output)):
-            self.write(b"")
-            threading.Event().wait(OUTPUT_POLL_S)
+            _winapi.WriteFile(self._bell, b"\0")
+            threading.Event().wait(min(time.perf_counter() - began, OUTPUT_POLL_S))
 
     def handle_interrupts(self, handler: Callable[[int, FrameType | None], None]) -> None:
         signal.signal(signal.SIGINT, handler)

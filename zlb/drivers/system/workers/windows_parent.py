@@ -1,8 +1,8 @@
 """The pool's side on Windows, with the interface of `posix_parent.py`.
 
-Windows can neither poll pipes nor signal a process. So threads move requests and replies, and interrupts travel
-through a pipe. Output stays in its pipes until the pool reads it, which is how the worker knows that it was read. The
-pool looks for output periodically, and whenever the worker sends an empty reply.
+Windows cannot wait for anonymous pipes, write to them without blocking, or signal a process. So the worker rings a
+bell after writing, a thread sends the requests, and interrupts travel through a pipe. Threads only wake the pool and
+never read for it, which would lose the order of replies and output. A running call's output is found by polling.
 """
 
 from __future__ import annotations
@@ -13,19 +13,17 @@ import os
 import subprocess
 import sys
 import threading
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from queue import SimpleQueue
 
 from zlb.drivers.system.windows_jobs import KILLED, JobObject
-from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, STDERR, STDOUT, TICKET_BYTES
-from zlb.drivers.system.workers.windows_child import SIZE_BYTES, count_available, read_available
+from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT, TICKET_BYTES
+from zlb.drivers.system.workers.windows_child import OUTPUT_POLL_S, count_available, read_available
 
 assert sys.platform == "win32"
 
 PIPE_BYTES, PIPE_NOWAIT = 1 << 20, 1
-OUTPUT_POLL_S = 0.05
 STATUS_NAMES = {KILLED: "a kill", 0xC0000005: "an access violation", 0xC00000FD: "a stack overflow"}
 
 
@@ -34,11 +32,13 @@ class WindowsWorker:
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         with ExitStack() as theirs, ExitStack() as ours:
-            requests, replies = _open_pipe(theirs, ours), _open_pipe(ours, theirs)
-            tickets, interrupts, stdout, stderr = (_open_pipe(ours, ours) for _ in range(4))
-            shared = requests[0], replies[1], tickets[0], interrupts[0], stdout[0], stderr[0]
+            requests, bell = _open_pipe(theirs, ours), _open_pipe(ours, theirs)
+            tickets, interrupts, replies, stdout, stderr = (_open_pipe(ours, ours) for _ in range(5))
+            shared = requests[0], bell[1], tickets[0], interrupts[0], replies[1], stdout[0], stderr[0]
             handles = list(map(msvcrt.get_osfhandle, shared))
-            self._tickets, self._output = handles[2], {STDOUT: handles[4], STDERR: handles[5]}
+            self._tickets = msvcrt.get_osfhandle(tickets[0])
+            readers = {REPLIES: replies[0], STDOUT: stdout[0], STDERR: stderr[0]}
+            self._pipes = {event: msvcrt.get_osfhandle(reader) for event, reader in readers.items()}
             _winapi.SetNamedPipeHandleState(self._tickets, PIPE_NOWAIT, None, None)
             self._job = JobObject()
             ours.callback(self._job.close)
@@ -53,15 +53,13 @@ class WindowsWorker:
             self._their_ends, self._resources = theirs.pop_all(), ours.pop_all()
         self.pid = self._process.pid
         self.unsent = bytearray()
-        self.pending: set[int] = set()
-        """Events that have not been handled."""
+        self._is_rung = self._has_exited = False
         self.notify: Callable[[], None] = lambda: None
         self._new_tickets, self._interrupts, self._last_issued = tickets[1], interrupts[1], 0
         self._requests: SimpleQueue[bytearray | None] = SimpleQueue()
-        self._replies: deque[bytes] = deque()
         self._threads = [
             threading.Thread(target=self._send, args=(requests[1],), daemon=True),
-            threading.Thread(target=self._receive, args=(replies[0],), daemon=True),
+            threading.Thread(target=self._listen, args=(bell[0],), daemon=True),
             threading.Thread(target=self._watch, daemon=True),
         ]
         for thread in self._threads:
@@ -74,15 +72,21 @@ class WindowsWorker:
 
     def read(self, event: int) -> bytes | None:
         """Return available replies or output."""
-        self.pending.discard(event)
-        if event == REPLIES:
-            return b"".join([self._replies.popleft() for _ in range(len(self._replies))])
-        count = min(
-            count_available(self._output[event]), PIPE_BYTES if EXITED in self.pending else READ_BYTES
-        )
-        data = _winapi.ReadFile(self._output[event], count)[0] if count else b""
-        self._look_for_output()
-        return data
+        count = min(count_available(self._pipes[event]), PIPE_BYTES if self._has_exited else READ_BYTES)
+        return _winapi.ReadFile(self._pipes[event], count)[0] if count else b""
+
+    def poll(self, events: set[int]) -> list[int]:
+        """Return those of the events that are due."""
+        if self._has_exited:
+            return sorted(events)
+        if not self._is_rung:
+            return []
+        self._is_rung = False
+        if ready := [
+            event for event, pipe in self._pipes.items() if event in events and count_available(pipe)
+        ]:
+            self._is_rung = True  # the pool may not read all of it
+        return ready
 
     def issue_tickets(self, tickets: list[int]) -> None:
         os.write(self._new_tickets, b"".join([ticket.to_bytes(TICKET_BYTES) for ticket in tickets]))
@@ -114,32 +118,24 @@ class WindowsWorker:
                 requests.write(data)
                 requests.flush()
 
-    def _receive(self, pipe: int) -> None:
-        with open(pipe, "rb", closefd=False) as replies:
-            while header := replies.read(SIZE_BYTES):
-                if data := replies.read(int.from_bytes(header)):
-                    self._replies.append(data)
-                    self._report(REPLIES)
-                else:
-                    self._look_for_output()
-        self._report(EXITED)
+    def _listen(self, bell: int) -> None:
+        while os.read(bell, READ_BYTES):
+            self._ring()
 
     def _watch(self) -> None:
         while self._process.returncode is None:
             try:
                 self._process.wait(OUTPUT_POLL_S)
             except subprocess.TimeoutExpired:
-                self._look_for_output()
+                if any(map(count_available, self._pipes.values())):
+                    self._ring()
         self.kill()  # its descendants
-        self._their_ends.close()  # which ends `_receive` and a blocked `_send`
+        self._their_ends.close()  # which ends `_listen` and a blocked `_send`
+        self._has_exited = True
+        self.notify()
 
-    def _look_for_output(self) -> None:
-        for stream, pipe in self._output.items():
-            if count_available(pipe):
-                self._report(stream)
-
-    def _report(self, event: int) -> None:
-        self.pending.add(event)
+    def _ring(self) -> None:
+        self._is_rung = True
         self.notify()
 
 
@@ -161,8 +157,9 @@ class WindowsEvents:
             self._watched.pop(process, None)
 
     def wait(self, timeout_ms: int | None) -> dict[WindowsWorker, list[int]]:
-        if not self._find_ready():
-            self._woken.wait(timeout_ms and timeout_ms / 1000)
+        if ready := self._find_ready():
+            return ready
+        self._woken.wait(timeout_ms and timeout_ms / 1000)
         self._woken.clear()
         return self._find_ready()
 
@@ -174,7 +171,7 @@ class WindowsEvents:
 
     def _find_ready(self) -> dict[WindowsWorker, list[int]]:
         watched = self._watched.copy().items()
-        return {process: ready for process, events in watched if (ready := sorted(events & process.pending))}
+        return {process: ready for process, events in watched if (ready := process.poll(events))}
 
 
 def _open_pipe(reader_owner: ExitStack, writer_owner: ExitStack) -> tuple[int, int]:
