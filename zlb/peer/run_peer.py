@@ -22,12 +22,12 @@ from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
-from zlb.drivers.host_activity import Machine
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.activity import watch_activity
 from zlb.membership.grid_membership import GridMembership, open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
@@ -327,6 +327,6 @@ def _rest_when_due(
 
     machine = None
     if lending.idle_only:
-        machine = Machine(workers.children)
+        machine = watch_activity(workers.children)
         on_event(Notice(describe_idle_detection(machine)))
     return IdleMonitor(IdleDetector(lending, random.Random()), machine, rest, resume)
