@@ -57,6 +57,9 @@ def _collect(value: object, references: list[object]) -> bool:
         parts += [value.__globals__.get(name, UNDEFINED) for name in _list_names(value.__code__)]
         parts += value.__defaults__, *(value.__kwdefaults__ or {}).values(), *vars(value).values()
         references.append(value.__code__)
+        if IMMUTABLE.issuperset(map(type, parts)):
+            references += parts
+            return True
         return all(_collect(UNDEFINED if part is value else part, references) for part in parts)
     if type(value) is tuple:
         return len(value) < REFERENCES_MAX and all(_collect(part, references) for part in value)

@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import CancelledError
-from itertools import islice
+from itertools import islice, repeat, starmap
 from typing import Any, NamedTuple, TypeVar
 
 from zlb.calls.blobs import Blob
@@ -19,10 +19,12 @@ from zlb.drivers.system.signals import limit_wait
 
 READ_AHEAD = 8_192
 """Calls whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
-BATCH_NS = 20_000_000
-"""A batch is to take this long: some 0.2 ms are lost between batches."""
+BATCH_NS = 75_000_000
+"""A batch should take this long: sending it to a peer costs about 1 ms of CPU time in all."""
 RESULTS_SHARE = 1 / 8
 """No more calls begin while results that the program has not taken yet fill this part of the memory."""
+SHARES_PER_SLOT = 3
+"""A batch leaves enough calls for each slot to have one running, one waiting, and one on its way back."""
 GROWTH = 8
 """How many times as many calls a batch may hold as the one before it."""
 
@@ -92,7 +94,7 @@ class Mapping:
                 return None
             else:
                 count = min(self._batch_size(slots, alone), len(self._rows))
-                rows = CallRows(self._next, [self._rows.popleft() for _ in range(count)])
+                rows = CallRows(self._next, list(starmap(self._rows.popleft, repeat((), count))))
                 self._next += count
             self._out += len(rows.rows)
             return rows
@@ -108,8 +110,8 @@ class Mapping:
         if alone or not self.call_ns:
             return 1 if alone else self.chunksize
         count = min(self._batch * GROWTH, int(BATCH_NS / self.call_ns))
-        if self._all_read:  # leave some for the others
-            count = min(count, len(self._rows) // (2 * slots))
+        available = len(self._rows) if self._all_read else self._read_ahead or READ_AHEAD
+        count = min(count, available // (SHARES_PER_SLOT * slots))
         self._batch = max(count, self.chunksize)
         return self._batch
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
+import operator
 import os
 import pkgutil
 import re
@@ -14,6 +15,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
+from itertools import repeat
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
@@ -36,16 +38,24 @@ IMPORT_LINE = re.compile(rb"^.*import.*$", re.MULTILINE)
 _loaded: dict[str, tuple[object, int]] = {}
 """The imported modules of the program as `_list_imported` gives them, each with how it was loaded."""
 _reloaded: list[str] = []
+_last_seen: list[object] = [None]
+"""The last result of `_list_imported`, then the spec of each module in it."""
 
 
 def see_program() -> tuple[tuple[str, ...], int]:
     """Return where modules are looked for, and how often one was loaded anew, as notebooks do after a change."""
-    for name, changed_ns in _list_imported(len(sys.modules), _count_cells()).items():
+    imported = _list_imported(len(sys.modules), _count_cells())
+    with suppress(AttributeError):  # a shortcut without a Python loop, because this runs at every `submit`
+        specs = map(object.__getattribute__, map(sys.modules.get, imported), repeat("__spec__"))
+        if all(map(operator.is_, (imported, *specs), _last_seen)):
+            return tuple(sys.path), len(_reloaded)
+    for name, changed_ns in imported.items():
         spec = _get_spec(sys.modules.get(name))
         before = _loaded.setdefault(name, (spec, changed_ns))
         if before[0] is not spec or before[1] != changed_ns:
             _loaded[name] = spec, changed_ns
             _reloaded.append(name)
+    _last_seen[:] = imported, *(_loaded[name][0] for name in imported)
     return tuple(sys.path), len(_reloaded)
 
 

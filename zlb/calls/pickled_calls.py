@@ -12,6 +12,7 @@ from enum import EnumType
 from functools import cache, cached_property, lru_cache, partial
 from importlib import import_module
 from importlib.machinery import PathFinder
+from itertools import chain
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -23,6 +24,7 @@ from zlb.calls.worker.loading import ClassUnpickler, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.limits import BATCH_BUFFERS_MAX
 
+SCALARS = frozenset((int, float, bool, type(None)))
 HEAD_STEP = 128 * 1024
 """A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
 DEPTH_MAX = 4
@@ -276,6 +278,10 @@ def pack_calls(
 
     Raises `TypeError` that names the argument, and what in it cannot travel.
     """
+    if not keywords and SCALARS.issuperset(map(type, chain.from_iterable(rows))):
+        packed = pickle.dumps((rows, keywords), 5)
+        if len(packed) < BUFFER_BYTES_MIN:
+            return PackedArguments((), packed, ()), {}
     buffers: list[pickle.PickleBuffer] = []
     try:
         is_single = len(rows) == 1  # else searching all rows first would cost more than pickling twice

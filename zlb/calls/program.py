@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pickle
 import sys
 
@@ -14,6 +13,7 @@ from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, se
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
+from zlb.drivers.system.this_process import DirectoryReader
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_messages import RunSetup
 
@@ -37,6 +37,7 @@ class ProgramTracker:
         self._path: tuple[str, ...] = ()
         self._settings: Settings | None = None
         self._generation = 0
+        self._directory = DirectoryReader()
         self._modules: dict[str, Blob] = {}
         self._scanned: set[tuple[int, int]] = set()
 
@@ -54,7 +55,7 @@ class ProgramTracker:
         has_new_modules = is_remote and self._add_modules(function, arguments)
         settings = Settings(
             identify_machine(),
-            _find_directory(),
+            self._directory.read(),
             self._path,
             tuple(sys.argv),
             sys.getrecursionlimit(),
@@ -87,10 +88,3 @@ class ProgramTracker:
         before, found = dict(self._modules), pack_own_modules(b" ".join([callbacks, *pickles]))
         self._modules |= {name: intern(archive) for name, archive in found.items()}
         return self._modules != before
-
-
-def _find_directory() -> str:
-    try:
-        return os.getcwd()
-    except FileNotFoundError:  # deleted
-        return ""

@@ -19,7 +19,7 @@ from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
 from zlb.calls.environments import InstallFailed, RunEnvironment
 from zlb.calls.scratch import scratch_directory
 from zlb.calls.worker_handle import WorkerHandle
-from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
+from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKER_QUEUE_MAX, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
@@ -28,9 +28,11 @@ from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
 
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
+GATHER_S = 0.0004
+"""While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 SLOW_START_NS = 5 * SECOND
 CHECK_NS = 20 * MS
-"""The period of checks while a batch is being interrupted, or has others behind it. Otherwise it is a second."""
+"""The period of checks while a batch is being interrupted. Otherwise it is a second."""
 
 
 @dataclass(eq=False)
@@ -231,7 +233,8 @@ class WorkerPool:
                     group.queue.appendleft(batch)
                     return
                 self._give(worker, batch)
-            self._check_by(now + CHECK_NS)
+                if len(worker.batches) > 1:
+                    self._check_by(worker.overdue_at)
 
     def _give(self, worker: WorkerHandle, batch: Batch) -> None:
         if batch.stopped:
@@ -256,7 +259,10 @@ class WorkerPool:
             self._call_back()
             with self._lock:
                 self._dispatch()
+                queued = min([len(worker.batches) for worker in self._workers if worker.batches], default=0)
             self._call_back()
+            if queued > WORKER_QUEUE_MAX // 4:
+                threading.Event().wait(GATHER_S)
         self._events.close()
 
     def _call_back(self) -> None:
@@ -337,7 +343,7 @@ class WorkerPool:
                 self._retire(worker)
             return NEVER
         if len(worker.batches) > 1:  # a signal might hit the wrong one
-            return now + CHECK_NS
+            return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
         batch = worker.batches[0]
         began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
         expires_at = began + batch.timeout_ns if batch.timeout_ns else NEVER

@@ -38,7 +38,8 @@ class CallSubmitter(LegacySubmitter):
         self._offered: dict[int, bytes] = {}
 
     def deadline(self) -> int:
-        return min(super().deadline(), self.calls.deadline())
+        # The other parts can wait for the periodic tick of `calls` unless there are legacy peers.
+        return min(super().deadline() if self.slots else self.neighbours.deadline(), self.calls.deadline())
 
     def dispatch(self, now: int) -> list[Effect]:
         return self.calls.dispatch(now, self._feed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import os
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -32,3 +33,26 @@ def hide_argument(text: str) -> None:
         at = ctypes.string_at(start, end - start).find(text.encode()) if start else -1
         if at >= 0:
             ctypes.memset(start + at, ord("*"), len(text.encode()))
+
+
+class DirectoryReader:
+    """Reads the working directory without releasing the GIL, for one thread at a time.
+
+    `os.getcwd` releases it. In a tight loop beside another busy thread, each call then costs two context switches.
+    """
+
+    def __init__(self) -> None:
+        self._getcwd = getattr(ctypes.pythonapi, "getcwd", None)
+        self._buffer = ctypes.create_string_buffer(4096)
+        self._size = ctypes.c_size_t(len(self._buffer))
+        self._known: tuple[bytes | None, str] = None, ""
+
+    def read(self) -> str:
+        """Return the directory; empty if it was deleted."""
+        raw = self._buffer.value if self._getcwd and self._getcwd(self._buffer, self._size) else None
+        if raw is None or raw != self._known[0]:
+            try:
+                self._known = raw, os.getcwd()
+            except FileNotFoundError:
+                return ""
+        return self._known[1]
