@@ -17,14 +17,14 @@ import tempfile
 import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from zlb.calls.environment_cache import use_environment
 from zlb.core import limits
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
-from zlb.drivers.system.process_trees import start_foreground
+from zlb.drivers.system.process_trees import ProcessTree
 
 
 class InstallFailed(Exception):
@@ -103,14 +103,17 @@ class RunEnvironment:
         with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as log:
             source.write("\n".join(self._requirements).encode())
             source.seek(0)
-            with start_foreground(
-                [_find_uv(), "--color=never", *arguments],
-                stdin=source,
-                stdout=log,
-                stderr=log,
-                cwd=cache_directory(),  # not some project, whose configuration uv would read
-                env=os.environ | {"UV_NO_WRAP": "1"},
-            ) as self._installer:
+            with (
+                closing(ProcessTree()) as tree,
+                tree.start(
+                    [_find_uv(), "--color=never", *arguments],
+                    stdin=source,
+                    stdout=log,
+                    stderr=log,
+                    cwd=cache_directory(),  # not some project, whose configuration uv would read
+                    env=os.environ | {"UV_NO_WRAP": "1"},
+                ) as self._installer,
+            ):
                 try:
                     code = self._installer.wait(0 if self._closed.is_set() else limits.INSTALL_SECONDS_MAX)
                 except subprocess.TimeoutExpired as error:
