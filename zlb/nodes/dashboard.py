@@ -14,9 +14,9 @@ from zlb.core.ids import Endpoint, NodeId, RunId
 from zlb.core.limits import NEIGHBOURS_MAX, OPEN_JOBS_MAX, SECOND
 from zlb.core.message import Message
 from zlb.core.work import Outcome
+from zlb.nodes.browser_workers import BrowserWorkers
 from zlb.nodes.observer import Observer, PeerWatched
 from zlb.protocols.mining.volunteer import Payee
-from zlb.protocols.worker.browser_workers import BrowserWorkers
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, JobAdvert

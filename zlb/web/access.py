@@ -114,7 +114,7 @@ class WebAccess:
         ):
             raise web.HTTPForbidden(text="Requests from other sites are not allowed.")
         if not self._is_local(request):
-            rate = self._rates[request.remote] = self._rates.pop(request.remote, None) or RateLimit()
+            rate = self._rates[request.remote] = self._rates.pop(request.remote, RateLimit())
             if len(self._rates) > WEB_CONNECTIONS_MAX:
                 del self._rates[next(iter(self._rates))]
             if not rate.admit():

@@ -52,7 +52,7 @@ class SearchForm(Struct, forbid_unknown_fields=True):
         try:
             span = parse_range(self.range)
         except RangeError as error:
-            raise ValueError(f"range: {error.reason}") from None
+            raise ValueError(f"invalid range: {error.reason}") from None
         request = SearchRequest.create(target, self.kernel, params, (span,), StopRule(self.stop))
         if self.stop == "all" and (request.expected_hits or 0) > HITS_PER_JOB_MAX:
             raise ValueError(f"this search would have over {HITS_PER_JOB_MAX:,} hits: use zlb submit")

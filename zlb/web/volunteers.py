@@ -45,6 +45,8 @@ STALL_S = 30.0
 """The longest wait for a result. It includes compiling and downloading the program."""
 PROGRAMS_MAX = 64
 OUTBOX_MAX = 256
+BYTES_PER_REQUEST, THROTTLE_S = 4096, 0.05
+"""A browser over its rate is slowed down rather than dropped: honest ones exceed it if hits are dense."""
 Offset = Annotated[int, Meta(ge=0, lt=1 << 32)]
 Offsets = Annotated[list[Offset], Meta(max_length=limits.SAMPLES_PER_PART_MAX)]
 
@@ -144,9 +146,8 @@ class VolunteerRuns(RunExecutor):
                 async for message in websocket:
                     if message.type is not WSMsgType.TEXT:
                         break
-                    if not rate.admit(1 + len(message.data) / 4096):
-                        session.end("The browser sends too much.", retry=True)
-                        break
+                    while not rate.admit(1 + len(message.data) / BYTES_PER_REQUEST):
+                        await asyncio.wait([session.ended], timeout=THROTTLE_S)
                     if name is None:
                         name = self._join(session, msgspec.json.decode(message.data, type=VolunteerStart))
                         greeting.reschedule(None)

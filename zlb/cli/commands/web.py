@@ -170,7 +170,9 @@ def _announce(as_json: bool, peer: Endpoint | None, url: str, app: WebApp) -> No
         return
     click.echo(f"Dashboard: {url}")
     if peer:
-        click.echo(f"No grid was running, so a peer was started on {endpoints.shown(peer)}.")
+        click.echo(
+            f"Started a peer, as none was running. Commands reach it with --peer {endpoints.shown(peer)}"
+        )
     if app.lending_url:
         click.echo(f"Lend a browser: {app.lending_url}")
         _print_qr_code(app.lending_url)

@@ -2,6 +2,8 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const PALETTE = "#4f80d9 #37a794 #dfa23f #9678d3 #dc7468 #5db4dc #8fb04e #d279ad #b08660 #6c7fa3".split(" ");
+const WINDOW_ROWS = 50;
+const ROWS_ABOVE = 15;
 /** @type {Map<string, string>} */
 const colours = new Map([["", ""]]);
 
@@ -85,6 +87,7 @@ export function chart(parent, values) {
 
 /**
  * Draw a table, and hide it if it is empty. Rows that begin with a peer get its colour.
+ * A long table has rows of equal height, and only those near its scroll position exist.
  * @template {object} Row
  * @param {HTMLElement} element
  * @param {string} label
@@ -96,13 +99,20 @@ export function table(element, label, rows, columns) {
   Object.assign(element, { role: "table", ariaLabel: label, tabIndex: 0, hidden: !rows.length });
   const template = Object.assign(document.createElement("div"), { role: "row", className: "row" });
   for (const cell of resize(template, columns.length, "span")) cell.role = "cell";
-  const [head, ...lines] = resize(element, rows.length + 1, template);
+  const isLong = rows.length > WINDOW_ROWS;
+  const first = isLong ? findWindow(element, rows.length) : 0;
+  const shown = rows.slice(first, first + WINDOW_ROWS);
+  element.classList.toggle("long", isLong);
+  element.ariaRowCount = String(rows.length + 1);
+  element.onscroll = isLong ? () => table(element, label, rows, columns) : null;
+  const [head, ...lines] = resize(element, shown.length + 1, template);
   head.classList.add("head");
   resize(head, columns.length, "span").forEach((cell, index) => {
     cell.role = "columnheader";
     show(cell, columns[index].title, columns[index].style === "number" ? "number" : "");
   });
-  rows.forEach((row, index) => {
+  shown.forEach((row, index) => {
+    lines[index].ariaRowIndex = String(first + index + 2);
     if (columns[0].style === "peer" && "node" in row) tint(lines[index], String(row.node));
     let cell = /** @type {HTMLElement} */ (lines[index].firstChild);
     for (const { value, style } of columns) {
@@ -112,4 +122,19 @@ export function table(element, label, rows, columns) {
       cell = /** @type {HTMLElement} */ (cell.nextSibling);
     }
   });
+  if (!isLong) return;
+  const height = lines[0].getBoundingClientRect().height;
+  element.style.setProperty("--above", `${first * height}px`);
+  element.style.setProperty("--below", `${(rows.length - first - WINDOW_ROWS) * height}px`);
+}
+
+/**
+ * Return the first row to draw of a long table.
+ * @param {HTMLElement} element
+ * @param {number} count
+ */
+function findWindow(element, count) {
+  if (!element.firstChild) return 0;
+  const top = Math.floor((count * element.scrollTop) / (element.scrollHeight || 1));
+  return Math.max(0, Math.min(top - ROWS_ABOVE, count - WINDOW_ROWS));
 }
