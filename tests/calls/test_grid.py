@@ -517,3 +517,34 @@ def test_a_fork_neither_uses_a_grid_nor_ends_it(state_dir):
             os._exit(status)
         assert os.waitpid(child, 0)[1] == 0
         assert grid.submit(os.getpid).result(DEADLINE_S) == pid
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"initializer": "setup"}, TypeError),
+        ({"initargs": [1]}, ValueError),
+        ({"max_tasks_per_child": 0}, ValueError),
+        ({"max_tasks_per_child": 1.5}, TypeError),
+        ({"max_workers": 3}, TypeError),
+    ],
+)
+def test_worker_options_are_checked(options, error):
+    with pytest.raises(error, match=next(iter(options))):
+        zlb.Grid(2, **options)
+
+
+def test_calls_use_the_working_directory_of_their_submit(grid, tmp_path, monkeypatch):
+    futures = []
+    for directory in (directories := [tmp_path, tmp_path.parent] * 3):
+        monkeypatch.chdir(directory)
+        futures.append(grid.submit(os.getcwd))
+    assert [future.result() for future in futures] == list(map(str, directories))
+
+
+def test_a_worker_frees_shared_objects_whose_handles_were_dropped(grid):
+    def count_mapped(table):
+        with open("/proc/self/maps") as maps:
+            return maps.read().count("/blob-")
+
+    assert max(grid.submit(count_mapped, grid.put(np.zeros(20_000))).result() for _ in range(20)) < 6

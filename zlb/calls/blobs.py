@@ -140,7 +140,7 @@ class RecentBlobs:
     def __init__(self) -> None:
         self._blobs: dict[Blob, None] = {}
         self._size = 0
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def keep(self, blobs: Iterable[Blob]) -> None:
         with self._lock:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from functools import lru_cache
+from weakref import WeakKeyDictionary
 from zipfile import ZipFile
 
 import msgspec
@@ -43,7 +44,7 @@ MARGIN_BYTES = 1024
 COST_NS = 100 * MS
 
 _pack, _read = msgspec.msgpack.encode, msgspec.msgpack.decode
-_find_manifest = lru_cache(4)(write_manifest)
+_manifests: WeakKeyDictionary[Blob, bytes] = WeakKeyDictionary()
 
 # -- the submitter
 
@@ -64,6 +65,11 @@ def write_task(batch: Batch, name: str, key: Key) -> tuple[Task, dict[bytes, byt
     return Task(name, SearchRange(KERNEL, params, 0, 1, 1), COST_NS, stays=True), dict(
         zip(manifests, parts, strict=True)
     )
+
+
+def _find_manifest(data: bytes) -> bytes:
+    blob = intern(data)
+    return _manifests.get(blob) or _manifests.setdefault(blob, write_manifest(data))
 
 
 @lru_cache(1)

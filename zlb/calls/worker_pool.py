@@ -30,6 +30,7 @@ KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
 GATHER_S = 0.0004
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
+OUTDATED_IDLE_NS = 2 * SECOND
 SLOW_START_NS = 5 * SECOND
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
@@ -197,10 +198,8 @@ class WorkerPool:
     def _find_worker(self, group: WorkerGroup, setup: RunSetup) -> WorkerHandle | None:
         """Return an idle or new worker; None while the interpreter is being prepared."""
         for worker in group.workers:
-            if not (worker.batches or worker.is_retired):
-                if worker.generation == setup.generation:
-                    return worker
-                self._retire(worker)
+            if not (worker.batches or worker.is_retired) and worker.generation == setup.generation:
+                return worker
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
             if setup.requirements:
@@ -339,7 +338,9 @@ class WorkerPool:
         if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
             group.queue.extendleft(worker.take_back())
         if not worker.batches:
-            if now - worker.since >= self._idle_ns:
+            # Not at once: a map from before a module's reload may still alternate with newer calls.
+            is_outdated = any(other.generation > worker.generation for other in group.workers)
+            if now - worker.since >= (OUTDATED_IDLE_NS if is_outdated else self._idle_ns):
                 self._retire(worker)
             return NEVER
         if len(worker.batches) > 1:  # a signal might hit the wrong one

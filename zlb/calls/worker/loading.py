@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import pickle
 import sys
 from collections.abc import Callable, Sequence
@@ -100,6 +101,8 @@ class CallLoader:
 
         file = getattr(data, "obj", None)
         if isinstance(file, MappedFile) and file[: len(SHARED_MARK)] == SHARED_MARK:
+            if file.path not in self._shared:  # first free those whose handles were dropped
+                self._shared = {path: value for path, value in self._shared.items() if os.path.exists(path)}
             return _use(self._shared, file.path, SHARED_MAX, load)
         return load()
 

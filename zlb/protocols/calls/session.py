@@ -21,8 +21,8 @@ from zlb.wire.call_messages import (
     SmallBlob,
 )
 
-LEAD_NS = 15 * MS
-"""Work is prefetched for 1.5 round trips and this much more, for scheduling delays at both ends."""
+LEAD_NS = 30 * MS
+"""Work is prefetched for two round trips and this much more, for scheduling delays at both ends."""
 PREFETCHED_RTTS_MAX = 50
 """A call that takes more round trips than this gains under 2% from prefetching, and would risk an attempt."""
 NS_PER_BYTE = 2
@@ -83,7 +83,7 @@ class PeerSession:
         slots, count = self.slots - self._unpredictable, len(self.attempts) - self._unpredictable
         if slots <= 0 or count >= limits.PREFETCHED_BATCHES_MAX or self.status.reason:
             return 0
-        if self._weight_ns * (count - slots) > count * slots * (self.rtt_ns * 3 // 2 + LEAD_NS):
+        if self._weight_ns * (count - slots) > count * slots * (2 * self.rtt_ns + LEAD_NS):
             return 0
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
