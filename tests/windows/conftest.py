@@ -67,7 +67,7 @@ def wine_prefix(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         env = os.environ | {"WINEPREFIX": str(prefix), "ZLB_TEST_PREFIX": str(prefix)}
         subprocess.run(command, env=env, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
-    run(WINESERVER, "-p60")
+    run(WINESERVER, "-p300")
     run(INSTALLED / "wine", "cmd", "/c", "exit")  # Wine's services would otherwise inherit a test's pipes
     yield prefix
     run(WINESERVER, "--kill")

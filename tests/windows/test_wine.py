@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -33,7 +34,9 @@ def test_the_portable_tests_pass(windows, root: Path) -> None:
 def test_a_windows_peer_in_a_keyed_linux_grid_is_killed_mid_job(windows, spawn, tmp_path: Path) -> None:
     (endpoint,) = free_endpoints(1)
     owner = {"ZLB_STATE_DIR": str(tmp_path)}
-    hub = spawn(Peer, "zlb.cli.main", "grid", "create", "--listen", endpoint, more=owner)
+    hub = spawn(
+        Peer, "zlb.cli.main", "grid", "create", "--listen", endpoint, "--advertise", endpoint, more=owner
+    )
     invitation = hub.wait_for(r"--join (\S+)")[1]  # with its single quotes, as cmd passes it on
     guest = windows.start("peer", "--join", invitation, "--slots", "1", "--listen", "127.0.0.1:*")
     guest.wait_for(r"^(\S+) listening on")[1]
@@ -56,7 +59,7 @@ with zlb.Grid(sys.argv[1]) as grid:
     print(*{platform for platform, back in grid.map(mine.where, [data] * 4) if back == data[::-1]})
 """
     key = own_key(windows.home / "state")
-    linux = peer("--functions-from", key.fingerprint)
+    linux = peer("--nice", "0", "--functions-from", key.fingerprint)
     guest = windows.start(
         "peer", "--listen", "127.0.0.1:*", "--slots", "1", "--functions-from", own_key(tmp_path).fingerprint
     )
@@ -79,7 +82,7 @@ def test_a_tracker_keeps_its_jobs_through_a_kill(windows, zlb, peer) -> None:
     tracker.end(signal.SIGKILL)
     tracker = windows.start(*command)
     tracker.wait_for("lead")
-    peer("--tracker", endpoint)
+    peer("--nice", "0", "--tracker", endpoint)
     assert zlb("wait", job, "--tracker", endpoint).integers == [828028]
     assert tracker.end(signal.SIGINT) == 0
 
@@ -89,6 +92,11 @@ def test_the_demo_finds_its_number(windows) -> None:
     answer = windows.python("-c", f"{shortened}; from zlb.cli.start import main; main()", "demo")
     assert answer.code == 0 and "That is right" in answer.out, answer.out + answer.err
     assert not list(windows.home.parent.glob("users/**/zlb-demo-*"))
+
+
+def test_mining_grinds_a_header(windows) -> None:
+    answer = windows.zlb("mine", "grind", (bytes(72) + (0x1F00FFFF).to_bytes(4, "little") + bytes(4)).hex())
+    assert sha256(sha256(bytes.fromhex(answer.out)).digest()).digest().endswith(bytes(2)), answer.err
 
 
 def test_a_key_that_others_can_read_is_refused(windows) -> None:

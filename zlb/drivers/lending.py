@@ -6,8 +6,6 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from zlb.drivers.system.priorities import lower_thread_priority as lower_thread_priority
-
 DAY_MINUTES = 24 * 60
 NICE_DEFAULT = 10
 """Kernel threads stand back behind the reactor, and behind whatever else the owner of the machine does."""
