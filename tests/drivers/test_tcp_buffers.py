@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from zlb.drivers.tcp_buffers import AUTOMATIC, choose_buffer_bytes
+from zlb.drivers.system.tcp_buffers import AUTOMATIC, choose_buffer_bytes
 
 
 @pytest.mark.parametrize(("cap", "chosen"), [("212992", AUTOMATIC), ("4194304", 4194304), ("", AUTOMATIC)])

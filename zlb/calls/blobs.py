@@ -14,8 +14,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from zlb.calls.scratch import scratch_directory
-from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, allocate, open_source
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, open_source
 from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
+from zlb.drivers.system.memory import allocate
 
 SAMPLES = 1021
 COMPARED_BYTES = 64 * 1024

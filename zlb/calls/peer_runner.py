@@ -20,7 +20,6 @@ from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import Batch, BatchEnd, NextBatch, OnOutput, Returned
 from zlb.calls.function_owners import PYTHON
 from zlb.calls.watchdog import start_watchdog
-from zlb.calls.worker.buffers import allocate
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
@@ -30,6 +29,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.timers import NEVER
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.memory import allocate
 from zlb.membership.grid_membership import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter

@@ -29,7 +29,7 @@ from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_p
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
 from zlb.drivers.system.shell import quote
 from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
-from zlb.drivers.tcp_buffers import choose_buffer_bytes
+from zlb.drivers.system.tcp_buffers import choose_buffer_bytes
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled

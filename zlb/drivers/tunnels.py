@@ -23,7 +23,7 @@ from zlb.core import endpoints, limits
 from zlb.core.endpoints import Relayed
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.timers import NEVER
-from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS
+from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS, unix_family
 from zlb.wire.relay import Relay
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitMessage, CircuitOpen
 
@@ -241,4 +241,4 @@ def _to_address(endpoint: Endpoint) -> tuple[socket.AddressFamily, str | tuple[s
     parts = endpoints.parse(endpoint)
     if parts.transport == "tcp":
         return socket.AF_INET, (parts.host, 0 if parts.port == "*" else int(parts.port))
-    return socket.AF_UNIX, "\0" + parts.address.removeprefix("@")
+    return unix_family(), "\0" + parts.address.removeprefix("@")

@@ -31,6 +31,7 @@ from zlb.drivers.system.raw_files import (
     O_DIRECTORY,
     O_NOFOLLOW,
     O_NONBLOCK,
+    walk_below,
 )
 from zlb.files.file_batches import inherit_mode, read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
@@ -85,7 +86,7 @@ class SharedDirectory(FileContents):
 
     def _remove_abandoned(self) -> None:
         """Remove the expired temporary files of writers that were killed."""
-        for _, _, names, directory in os.fwalk(b".", dir_fd=self._root):
+        for _, _, names, directory in walk_below(self._root):
             if self._closed.is_set():
                 return
             for name in filter(is_partial, names):

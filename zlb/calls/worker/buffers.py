@@ -6,12 +6,12 @@ import mmap
 import os
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from weakref import WeakSet
+
+from zlb.drivers.system.memory import allocate
 
 BUFFER_BYTES_MIN = 64 * 1024
 """Smaller data stays inside its pickle or message."""
-HUGE_PAGE_BYTES = 2 << 20
 MAPPED_FILES_MAX = 96
 """Each mapping holds a file descriptor, and macOS allows 256 by default. Further files are read instead."""
 ALIGNMENT = 64
@@ -27,16 +27,6 @@ class MappedFile(mmap.mmap):
 
 
 _mapped: WeakSet[MappedFile] = WeakSet()
-
-
-def allocate(size: int) -> memoryview:
-    """Return writable memory. Huge pages make filling it four times as fast."""
-    if size < HUGE_PAGE_BYTES or not hasattr(mmap, "MADV_HUGEPAGE"):
-        return memoryview(bytearray(size))
-    memory = mmap.mmap(-1, size, access=mmap.ACCESS_COPY)
-    with suppress(OSError):  # the kernel has no huge pages
-        memory.madvise(mmap.MADV_HUGEPAGE)
-    return memoryview(memory)
 
 
 def open_source(source: Source) -> memoryview:

@@ -52,11 +52,11 @@ def file_system_id(path: Path) -> int:
     return os.statvfs(path).f_fsid
 
 
-def walk_below(directory: int) -> Iterator[tuple[str, list[str], list[str], int]]:
+def walk_below(directory: int) -> Iterator[tuple[bytes, list[bytes], list[bytes], int]]:
     """Like `os.fwalk`, from an open directory. Windows has no descriptors for directories."""
     if sys.platform == "win32":
         raise os_error(errno.ENOTSUP)
-    return os.fwalk(".", dir_fd=directory)
+    return os.fwalk(b".", dir_fd=directory)
 
 
 def is_page_cached(descriptor: int, offset: int) -> bool:

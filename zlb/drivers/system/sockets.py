@@ -61,11 +61,15 @@ def share_multicast_port(receiver: socket.socket) -> None:
         receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 
-def create_unix_socket() -> socket.socket:
-    """Return a Unix stream socket. Raises `OSError` on Windows."""
+def unix_family() -> socket.AddressFamily:
+    """Return AF_UNIX. Raises `OSError` on Windows."""
     if sys.platform == "win32":
         raise OSError(*NO_UNIX_SOCKETS)
-    return socket.socket(socket.AF_UNIX)
+    return socket.AF_UNIX
+
+
+def create_unix_socket() -> socket.socket:
+    return socket.socket(unix_family())
 
 
 async def open_unix_connection(path: str | Path) -> tuple[StreamReader, StreamWriter]:

@@ -17,9 +17,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from queue import SimpleQueue
 
-from zlb.drivers.system.windows_jobs import KILLED, JobObject
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT, TICKET_BYTES
-from zlb.drivers.system.workers.windows_child import OUTPUT_POLL_S, count_available, read_available
+
+if sys.platform == "win32":
+    from zlb.drivers.system.windows_jobs import KILLED, JobObject
+    from zlb.drivers.system.workers.windows_child import OUTPUT_POLL_S, count_available, read_available
 
 assert sys.platform == "win32"
 
