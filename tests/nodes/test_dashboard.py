@@ -1,0 +1,80 @@
+"""Browser volunteers in the simulator. The dashboard's CPU stands for all its browsers."""
+
+from functools import partial
+
+import pytest
+
+from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
+from zlb.core.events import HitFound, JobEnded, WorkerAccused
+from zlb.core.limits import MS, SECOND
+from zlb.core.timers import NEVER
+from zlb.core.work import SearchJob, StopRule
+from zlb.nodes.dashboard import DashboardNode
+from zlb.nodes.peer import Peer
+from zlb.nodes.submitter import Submitter
+from zlb.sim.engine.cpu import Cpu
+from zlb.sim.engine.faults import Faults
+from zlb.sim.engine.known_hits import KnownHits
+from zlb.sim.engine.world import World
+
+SIZE, RATE = 600_000, 1e4
+HITS = KnownHits(list(range(7, SIZE, 9_973)))
+PEERS = {"p0": "tcp://127.0.0.1:1", "p1": "tcp://127.0.0.1:2"}
+BROWSERS = "browser-a", "browser-b"
+
+
+class Scenario:
+    def __init__(self, seed=0, faults=None, browsers=BROWSERS, verify=Method.SHARES, offered=True):
+        self.events = []
+        self.world = world = World(seed, faults, lambda _, event: self.events.append(event))
+        job, endpoints = SearchJob("j", "sha256", b"", ((0, SIZE),), StopRule.ALL, 0), list(PEERS.values())
+        config = SubmitterConfig(coordinator=CoordinatorConfig(verify=verify), connect_ns=NEVER)
+
+        def boot(name, incarnation, _disk, rng):
+            if name in PEERS:
+                return Peer(name, incarnation, PEERS[name], "", endpoints, PeerConfig(), rng, {})
+            if name == "submitter":
+                return Submitter(name, incarnation, "", endpoints, job, HITS.oracle, config, rng)
+            node = DashboardNode(name, incarnation, endpoints, rng, lambda _: True, {"sha256": RATE})
+            node.offers_by_default = offered
+            for browser in browsers:
+                node.on_join(0, browser, 1)
+            return node
+
+        for name in (*PEERS, "web", "submitter"):
+            cpu = partial(Cpu, len(browsers) if name == "web" else 1, RATE, {b"": HITS})
+            world.add(name, partial(boot, name), cpu, PEERS.get(name), crashes=False, returns=False)
+
+    def finish(self):
+        self.world.run(70 * SECOND)
+        assert sorted(event.n for event in self.events if isinstance(event, HitFound)) == HITS.hits
+        assert not any(isinstance(event, WorkerAccused) for event in self.events)
+        (self.ended,) = (event for event in self.events if isinstance(event, JobEnded))
+        return {worker.node: worker.credit for worker in self.ended.workers}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
+    faults = Faults(0.03, 0.03, MS, 50 * MS, 0, 0, 0, 0, 0, 0, end_ns=NEVER)
+    scenario = Scenario(seed, faults, verify=Method.SPOT)
+    scenario.world.run(4 * SECOND)
+    scenario.world.crash(scenario.world.machines[f"p{seed % 2}"])
+    credit = scenario.finish()
+    assert all(credit[browser] > 8 * RATE for browser in BROWSERS)
+
+
+def test_a_closed_tab_loses_at_most_a_second():
+    scenario = Scenario()
+    scenario.world.call(8 * SECOND, "web", lambda node, now: node.on_leave(now, "browser-a"))
+    credit = scenario.finish()
+    hashed = scenario.world.machines["web"].cpu.count_hashed(scenario.world.now)
+    assert credit["browser-a"] and hashed - sum(map(credit.get, BROWSERS)) <= RATE
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"offered": False}, {"verify": Method.NONE}, {"browsers": ("p2", "browser-a.otherkey.tab")}],
+    ids=["not offered", "unchecked", "foreign names"],
+)
+def test_browsers_get_no_work(options):
+    assert Scenario(**options).finish().keys() == PEERS.keys()

@@ -1,0 +1,268 @@
+"""The dashboard and the lending page in Chromium, with real peers."""
+
+import hashlib
+import signal
+from pathlib import Path
+
+import msgspec
+import pytest
+from playwright.sync_api import expect
+
+from bench import bitcoind
+from bench.browsers import CHROMIUM, LAN_NAME, open_chromium
+from bench.rivals import free_ports
+from tests.support.processes import ENOUGH_S, Peer, spawning, start_peer
+from tests.support.web import HOSTILE, WebServer
+from zlb.kernels import load_kernel
+from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.webassembly import WasmSearch
+from zlb.kernels.interface import Pattern
+from zlb.web.snapshot import GridSnapshot
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")]
+expect.set_options(timeout=1000 * ENOUGH_S)
+AXE = Path(__file__).parents[2] / ".ci/js/node_modules/axe-core/axe.min.js"
+START = 10**12
+ENDLESS = {"range": f"{START}:+8T", "difficulty": 200}
+ON_RESULT = """
+const send = WebSocket.prototype.send;
+WebSocket.prototype.send = function (text) {
+  const result = JSON.parse(text);
+  if (result.passed) { %s }
+  send.call(this, JSON.stringify(result));
+};
+"""
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    with open_chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def grid(environment):
+    with spawning(environment) as spawn:
+        native = start_peer(spawn, "--nice", "0")
+        yield (
+            native,
+            WebServer(spawn, "--peer", native.endpoint, "--lend", "--host", LAN_NAME, "--owner", HOSTILE),
+        )
+
+
+@pytest.fixture
+def server(grid):
+    _, server = grid
+    yield server
+    for job in server.call("/api/jobs"):
+        server.request(f"/api/jobs/{job['job']}/cancel", {}, server.token)
+
+
+@pytest.fixture
+def visit(chromium):
+    context, errors = chromium.new_context(), []
+    context.set_default_timeout(1000 * ENOUGH_S)
+
+    def open_page(url, script=""):
+        page = context.new_page()
+        page.on("pageerror", lambda error: errors.append(error.message))
+        page.on("console", lambda line: "Content Security" in line.text and errors.append(line.text))
+        if script:
+            page.add_init_script(script)
+        page.goto(url)
+        return page
+
+    yield open_page
+    context.close()
+    assert not errors
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).press("Enter")
+
+
+def lend(page):
+    page.get_by_label("Cores").select_option("1")
+    press(page, "Start")
+    expect(page.get_by_role("status")).to_contain_text("browser-")
+    return page.get_by_role("status").inner_text().split()[-1]
+
+
+def test_the_form_finds_828028_and_names_stay_text(server, visit):
+    page = visit(server.url)
+    press(page, "New search")
+    page.get_by_label("Name").fill(HOSTILE)
+    page.get_by_label("Range", exact=True).fill("9:1")
+    press(page, "Submit")
+    expect(page.get_by_role("dialog")).to_contain_text("the range is reversed")
+    page.get_by_label("Range", exact=True).fill("0:2**32")
+    page.keyboard.press("Enter")
+    expect(page.locator(".job", has_text="828028").locator(".title")).to_have_text(HOSTILE)
+    expect(page.get_by_role("table", name="Activity")).to_contain_text(HOSTILE)
+    assert page.locator("img[src=x]").count() == 0
+    assert "token" not in page.url
+
+
+def test_pause_resume_and_cancel(server, visit):
+    job = server.submit(**ENDLESS)
+    page = visit(server.url)
+    page.on("dialog", lambda dialog: dialog.accept())
+    card = page.locator(".job", has_text=job)
+    expect(card.locator(".map .leased, .map .done").first).to_be_visible()
+    for button, status in ("Pause", "paused"), ("Resume", "running"), ("Cancel", "cancelled"):
+        press(card, button)
+        expect(card.locator(".state")).to_have_text(status)
+
+
+def test_a_killed_peer_goes_and_a_stopped_server_is_noticed(spawn, peer, visit):
+    victim = peer()
+    server = WebServer(spawn, "--peer", victim.endpoint)
+    page = visit(server.url)
+    expect(page.locator("#peers")).to_contain_text(f"{victim.node}idle · no job")
+    victim.end(signal.SIGKILL)
+    expect(page.get_by_text("No peers to show")).to_be_visible()
+    expect(page.locator("#events")).to_contain_text(f"{victim.node} left")
+    assert server.request("/healthz").status == 503
+    assert server.process.end(signal.SIGTERM) == 0
+    expect(page.locator("#connection")).to_have_text("Disconnected")
+
+
+def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):
+    row = server.wait_for("peers")
+    snapshot = GridSnapshot(peers=[row | {"name": f"peer-{number}."} for number in range(1000)])
+    page = visit("about:blank")
+    page.route_web_socket("**/api/live", lambda socket: socket.send(msgspec.json.encode(snapshot).decode()))
+    page.goto(server.url)
+    page.get_by_role("table", name="Peers").press("End")
+    expect(page.get_by_text("peer-999.")).to_be_visible()
+    page.get_by_label("Filter peers").fill("peer-500.")
+    expect(page.locator("#peers .peer")).to_have_text(["peer-500."])
+
+
+def test_nothing_runs_before_start_or_after_stop(server, visit):
+    server.submit(**ENDLESS, name=HOSTILE)
+    server.wait_for("jobs", offered=True, name=HOSTILE)
+    page = visit(server.lend_url)
+    expect(page.locator("#jobs")).to_contain_text(HOSTILE)
+    expect(page.get_by_role("heading", level=1)).to_contain_text(HOSTILE)
+    expect(page.get_by_text("not mining")).to_be_visible()
+    assert not page.workers and not page.evaluate("isSecureContext")
+    lend(page)
+    expect(page.locator("#credit")).not_to_have_text("0")
+    with page.workers[0].expect_event("close"):
+        press(page, "Stop")
+
+
+def test_two_tabs_and_a_peer_find_hashlibs_hits_while_one_tab_closes(spawn, peer, visit):
+    # Hashing with hashlib at 2 %, the peer would need minutes alone.
+    native = peer("--max-cpu", "2%", "--nice", "0", more={"ZLB_SIMD": "hashlib"})
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend")
+    leaving = visit(server.lend_url, ON_RESULT % "if (window.answered) return; window.answered = true;")
+    staying = visit(server.lend_url)
+    leaver = lend(leaving)
+    integers = range(START, START + 3_000_000)
+    job = server.submit(range=f"{START}:{integers.stop}", difficulty=16, stop="all")
+    for name in (leaver, native.node):
+        server.wait_for("credit", name=name)
+    stayer = lend(staying)
+    leaving.close()
+    expected = [n for n in integers if hashlib.sha256(b"%d" % n).digest().endswith(b"\0\0")]
+    server.wait_for("jobs", job=job, status="complete")
+    assert [int(hit["n"]) for hit in server.call(f"/api/jobs/{job}/hits")] == expected
+    server.wait_for("credit", name=stayer)
+
+
+@pytest.mark.parametrize(
+    ("lie", "verdict"),
+    [
+        ("result.passed[0] = [result.stopped - 1];", "reported a false hit"),
+        ("result.passed.fill([], 2);", "missed test sample"),
+    ],
+)
+def test_a_lying_tab_is_banned_alone(server, visit, lie, verdict):
+    honest, liar = visit(server.lend_url), visit(server.lend_url, ON_RESULT % lie)
+    name = lend(honest)
+    press(liar, "Start")
+    server.submit(**ENDLESS)
+    expect(liar.get_by_role("alert")).to_contain_text(verdict)
+    credit = int(server.wait_for("credit", name=name)["integers"])
+    server.wait_for("credit", lambda row: int(row["integers"]) > credit, name=name)
+    expect(honest.get_by_role("button")).to_have_text("Stop")
+
+
+@pytest.mark.skipif(bitcoind.PROGRAM is None, reason=bitcoind.MISSING)
+def test_a_tab_mines_only_if_the_page_says_so_and_is_paid(grid, spawn, visit, tmp_path):
+    native, searching = grid
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--offer", "mining")
+    with bitcoind.Bitcoind(tmp_path / "node", *free_ports(1)) as node:
+        operator, address = map(node.new_address, ["bech32", "bech32"])
+        bystander, page = visit(searching.lend_url), visit(server.lend_url)
+        lend(bystander)
+        expect(page.get_by_text("Bitcoin mining")).to_be_visible()
+        page.get_by_label("payout address").fill(address)
+        lend(page)
+        options = "--address", operator, "--peer", native.endpoint, "--state-dir", str(tmp_path / "miner")
+        spawn(Peer, "zlb.cli.main", "mine", *node.options, *options)
+        server.wait_for(
+            "mining", lambda row: any(a["address"] == address and a["paid"] for a in row["accounts"])
+        )
+        assert node.received(address) > 0
+        expect(page.locator("#verdict")).to_contain_text(address)
+        expect(visit(server.url).get_by_role("table", name="Payouts")).to_contain_text(address)
+        assert bystander.locator("#credit").inner_text() == "0"
+
+
+def test_replacing_the_link_dismisses_its_volunteers(server, visit):
+    page = visit(server.lend_url)
+    lend(page)
+    server.lend_url = server.call("/api/lending/renew", {})["lending"]["url"]
+    expect(page.get_by_role("alert")).to_contain_text("revoked")
+    expect(page.locator("#status")).to_have_text("Not running")
+
+
+@pytest.mark.skipif(not AXE.exists(), reason="axe-core is missing: npm install --prefix .ci/js")
+@pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 360)])
+def test_no_serious_accessibility_findings_and_no_overflow(server, visit, scheme, width):
+    def audit(page):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 800})
+        violations = page.evaluate("axe.run({preload: false}).then(result => result.violations)")
+        assert not [found for found in violations if found["impact"] in ("serious", "critical")]
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+
+    server.submit(**ENDLESS, name="long" * 25)
+    page = visit(server.url, AXE.read_text())
+    expect(page.locator(".map").first).to_be_visible()
+    audit(page)
+    for dialog in ("New search", "Invite browsers"):
+        press(page, dialog)
+        audit(page)
+        page.keyboard.press("Escape")
+    page = visit(server.lend_url, AXE.read_text())
+    expect(page.get_by_role("button")).to_be_visible()
+    audit(page)
+
+
+def test_webassembly_agrees_with_hashlib(server, visit):
+    header = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin"}
+    cases = [(name, {}, START + 9_950, 150) for name in HASHES] + [
+        ("sha256", {"difficulty": 1}, START, 25_000),  # more hits than one answer holds
+        ("sha256", {"match": "leading"}, 900, 200),
+        ("sha256", {"prefix": b"p" * 50, "suffix": b"s" * 150, "times": 4}, 2**64 - 2_000, 2_000),
+        ("sha256d", header | {"versions": 8}, 4 * 2**32 - 501, 1_002),
+    ]
+    page, pattern = visit(server.lend_url), Pattern(0x80000003, 0x80000001)
+    script = """async ([program, slice]) =>
+        new (await import("/static/search.js")).SearchLoop(JSON.parse(program)).search(slice)"""
+    for name, params, start, count in cases:
+        puzzle = load_kernel(name).puzzle({"difficulty": 3} | params)
+        search, integers, hits, samples = WasmSearch(puzzle), range(start, start + count), [], []
+        while start < integers.stop:
+            work = search.prepare_slice(start, integers.stop, 4096, [pattern])
+            result = page.evaluate(script, [work.program.json.decode(), msgspec.to_builtins(work.fields)])
+            start, found, (sampled,) = search.read_result(work, result["stopped"], result["passed"])
+            hits += found
+            samples += sampled
+        word = puzzle.sampler()
+        assert hits == [(n, digest) for n in integers if (digest := puzzle.check(n))], (name, params)
+        assert samples == [n for n in integers if word(n) & pattern.mask == pattern.value], (name, params)

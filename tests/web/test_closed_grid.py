@@ -1,0 +1,63 @@
+"""Lending in a grid with keys, across network namespaces."""
+
+import subprocess
+
+import pytest
+
+from tests.support.grid_machines import GridMachines
+from tests.support.internet import Internet, explain_unavailable
+from tests.support.processes import ENOUGH_S, Peer, Process
+from zlb.membership.grid_files import GRID_KEY_FILE
+
+pytestmark = pytest.mark.slow
+VOLUNTEER = """
+import asyncio, sys, aiohttp
+
+async def main(page, token, admin):
+    origin = page.removesuffix("/lend")
+    async with aiohttp.ClientSession() as session:
+        print((await session.get(f"{origin}/api/peers")).status)
+        print((await session.post(f"{origin}/api/jobs", headers={"Authorization": admin})).status)
+        link = await session.ws_connect(f"{page}/socket", protocols=("zlb", token))
+        await link.send_json({"secret": "s" * 16, "cores": 1})
+        async for message in link:
+            print(message.json()["type"])
+
+asyncio.run(main(*sys.argv[1].split("#token="), sys.argv[2]))
+"""
+OFFER = """
+import sys, urllib.request as http
+url = f"http://127.0.0.1:8700/api/jobs/{sys.argv[1]}"
+http.build_opener(http.ProxyHandler({})).open(http.Request(url, b"", {"Authorization": sys.argv[2]}))
+"""
+
+
+def test_only_the_owner_lends_and_only_offered_jobs(spawn, tmp_path):
+    if why := explain_unavailable():
+        pytest.skip(why)
+
+    def start(machine, *words, kind=Process, module="zlb.cli.main"):
+        more = {"ZLB_STATE_DIR": str(machine.state_dir), "PYTHONPATH": str(tmp_path)}
+        return spawn(kind, module, *words, prefix=machine.host.command(), more=more)
+
+    with Internet() as internet:
+        machines = GridMachines(internet, tmp_path)
+        hub = machines.add("hub")
+        owner, member = (machines.add(name, peers=(hub.endpoint(7401),)) for name in ("owner", "member"))
+        (owner.state_dir / GRID_KEY_FILE).touch()
+        start(hub, "peer", "--listen", "tcp://*:7401", "--slots", "1", "--max-cpu", "5%", kind=Peer).wait_for(
+            "listening"
+        )
+        start(member, "web", "--lend", "--peer", hub.endpoint(7401), kind=Peer).wait_for("only the owner")
+        links = start(owner, "web", "--lend", "--json", "--peer", hub.endpoint(7401)).wait_for_event(
+            "listening"
+        )
+        token = links["url"].rpartition("=")[2]
+        search = start(member, "submit", "--json", "--range", "1T:9T", "--difficulty", "200")
+        job = search.wait_for_event("accepted")["job"]
+        (tmp_path / "volunteer.py").write_text(VOLUNTEER)
+        browser = start(member, links["lend_url"], token, module="volunteer")
+        assert [browser.next() for _ in range(6)] == ["401", "403", *["credit"] * 4]
+        for action, effect in ("offer", "run"), ("withdraw", "cancel"):
+            subprocess.run(owner.python("-c", OFFER, f"{job}/{action}", token), check=True, timeout=ENOUGH_S)
+            assert effect in (browser.next() for _ in range(ENOUGH_S))

@@ -1,0 +1,192 @@
+"""The HTTP routes of a real `zlb web`, and who may use them."""
+
+import asyncio
+import json
+import shutil
+import socket
+import ssl
+import subprocess
+from contextlib import ExitStack
+
+import aiohttp
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.support.processes import ENOUGH_S, pause, spawning, start_peer
+from tests.support.web import HOSTILE, WebServer
+from zlb import Grid, __version__
+from zlb.core.limits import WEB_MESSAGE_BYTES_MAX
+from zlb.web import access
+
+pytestmark = pytest.mark.slow
+ENDLESS = {"range": "1T:9T", "difficulty": 200}
+REMOTE = {"Host": "grid.test"}
+"""Requests under any name but a loopback one count as remote."""
+START = json.dumps({"secret": "s" * 16, "cores": 1})
+
+
+@pytest.fixture(scope="module")
+def grid(environment):
+    with spawning(environment) as spawn:
+        native = start_peer(spawn)
+        server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--host", "grid.test")
+        server.wait_for("peers", idle_reason="no job for it")
+        yield native, server
+
+
+@pytest.fixture
+def server(grid):
+    return grid[1]
+
+
+def talk(server, *texts):
+    """Send texts as a volunteer. Return the reason for which the server hangs up, or its close code."""
+
+    async def run():
+        url, protocols = f"http://127.0.0.1:{server.port}/lend/socket", ("zlb", server.lend_token)
+        async with aiohttp.ClientSession() as session, session.ws_connect(url, protocols=protocols) as link:
+            for text in texts:
+                await link.send_str(text)
+            async for message in link:
+                if message.type is aiohttp.WSMsgType.TEXT and message.json()["type"] == "end":
+                    return message.json()["reason"]
+            return "closed"
+
+    return asyncio.run(asyncio.wait_for(run(), ENOUGH_S))
+
+
+@pytest.mark.parametrize("path", ["/api/peers", "/api/jobs", "/api/session", "/metrics", "/healthz"])
+def test_reading_from_elsewhere_needs_the_token(server, path):
+    assert server.request(path).status == 200
+    assert server.request(path, token=server.token, **REMOTE).status == 200
+    assert server.request(path, **{"X-Forwarded-For": "unknown"}).status == 401
+    for token in ("", "é", server.lend_token):
+        assert server.request(path, token=token, **REMOTE).status == 401
+
+
+@pytest.mark.parametrize("path", ["/api/jobs", "/api/jobs/j/cancel", "/api/lending/revoke"])
+def test_changes_need_the_token_and_from_elsewhere_tls(server, path):
+    for token in ("", server.lend_token):
+        assert server.request(path, ENDLESS, token).status == 403
+    assert "need TLS" in server.request(path, ENDLESS, server.token, **REMOTE).text
+
+
+def test_other_hosts_and_origins_are_refused(server):
+    assert server.request("/api/peers", Host="other.test").status == 421
+    for origin in ("null", "http://other.test", "http://127.0.0.1"):
+        assert server.request("/api/live", token=server.token, Origin=origin).status == 403
+    assert "frame-ancestors 'none'" in server.request("/lend").headers["Content-Security-Policy"]
+    assert server.request("/static/..%2Faccess.py").status == 404
+    assert server.lend_token not in server.request("/api/session").text
+    for path in ("/lend/info", "/lend/socket", "/lend/programs/x"):
+        assert server.request(path).status == 403
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"range": "1-2"}, "needs a colon"),
+        ({"difficulty": 999}, "difficulty"),
+        ({"difficulty": None, "digest": "xyz"}, "hexadecimal"),
+        ({"difficulty": 1, "stop": "all"}, "use zlb submit"),
+        ({"kernel": "task:anything"}, "kernel must be"),
+        ({"ragne": ""}, "unknown field"),
+        ({"name": "n" * 101}, "name"),
+    ],
+)
+def test_a_bad_form_is_explained(server, change, error):
+    response = server.request("/api/jobs", ENDLESS | change, server.token)
+    assert response.status == 400 and error in response.text
+
+
+def test_bad_volunteers_are_disconnected(server):
+    assert "Refused" in talk(server, "{")
+    assert "cores" in talk(server, START.replace("1", "1000"))
+    assert "address" in talk(server, START.replace("}", ', "address": "bc1typo"}'))
+    assert "closed" in talk(server, " " * (WEB_MESSAGE_BYTES_MAX + 1))
+    assert server.request("/healthz").text == "ok\n"
+
+
+def test_a_short_job_of_another_process_is_seen(grid, submit):
+    native, server = grid
+    done = submit("--peer", native.endpoint, "--range", "0:1M", "--difficulty", "20", "--json").done
+    job = server.wait_for("jobs", job=done["job"], status="found")
+    assert job["last_hits"][0]["n"] == "828028" and native.node in job["map"]["nodes"]
+    assert server.request(f"/api/jobs/{job['job']}/cancel", {}, server.token).status == 409
+
+
+def test_python_calls_and_their_failures_are_counted(grid, environment, monkeypatch):
+    native, server = grid
+    monkeypatch.setenv("ZLB_STATE_DIR", environment["ZLB_STATE_DIR"])
+    with Grid(native.endpoint) as executor:
+        assert len(list(executor.map(abs, range(100)))) == 100
+        assert executor.submit(json.loads, "").exception()
+    assert "JSONDecodeError: Expecting" in server.wait_for("calls", done=100, failed=1)["last_error"]
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_metrics_are_clean_and_labels_are_text(server):
+    name = HOSTILE + '"} 1\nforged{a="\\'
+    job = server.submit(**ENDLESS, name=name)
+    text = server.request("/metrics").text
+    server.call(f"/api/jobs/{job}/cancel", {})
+    checked = subprocess.run(
+        ["promtool", "check", "metrics"], input=text, text=True, capture_output=True, check=False
+    )
+    assert (checked.returncode, checked.stderr) == (0, "")
+    families = {family.name: family for family in text_string_to_metric_families(text)}
+    (sample,) = families["zlb_job_size_integers"].samples
+    assert (sample.labels, sample.value) == ({"id": job, "name": name}, 8e12)
+
+
+def test_tracked_jobs_have_the_command_lines_fields(cluster, spawn, zlb):
+    native = cluster.peer()
+    server = WebServer(spawn, *cluster.at)
+    row = server.wait_for("peers", version=__version__)
+    assert zlb("top", "--once", "--json", "--peer", native.endpoint).events[0].keys() <= row.keys()
+    job = server.submit(**ENDLESS)
+    for action, status in ("pause", "paused"), ("cancel", "cancelled"):
+        server.call(f"/api/jobs/{job}/{action}", {})
+        server.wait_for("jobs", status=status)
+    job = server.submit(range="0:1M", difficulty=20)
+    row = server.wait_for("jobs", job=job, status="found")
+    assert cluster("jobs", "--json").events[-1].items() <= row.items()
+    assert [hit["n"] for hit in row["last_hits"]] == ["828028"]
+    assert server.call(f"/api/jobs/{job}/hits") == row["last_hits"]
+    leader = server.wait_for("trackers", role="leader")["node"]
+    cluster.kill(leader)
+    server.wait_for("trackers", lambda row: row["node"] != leader, role="leader", lag=0)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_tls_allows_remote_changes_and_links_expire(grid, spawn, tmp_path):
+    command = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out cert -subj /CN=test"
+    subprocess.run([*command.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=tmp_path, check=True)
+    tls = "--cert", str(tmp_path / "cert"), "--key", str(tmp_path / "key"), "--host", "grid.test"
+    server = WebServer(spawn, "--peer", grid[0].endpoint, *tls, "--lend", "--expires", "500ms")
+    server.tls = ssl.create_default_context(cafile=tmp_path / "cert")
+    renewed = json.loads(server.request("/api/lending/renew", {}, server.token, **REMOTE).text)
+    while (response := server.request("/lend/info", token=renewed["lending"]["url"][-22:])).status == 200:
+        pause()
+    assert "expired" in response.text
+
+
+def test_a_taken_port_is_reported(grid, zlb):
+    answer = zlb("web", "--peer", grid[0].endpoint, "--listen", f"127.0.0.1:{grid[1].port}")
+    assert answer.code == 7 and "cannot listen" in answer.err
+
+
+def test_rates_are_bounded(monkeypatch):
+    monkeypatch.setattr(access, "WEB_REQUESTS_PER_SECOND", 0.001)
+    limit = access.RateLimit()
+    assert [limit.admit(), limit.admit()] == [True, False]
+
+
+def test_connections_are_bounded(monkeypatch):
+    monkeypatch.setattr(access, "WEB_CONNECTIONS_MAX", 1)
+    with access.BoundedListener("127.0.0.1", 0) as listener, ExitStack() as stack:
+        for _ in range(3):
+            stack.enter_context(socket.create_connection(listener.getsockname()))
+        with listener.accept()[0], pytest.raises(ConnectionAbortedError):
+            listener.accept()
+        listener.accept()[0].close()
