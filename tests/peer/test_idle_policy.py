@@ -230,6 +230,13 @@ def test_each_change_is_told_once(tmp_path: Path, utc: None) -> None:
     assert [play.at(101), play.at(280)] == [[], ["resume"]]
 
 
+def test_a_peer_that_cannot_detect_idleness_never_works(tmp_path: Path, utc: None) -> None:
+    play = Play(tmp_path, LendingPolicy(idle_only=True))
+    (tmp_path / "stat").unlink()
+    assert play.at(0)[0].startswith("idleness cannot be detected")
+    assert play.at(3600) == []
+
+
 def test_another_reason_is_told(tmp_path: Path, utc: None) -> None:
     at = minute_of_day(1e6 + 120)
     play = Play(tmp_path, LendingPolicy(idle_only=True, quiet=(QuietHours(at, at + 1),)))

@@ -41,6 +41,23 @@ def test_a_search_takes_its_prefix_literally(tmp_path: Path) -> None:
     assert output.decode() == next(f"{n}\t{digest}\n" for n, digest in digests if digest.endswith("0000"))
 
 
+def test_a_loop_with_a_large_stack_frame_runs() -> None:
+    """On Windows such code calls `__chkstk`, as the AVX-512 loops do."""
+    from llvmlite import binding
+
+    from zlb.kernels.hashes.compile_cache import Loop, machine_for
+    from zlb.kernels.hashes.cpu_variants import VARIANTS
+
+    source = """define i64 @search(i64 %n) {
+        %frame = alloca i64, i32 4096
+        store volatile i64 %n, i64* %frame
+        ret i64 %n
+    }"""
+    code = machine_for(VARIANTS["generic"]).emit_object(binding.parse_assembly(source))
+    loop = Loop(code, VARIANTS["generic"])
+    assert loop.call(7) == 7
+
+
 def test_many_calls_and_large_values(grid: zlb.Grid) -> None:
     assert [future.result() for future in [grid.submit(abs, -n) for n in range(300)]] == list(range(300))
     data = bytes(range(256)) * 10_000

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import ENOUGH_S, Peer, Process, free_endpoints
+from zlb.drivers.system.cores import count_cores
 from zlb.membership.signing_key import own_key
 
 pytestmark = pytest.mark.slow
@@ -35,19 +36,28 @@ def test_a_windows_peer_in_a_keyed_linux_grid_is_killed_mid_job(windows, spawn, 
     (endpoint,) = free_endpoints(1)
     owner = {"ZLB_STATE_DIR": str(tmp_path)}
     hub = spawn(
-        Peer, "zlb.cli.main", "grid", "create", "--listen", endpoint, "--advertise", endpoint, more=owner
+        Peer,
+        "zlb.cli.main",
+        "grid",
+        "create",
+        "--listen",
+        endpoint.replace("127.0.0.1", "*"),
+        "--advertise",
+        endpoint,
+        more=owner,
     )
     invitation = hub.wait_for(r"--join (\S+)")[1]  # with its single quotes, as cmd passes it on
     guest = windows.start("peer", "--join", invitation, "--slots", "1", "--listen", "127.0.0.1:*")
     guest.wait_for(r"^(\S+) listening on")[1]
     guest.wait_for("integers a second")
-    search = "--algo", "sleep", "--param", "seconds=0.001", "--param", "every=100", "-r", "0:12000", "--all"
+    size = 12_000 * count_cores()  # twelve seconds of sleep for the hub
+    search = "--algo", "sleep", "--param", "seconds=0.001", "--param", "every=100", "-r", f"0:{size}", "--all"
     client = spawn(Process, "zlb.cli.main", "submit", *search, "--json", "--peer", endpoint, more=owner)
     guest.wait_for("working on")
     guest.end(signal.SIGKILL)
     assert client.wait_for_event("done")["status"] == "complete"
     hits = [event for event in map(json.loads, client.said) if event["event"] == "hit"]
-    assert sorted(int(hit["n"]) for hit in hits) == list(range(0, 12000, 100))
+    assert sorted(int(hit["n"]) for hit in hits) == list(range(0, size, 100))
 
 
 def test_python_calls_in_both_directions(windows, peer, environment, tmp_path: Path) -> None:
