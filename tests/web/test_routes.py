@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.compat.releases import open_releases
 from tests.support.processes import ENOUGH_S, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer
 from zlb import Grid, __version__
@@ -169,6 +170,13 @@ def test_tls_allows_remote_changes_and_links_expire(grid, spawn, tmp_path):
     while (response := server.request("/lend/info", token=renewed["lending"]["url"][-22:])).status == 200:
         pause()
     assert "expired" in response.text
+
+
+def test_a_peer_of_the_previous_release_is_shown_and_searches(spawn, tmp_path_factory):
+    with open_releases(tmp_path_factory) as releases:
+        server = WebServer(spawn, "--peer", releases.install("6cafd2f").serve("peer").endpoint)
+        server.wait_for("peers", version="0.1.0", speed=None)
+        server.wait_for("jobs", job=server.submit(range="828000:+100", difficulty=20), status="found")
 
 
 def test_a_taken_port_is_reported(grid, zlb):

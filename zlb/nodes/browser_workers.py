@@ -7,22 +7,29 @@ import itertools
 from collections.abc import Callable, Mapping
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect, Emit, Run, Send, Stop
 from zlb.core.events import Notice, WorkerAccused
 from zlb.core.ids import JobId, NodeId, RunId
-from zlb.core.limits import SECOND
+from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome, Searched, SearchRange
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.worker.worker import Worker
-from zlb.wire.messages import Goodbye, JobAdvert, JobClosed, JobSpec
+from zlb.wire.messages import Goodbye, JobAdvert, JobClosed, JobSpec, TaskReport, TaskRequest
 
 SLICE_NS = SECOND
 """The most that a closed tab loses on each core. Shorter runs cost the server proportionally more."""
+BATCH_NS_PER_BROWSER = MS // 5
+"""Timers and results are handled in batches, 100 ms apart with 500 browsers: wake-ups cost more than the work."""
+RTT_NS_PER_BROWSER = MS
+"""The least round trip that a request claims. Leases then start longer, and a crowd does not swamp the server."""
+ADVERT_NS, RESEND_NS = 3 * SECOND, SECOND
+"""How often an unchanged advert or message is passed on. Faster resends would only lengthen a backlog."""
 
 
 class BrowserWorker(Struct):
@@ -33,6 +40,14 @@ class BrowserWorker(Struct):
     runs: dict[RunId, int] = field(default_factory=dict)
     """The first integer of each unanswered run."""
     tick_at: int = NEVER
+    muted_until: dict[object, int] = field(default_factory=dict)
+
+    def is_repeat(self, now: int, key: object, interval_ns: int) -> bool:
+        if self.muted_until.get(key, 0) > now:
+            return True
+        self.muted_until = {key: until for key, until in self.muted_until.items() if until > now}
+        self.muted_until[key] = now + interval_ns
+        return False
 
 
 class BrowserWorkers(Core):
@@ -46,20 +61,25 @@ class BrowserWorkers(Core):
         self.present: dict[NodeId, BrowserWorker] = {}
         self.run_owners: dict[RunId, NodeId] = {}
         self._incarnations, self._run_ids = itertools.count(incarnation), itertools.count(1)
+        self._ticked_at = 0
         self._ticks: list[tuple[int, NodeId]] = []
         """A heap. An entry is stale unless it matches the browser's `tick_at`."""
 
+    @property
+    def batch_ns(self) -> int:
+        return BATCH_NS_PER_BROWSER * max(1, len(self.present))
+
     def deadline(self) -> int:
-        return self._ticks[0][0] if self._ticks else NEVER
+        return max(self._ticks[0][0], self._ticked_at + self.batch_ns) if self._ticks else NEVER
 
     def on_tick(self, now: int) -> list[Effect]:
-        due = []
-        while self.deadline() <= now:
+        due, self._ticked_at = [], now
+        while self._ticks and self._ticks[0][0] <= now:
             due.append(heapq.heappop(self._ticks))
         for at, name in due:
             if (browser := self.present.get(name)) is not None and browser.tick_at == at:
                 browser.tick_at = NEVER
-                self._apply(browser, browser.worker.on_tick(now))
+                self._apply(now, browser, browser.worker.on_tick(now))
         return self.flush()
 
     def add(self, now: int, name: NodeId, slots: int, payee: Payee | None) -> None:
@@ -84,10 +104,10 @@ class BrowserWorkers(Core):
         """Report what the browser has finished and return the rest. If that report is lost, the leases expire."""
         if (browser := self.present.get(name)) is None:
             return
-        self._apply(browser, browser.worker.on_stop(now))
+        self._apply(now, browser, browser.worker.on_stop(now))
         for run_id, start in list(browser.runs.items()):
             self.on_done(now, run_id, Searched(start, (), 0))
-        self._apply(browser, browser.worker.on_tick(now))
+        self._apply(now, browser, browser.worker.on_tick(now))
         for coordinator in browser.worker.coordinators:
             self._forward(coordinator, Goodbye("left"), name)
         del self.present[name]
@@ -99,13 +119,15 @@ class BrowserWorkers(Core):
                 self.add(now, name, browser.worker.config.slots, browser.payee)
 
     def on_advert(self, now: int, advert: JobAdvert) -> None:
+        key = advert.job, advert.epoch, advert.priority, advert.unleased > 0
         for browser in self.present.values():
-            self._apply(browser, browser.worker.on_job_advert(now, advert))
+            if not browser.is_repeat(now, key, ADVERT_NS):
+                self._apply(now, browser, browser.worker.on_job_advert(now, advert))
 
     def on_message(self, now: int, coordinator: NodeId, name: NodeId, message: Message) -> None:
         if (browser := self.present.get(name)) is None:
             return
-        self._apply(browser, browser.worker.on_message(now, coordinator, message))
+        self._apply(now, browser, browser.worker.on_message(now, coordinator, message))
         if isinstance(message, JobClosed) and message.banned:
             self._emit(WorkerAccused(JobId(message.job), name, message.reason.removeprefix("you "), 0))
 
@@ -113,12 +135,19 @@ class BrowserWorkers(Core):
         if (name := self.run_owners.pop(run_id, None)) is not None:
             browser = self.present[name]
             del browser.runs[run_id]
-            self._apply(browser, browser.worker.on_done(now, run_id, outcome))
+            self._apply(now, browser, browser.worker.on_done(now, run_id, outcome))
 
-    def _apply(self, browser: BrowserWorker, effects: list[Effect]) -> None:
+    def _apply(self, now: int, browser: BrowserWorker, effects: list[Effect]) -> None:
         name = browser.worker.me
         for effect in effects:
             match effect:
+                case Send(_, TaskRequest(sequence=number) | TaskReport(sequence=number)) if browser.is_repeat(
+                    now, number, RESEND_NS
+                ):
+                    pass
+                case Send(to, TaskRequest() as request):
+                    rtt_ns = max(request.rtt_ns, RTT_NS_PER_BROWSER * len(self.present))
+                    self._forward(NodeId(to), replace(request, rtt_ns=rtt_ns), name)
                 case Send(to, message):
                     self._forward(NodeId(to), message, name)
                 case Run(run_id, SearchRange(start=start)):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from zlb.core.endpoints import join_address
 from zlb.core.errors import ExitCode, ZlbError
@@ -27,6 +28,12 @@ from zlb.web.routes import WebApp
 from zlb.web.volunteers import FIRST_RATES
 
 log = logging.getLogger(__name__)
+# A malformed request is answered with 400. Its traceback would let anyone fill the terminal.
+log.addFilter(
+    lambda record: (
+        not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError | ConnectionError))
+    )
+)
 REFRESH_S, RELOAD_S = 1, 60
 WILDCARDS = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -91,7 +98,12 @@ async def _serve(
         stack.callback(app.grid.close)
         await app.refresh()
         runner = web.AppRunner(
-            app.build(), access_log=None, keepalive_timeout=IDLE_S, shutdown_timeout=2, auto_decompress=False
+            app.build(),
+            access_log=None,
+            logger=log,
+            keepalive_timeout=IDLE_S,
+            shutdown_timeout=2,
+            auto_decompress=False,
         )
         await runner.setup()
         stack.push_async_callback(runner.cleanup)

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
@@ -22,7 +23,7 @@ from zlb.core import humanize, limits
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import Event, WorkerAccused
 from zlb.core.ids import NodeId, RunId
-from zlb.core.work import Failed, Searched, SearchRange, Work
+from zlb.core.work import Failed, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.kernel import HashKernel
@@ -90,16 +91,19 @@ class VolunteerRuns(RunExecutor):
         self.programs: dict[str, WasmProgram] = {}
         self._grid, self._loop = grid, asyncio.get_running_loop()
         self._sessions: dict[NodeId, VolunteerSession] = {}
+        self._batch: list[tuple[RunId, Outcome]] = []
+        self._orders: deque[Callable[[], None]] = deque()
+        self._is_dispatch_due = False
         self._connections: set[VolunteerSession] = set()
         """Also those that have not sent their first message."""
 
     def run(self, run_id: RunId, work: Work) -> None:
         assert isinstance(work, SearchRange)
         if name := self._grid.node.browsers.run_owners.get(run_id):
-            self._loop.call_soon_threadsafe(self._dispatch, name, run_id, work)
+            self._order(partial(self._dispatch, name, run_id, work))
 
     def stop(self, run_id: RunId) -> None:
-        self._loop.call_soon_threadsafe(self._cancel, run_id)
+        self._order(partial(self._cancel, run_id))
 
     def close(self) -> None:
         pass
@@ -162,6 +166,30 @@ class VolunteerRuns(RunExecutor):
             if name is not None and self._sessions.get(name) is session:
                 del self._sessions[name]
                 self._grid.call(lambda now: self._grid.node.on_leave(now, name))
+
+    def _end(self, run_id: RunId, outcome: Outcome) -> None:
+        """Hand outcomes to the node in batches. Each core has a second run queued meanwhile."""
+        if not self._batch:
+            self._loop.call_later(self._grid.node.browsers.batch_ns / limits.SECOND, self._hand_over)
+        self._batch.append((run_id, outcome))
+
+    def _hand_over(self) -> None:
+        self._done.extend(self._batch)
+        self._batch.clear()
+        self.wake()
+
+    def _dispatch_all(self) -> None:
+        self._is_dispatch_due = False
+        while self._orders:
+            self._orders.popleft()()
+
+    def _order(self, action: Callable[[], None]) -> None:
+        """Run it in the event loop, with one wake-up for a whole batch."""
+        self._orders.append(action)
+        if not self._is_dispatch_due:
+            self._is_dispatch_due = True
+            delay_s = self._grid.node.browsers.batch_ns / limits.SECOND / 4
+            self._loop.call_soon_threadsafe(self._loop.call_later, delay_s, self._dispatch_all)
 
     def _join(self, session: VolunteerSession, start: VolunteerStart) -> NodeId:
         payee = None

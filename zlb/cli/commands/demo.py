@@ -191,6 +191,8 @@ class DemoGrid:
         self.peers = set(here.values())
         if self._is_submitted:
             view = self._trackers.ask(WatchJob(JOB, 0))
+            if view.line.status == "cancelled":  # on the dashboard
+                raise KeyboardInterrupt
             self.job, self.found = view.line, [n for n, _ in view.hits]
             self.coordinator = self._names.get(view.line.coordinator, "")
 

@@ -107,6 +107,9 @@ function drawMap(card, { map, size }) {
   if (!map) return;
   resize(element, map.cells.length, "i").forEach((cell, index) => {
     const value = map.cells[index];
+    const drawn = `${value} ${map.names[value >> FLAGS.length]}`;
+    if (cell.dataset.drawn === drawn) return;
+    cell.dataset.drawn = drawn;
     const flags = FLAGS.filter((_, bit) => value & (1 << bit));
     show(cell, "", ["cell", ...flags].join(" "));
     tint(cell, map.nodes[value >> FLAGS.length]);

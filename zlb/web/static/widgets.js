@@ -2,8 +2,8 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const PALETTE = "#4f80d9 #37a794 #dfa23f #9678d3 #dc7468 #5db4dc #8fb04e #d279ad #b08660 #6c7fa3".split(" ");
-const WINDOW_ROWS = 50;
-const ROWS_ABOVE = 15;
+const WINDOW_ROWS = 30;
+const ROWS_ABOVE = 7;
 /** @type {Map<string, string>} */
 const colours = new Map([["", ""]]);
 
