@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.durable_files import replace_file
@@ -80,10 +81,13 @@ class LoginService(ABC):
 def run_manager(*command: str, check: bool = True) -> str | None:
     """Return a command's output. If it fails, raise `ZlbError` (FAILED), or return None without `check`."""
     try:
-        done = subprocess.run(command, input="", capture_output=True, errors="replace", check=False)
+        with TemporaryFile("w+", errors="replace") as file:  # a process that it starts may keep a pipe open
+            code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            file.seek(0)
+            output = file.read()
     except OSError as error:
         raise ZlbError(f"cannot run {command[0]}: {error.strerror}", ExitCode.FAILED) from None
-    if done.returncode and check:
-        why = " ".join((done.stderr or done.stdout).split()) or f"exit code {done.returncode}"
+    if code and check:
+        why = " ".join(output.split()) or f"exit code {code}"
         raise ZlbError(f"{join_command(*command)} failed: {why}", ExitCode.FAILED)
-    return None if done.returncode else done.stdout
+    return None if code else output
