@@ -165,6 +165,16 @@ def test_quoting_for_powershell(text: str, quoted: str) -> None:
 
 
 @windows_only
+@pytest.mark.parametrize(("shell", "line"), [("pwsh", '$env:A="b"'), ("cmd.exe", "set A=b")])
+def test_the_nearest_shell_decides_the_syntax(shell: str, line: str) -> None:
+    child = "from zlb.drivers.system.shell import set_variable; print(set_variable('A', 'b'))"
+    parent = f"import subprocess; subprocess.run({[sys.executable, '-c', child]!r}, stdout=1)"
+    assert (
+        subprocess.check_output([shell, "-c", parent], executable=sys.executable, text=True).strip() == line
+    )
+
+
+@windows_only
 def test_a_console_shows_escape_sequences_as_text(tmp_path: Path) -> None:
     script = r"""
 import click, ctypes, msvcrt, sys

@@ -29,7 +29,7 @@ class DesktopMachine:
     def look(self, now: int, wall_s: float) -> Reading:
         former, self._used_s = self._used_s, {}
         for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
-            with suppress(psutil.Error):  # it has ended
+            with suppress(psutil.Error, OSError):  # it has ended
                 pid, times = process.pid, process.cpu_times()
                 self._used_s[pid] = times.user + times.system
                 self._ours_s += max(0.0, self._used_s[pid] - former.get(pid, 0.0))

@@ -77,11 +77,12 @@ def _is_powershell() -> bool:
     """Find the nearest interactive shell among our ancestors. A cmd that only runs zlb.cmd does not count."""
     import psutil
 
-    with suppress(psutil.Error):  # an ancestor has ended, or is another user's
+    with suppress(psutil.Error, OSError):  # an ancestor has ended, or is another user's
         for parent in psutil.Process().parents():
-            name = parent.name().lower()
-            if name in ("powershell.exe", "pwsh.exe"):
+            program, *arguments = map(str.lower, parent.cmdline() or [""])
+            name = os.path.basename(program).removesuffix(".exe")
+            if name in ("powershell", "pwsh"):
                 return True
-            if name == "cmd.exe" and "/c" not in map(str.lower, parent.cmdline()):
+            if name == "cmd" and "/c" not in arguments:
                 break
     return False
