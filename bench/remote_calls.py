@@ -151,7 +151,7 @@ def measure(name: str, system: System) -> dict[str, float]:
     map_all(burn, [0.05] * 20)
     items, submits = {"dask": (300, 300), "ray": (1_000, 1_000)}.get(name, (200_000, 2_000))
     figures = {
-        "round_trip_ms": 1e3 * timed(lambda: result(submit(noop, 1)), 200),
+        "round_trip_ms": 1e3 * timed(lambda: result(submit(noop, 1)), 100),
         "submits_per_s": submits
         / timed(lambda: list(map(result, [submit(noop, n) for n in range(submits)]))),
         "map_per_s": items / timed(lambda: map_all(noop, range(items))),

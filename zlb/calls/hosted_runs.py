@@ -13,6 +13,7 @@ from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.worker_pool import WorkerGroup, WorkerPool
 from zlb.core.effects import Effect
 from zlb.drivers.reactor import Step
+from zlb.drivers.system.this_process import expect_large_messages
 from zlb.protocols.calls.peer import (
     CallHost,
     DiscardRun,
@@ -59,6 +60,7 @@ class HostedRuns:
     def handle(self, event: HostEvent) -> None:
         pool, number = self._get_pool(), event.run
         if (run := self._runs.get(number)) is None:
+            expect_large_messages()
             group = WorkerGroup(partial(self._on_output, number), partial(self._report, number))
             run = self._runs[number] = _RunResources(group)
         match event:

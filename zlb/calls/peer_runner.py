@@ -30,6 +30,7 @@ from zlb.core.timers import NEVER
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.memory import allocate
+from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.grid_membership import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter
@@ -89,6 +90,7 @@ class PeerRunner:
         self._results: dict[NodeId, dict[int, memoryview]] = {}
         self._watched: dict[int, weakref.ref[Blob]] = {}
         self._released: deque[int] = deque()
+        expect_large_messages()
         name = draw_node_id("g")
         self._context = zmq.Context()
         bus = open_bus(name, self._context, endpoints, state_dir=state_dir)

@@ -23,6 +23,11 @@ def keep_freed_memory() -> None:
         adjust(M_TRIM_THRESHOLD, KEPT_BYTES)
 
 
+def expect_large_messages() -> None:
+    """Like `keep_freed_memory`, for a user's program: glibc raises its thresholds when it frees a large block."""
+    bytes(LARGE_BYTES // 2)
+
+
 def hide_argument(text: str) -> None:
     """Overwrite an argument of this process where `ps` reads it."""
     if sys.platform != "linux":
