@@ -115,17 +115,19 @@ def kernel(rounds: int, _seconds: float) -> Figures:
     with run_grid() as (_, _, links), open_chromium() as browser:
         page = browser.new_page()
         page.goto(links["lend_url"])
-        for _ in range(1 + rounds):
+        for _ in range(1 + 3 * rounds):
             began = time.perf_counter()
             search.search(START, START + count, flag, 1)
             native = count / (time.perf_counter() - began)
             wasm = page.evaluate(IN_WORKER, list(arguments))
-            rates.append((wasm, native, max(page.evaluate(WEBCRYPTO, batch) for batch in (1, 256))))
+            rates.append(
+                (wasm, wasm / native, wasm / max(page.evaluate(WEBCRYPTO, batch) for batch in (1, 256)))
+            )
     wasm, native, webcrypto = map(median, zip(*rates[1:], strict=True))
     return {
         "browser thread, M/s": wasm / 1e6,
-        "× native sse2": wasm / native,
-        "× WebCrypto": wasm / webcrypto,
+        "× native sse2": native,
+        "× WebCrypto": webcrypto,
     }
 
 
