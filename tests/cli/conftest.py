@@ -64,6 +64,7 @@ class FakeGrid:
         state: State,
         on_event: Callable[[Event], None],
         stop: StopToken,
+        *_: object,
     ) -> JobEnded:
         job = request.job
         self.calls.append(request)
