@@ -203,5 +203,7 @@ class RunQueue(Core):
         rate = count * SECOND / busy_ns
         job.rate = update_rate(job.rate, count, busy_ns)
         known = self.rates.get(job.kernel)
-        if known is not None and known < USUAL * rate < USUAL * USUAL * known:
+        if job.spec is not None and job.spec.mining:  # the next job is alike, and must start at full speed
+            self.rates[job.kernel] = job.rate
+        elif known is not None and known < USUAL * rate < USUAL * USUAL * known:
             self.rates[job.kernel] = (1 - SMOOTHING) * known + SMOOTHING * rate
