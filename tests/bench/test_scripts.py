@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import bitcoind
+from bench import bitcoind, browsers
 
 BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
@@ -29,6 +29,7 @@ PARTS = {
     "security": ("--subjobs", "2", "--mode", "ping-pong", "--seconds", "0.1"),
     "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1"),
     "tracker": ("--only", "zlb", "--match", "failover"),
+    "web": ("kernel", "drawing"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""
 NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.read_text())
@@ -39,6 +40,8 @@ ENOUGH_S = 300
 def test_benchmark_runs_and_leaves_the_results_alone(name: str) -> None:
     if name == "mining" and bitcoind.PROGRAM is None:
         pytest.skip(bitcoind.MISSING)
+    if name == "web" and browsers.CHROMIUM is None:
+        pytest.skip("chromium is not installed")
     kept = {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")}
     command = [sys.executable, str(BENCH / f"{name}.py"), *QUICK, *PARTS.get(name, ())]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ENOUGH_S, check=False)

@@ -118,6 +118,9 @@ class Peer(MonitoredNode):
     `refuse_functions` says why Python functions signed with a key, for a version of Python, do not run here.
     """
 
+    rest_reason = ""
+    """Shown on dashboards while the peer rests."""
+
     def __init__(
         self,
         me: NodeId,
@@ -174,7 +177,6 @@ class Peer(MonitoredNode):
         """Messages between our own coordinators and our worker."""
         self._stop_at = NEVER
         self._stopped = False
-        self.rest_reason = ""
         self._leaving = 0
         """The ask that takes us off the roster."""
         self._busy_at: int | None = None
