@@ -145,10 +145,12 @@ def test_other_spellings_of_hex_point_to_the_right_one(capsys, text, value):
     assert "write hex:" in capsys.readouterr().err
 
 
-def test_no_part_of_an_oversized_line_becomes_a_feed_value(monkeypatch):
+def test_no_part_of_an_oversized_line_becomes_a_feed_value(monkeypatch, tmp_path):
     largest, sizes = b"a" * FEED_VALUE_BYTES_MAX, []
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\n".join([largest, largest * 3, b"b"]))))
-    publish_lines(lambda value, _number: sizes.append(len(value)))
+    (tmp_path / "lines").write_bytes(b"\n".join([largest, largest * 3, b"b"]))
+    with (tmp_path / "lines").open("rb") as stdin:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        publish_lines(lambda value, _number: sizes.append(len(value)))
     assert sizes == [FEED_VALUE_BYTES_MAX, FEED_VALUE_BYTES_MAX + 1, 1]
 
 
