@@ -90,6 +90,7 @@ class Miner(MonitoredNode):
 
     def _on_browser_lost(self, now: int, browser: NodeId, is_silent: bool) -> None:
         self._absorb(now, self.jobs.on_lost(now, browser, is_silent))
+        self._emit(NeighbourLost(browser, SILENT if is_silent else "stopped"))
 
     def _on_timer(self, now: int, name: str) -> None:
         self._absorb(now, self.neighbours.on_stop(now))

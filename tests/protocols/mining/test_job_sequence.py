@@ -8,7 +8,7 @@ import pytest
 
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Send
-from zlb.core.events import HitFound, JobEnded, NeighbourUp, WorkCredited, WorkerAccused
+from zlb.core.events import HitFound, JobEnded, NeighbourLost, NeighbourUp, WorkCredited, WorkerAccused
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.miner import Miner
@@ -20,8 +20,10 @@ from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
 from zlb.sim.scenarios.cheaters import CheatingCpu, SimulatedCheat
-from zlb.wire import values
+from zlb.wire import codec, values
+from zlb.wire.messages import Goodbye
 from zlb.wire.mining_messages import MiningAnnouncement
+from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, StatusRequest
 
 RATES = {"a": 10_000, "b": 20_000, "c": 40_000}
 PARAMS, HITS = values.pack({}), KnownHits(list(range(0, 10**6, 1000)))
@@ -159,3 +161,16 @@ def test_only_a_peer_itself_can_change_its_address(sender: str, claim: object, i
     )
     grid.mine(1, 2 * SECOND)
     assert set(grid.credit("address")) == {"new" if is_accepted else "to-a", "to-b", "to-c"}
+
+
+@pytest.mark.parametrize("says_goodbye", [True, False])
+def test_a_browser_that_leaves_is_reported_like_a_peer(says_goodbye: bool) -> None:
+    grid, browser = MiningGrid(), f"{BROWSER_PREFIX}1"
+    messages = [StatusRequest(False), payee("d", "to-d").claim("j0-0", browser)]
+    if says_goodbye:
+        messages.append(Goodbye("stopped"))
+    for seconds, message in enumerate(messages, 2):
+        sent = Send("m", Forwarded("dashboard", "m", bytes(codec.encode(message)), browser))
+        grid.world.call(seconds * SECOND, "a", lambda node, now, sent=sent: [sent])
+    grid.world.run((5 if says_goodbye else 20) * SECOND)
+    assert [lost.node for lost in grid.select(NeighbourLost)] == [browser]
