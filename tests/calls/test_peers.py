@@ -3,6 +3,7 @@
 import logging
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -206,3 +207,15 @@ def test_joblib_sends_arrays_and_lists_once(start_peer, monkeypatch):
     with zlb.Grid(start_peer("--slots", "2").endpoint) as grid, grid.joblib():
         assert joblib.Parallel(batch_size=1)(look_up(n, table, names) for n in range(9)) == names[:9]
     assert sent.count(table.nbytes) == 1 and len(sent) == len(set(sent))
+
+
+def test_a_silent_peer_is_checked_where_it_was_reached_not_where_it_advertises(start_peer, monkeypatch):
+    checked = SimpleQueue()
+    monkeypatch.setattr("zlb.calls.peer_runner._refuses_connections", checked.put)
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        peer = start_peer("--advertise", f"tcp://127.0.0.1:{refusing.getsockname()[1]}")
+        with zlb.Grid(peer.endpoint) as grid:
+            assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+            peer.process.kill()
+            assert checked.get(timeout=DEADLINE_S) == peer.endpoint

@@ -82,7 +82,7 @@ class PeerRunner:
         self._key = own_key(state_dir)
         self._answered = threading.Condition()
         self._accepted: dict[NodeId, str] = {}
-        """Where each peer that runs our functions listens."""
+        """Where we reached each peer that runs our functions. What it advertises may be another machine here."""
         self._refusals: list[str] = []
         self._has_warned = self._is_kicked = False
         self._batches: dict[int, Batch] = {}
@@ -252,7 +252,7 @@ class PeerRunner:
             if refusal:
                 self._refusals = [refusal]
             else:
-                self._accepted[node] = self._node.neighbours.listen_of(node)
+                self._accepted[node] = self._node.neighbours.route_of(node)
             if self._accepted and self._refusals and not self._has_warned:
                 self._has_warned = True
                 log.warning("no functions run on %s", self._refusals[0])

@@ -127,6 +127,10 @@ class Links(Core):
         """Return where a neighbour can be dialled; empty if nowhere."""
         return self._linked[node].listen
 
+    def route_of(self, node: NodeId) -> Address:
+        """Return the endpoint at which we have reached a neighbour, or the connection that it has made."""
+        return self._linked[node].route
+
     def software_of(self, node: NodeId) -> Software:
         """Return the release and capabilities of a neighbour; `UNANNOUNCED` for a node that is not linked."""
         return self._linked[node].software if node in self._linked else UNANNOUNCED
