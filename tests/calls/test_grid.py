@@ -16,12 +16,15 @@ import threading
 import time
 import tracemalloc
 from concurrent.futures import CancelledError, ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import zlb
 from zlb.calls import mapping, worker_handle
+from zlb.calls.scratch import scratch_directory
 
 pytestmark = pytest.mark.slow
 
@@ -548,3 +551,23 @@ def test_a_worker_frees_shared_objects_whose_handles_were_dropped(grid):
             return maps.read().count("/blob-")
 
     assert max(grid.submit(count_mapped, grid.put(np.zeros(20_000))).result() for _ in range(20)) < 6
+
+
+def test_a_result_that_exits_when_unpickled_fails_only_its_call(grid):
+    class Exits:
+        def __reduce__(self):
+            return sys.exit, (3,)
+
+    assert isinstance(grid.submit(Exits).exception(DEADLINE_S), SystemExit)
+    assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+def test_a_worker_that_dies_before_replying_leaves_no_result_file(grid):
+    def die_after_storing():
+        sys.stdout = SimpleNamespace(flush=lambda: os._exit(3))
+        return bytes(1 << 20)
+
+    before = set(Path(scratch_directory()).glob("*-result-*"))
+    with pytest.raises(zlb.WorkerLost):
+        grid.options(retries=0).submit(die_after_storing).result(DEADLINE_S)
+    assert set(Path(scratch_directory()).glob("*-result-*")) <= before

@@ -95,7 +95,7 @@ class SingleCall:
             durations[self._name] = (durations.get(self._name, end.busy_ns) + end.busy_ns) // 2
             try:
                 values, errors = unpack_results(end.results, batch.where)
-            except Exception as error:  # noqa: BLE001 - for example, a class of the result is missing here
+            except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
                 errors = {0: error}
             self._finish(*((None, errors.popitem()[1]) if errors else (values[0], None)))
         elif should_retry(batch, end):

@@ -5,10 +5,12 @@ from __future__ import annotations
 import codecs
 import itertools
 import marshal
+import os
 import sys
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import Batch, Program, Returned
@@ -151,6 +153,12 @@ class WorkerHandle(WorkerProcess):
         """Like `read`, but never split a UTF-8 character."""
         data = self.read(stream)
         return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
+
+    def remove_unreported_result(self) -> None:
+        """Delete the file that the worker may have been writing when it died."""
+        if self.batches:
+            with suppress(OSError):  # usually there is none
+                os.unlink(loop.result_path(self._scratch, self.batches[0].ticket))
 
     def _issue(self) -> None:
         if self._unissued:
