@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from base64 import b64decode
 from hashlib import sha256
 from pathlib import Path
 
@@ -107,6 +108,18 @@ def test_the_demo_finds_its_number(windows) -> None:
 def test_mining_grinds_a_header(windows) -> None:
     answer = windows.zlb("mine", "grind", (bytes(72) + (0x1F00FFFF).to_bytes(4, "little") + bytes(4)).hex())
     assert sha256(sha256(bytes.fromhex(answer.out)).digest()).digest().endswith(bytes(2)), answer.err
+
+
+def test_the_kernel_compiles_to_webassembly(windows) -> None:
+    script = """
+from zlb.kernels import load_kernel
+from zlb.kernels.hashes.webassembly import WasmSearch
+search = WasmSearch(load_kernel("sha256").puzzle({"difficulty": 20}))
+print(search.prepare_slice(10**9, 2 * 10**9, 1, ()).program.json.decode())
+"""
+    answer = windows.python("-c", script)
+    assert answer.code == 0, answer.err
+    assert b64decode(json.loads(answer.out)["module"]).startswith(b"\0asm")
 
 
 def test_a_key_that_others_can_read_is_refused(windows) -> None:

@@ -38,7 +38,10 @@ def compile_module(spec: search_loop.LoopSpec) -> bytes:
     binding.initialize_all_targets()
     binding.initialize_all_asmprinters()
     target = binding.Target.from_triple(TRIPLE)
-    machine = target.create_target_machine(cpu=WASM.cpu, features=WASM.features, opt=3, reloc="static")
+    # Without a code model, llvmlite on Windows asks for an ELF object, which crashes this backend.
+    machine = target.create_target_machine(
+        cpu=WASM.cpu, features=WASM.features, opt=3, reloc="static", codemodel="default"
+    )
     module = search_loop.build(spec)
     module.triple, module.data_layout = TRIPLE, str(machine.target_data)
     code = machine.emit_object(binding.parse_assembly(str(module)))
