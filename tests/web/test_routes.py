@@ -13,7 +13,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.releases import open_releases
-from tests.support.processes import ENOUGH_S, pause, spawning, start_peer
+from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer
 from zlb import Grid, __version__
 from zlb.core.limits import WEB_MESSAGE_BYTES_MAX
@@ -63,6 +63,12 @@ def test_reading_from_elsewhere_needs_the_token(server, path):
     assert server.request(path, **{"X-Forwarded-For": "unknown"}).status == 401
     for token in ("", "é", server.lend_token):
         assert server.request(path, token=token, **REMOTE).status == 401
+
+
+@pytest.mark.parametrize("route", ["live", "calls", "trackers", "mining", "credit", "jobs/j/hits"])
+def test_the_lending_link_reads_nothing_else(server, route):
+    for token in ("", server.lend_token):
+        assert server.request(f"/api/{route}", token=token, **REMOTE).status == 401
 
 
 @pytest.mark.parametrize("path", ["/api/jobs", "/api/jobs/j/cancel", "/api/lending/revoke"])
@@ -177,6 +183,13 @@ def test_a_peer_of_the_previous_release_is_shown_and_searches(spawn, tmp_path_fa
         server = WebServer(spawn, "--peer", releases.install("6cafd2f").serve("peer").endpoint)
         server.wait_for("peers", version="0.1.0", speed=None)
         server.wait_for("jobs", job=server.submit(range="828000:+100", difficulty=20), status="found")
+
+
+def test_listening_beyond_loopback_is_announced(grid, spawn):
+    process = spawn(
+        Peer, "zlb.cli.main", "web", "--peer", grid[0].endpoint, "--lend", "--listen", "0.0.0.0:0"
+    )
+    assert "Listening on all interfaces (0.0.0.0)" in process.next()
 
 
 def test_a_taken_port_is_reported(grid, zlb):

@@ -88,7 +88,7 @@ def web(**given: Any) -> None:
     )
     prepare_process()
     with stop_on_signals() as stop, _reach_grid(given["peer"], given["tracker"], stop) as (target, started):
-        serve(target, options, partial(_announce, given["json"], started), stop)
+        serve(target, options, partial(_announce, given["json"], options.listen[0], started), stop)
 
 
 def require_web_extra() -> None:
@@ -160,10 +160,17 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
         peer.result()
 
 
-def _announce(as_json: bool, peer: Endpoint | None, url: str, app: WebApp) -> None:
+def _announce(as_json: bool, host: str, peer: Endpoint | None, url: str, app: WebApp) -> None:
     from zlb.core import endpoints
     from zlb.web.access import is_loopback
+    from zlb.web.server import WILDCARDS
 
+    if not is_loopback(host):
+        where = f"all interfaces ({host})" if host in WILDCARDS else host
+        click.echo(
+            f"Listening on {where}; --listen changes that. Other machines need the token in a printed link.",
+            err=True,
+        )
     if as_json:
         fields = {"url": url, "lend_url": app.lending_url or None, "peer": peer}
         click.echo(shared.as_json({"event": "listening", **fields}))
