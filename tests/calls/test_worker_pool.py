@@ -3,6 +3,7 @@
 import os
 import pickle
 import signal
+import sys
 import threading
 from contextlib import closing
 from queue import SimpleQueue
@@ -84,3 +85,19 @@ def test_a_run_is_told_why_it_waits_and_gets_the_slot_of_a_detached_run(pool):
     assert reasons.get(timeout=DEADLINE_S) == "its slots are busy with other programs"
     first.is_detached = True
     assert call.result() == 1
+
+
+def test_the_pool_survives_a_callback_that_exits(pool, caplog):
+    assert run(pool, WorkerGroup(on_output=lambda *_: sys.exit()), os.write, 1, b"text") == 4
+    assert "SystemExit" in caplog.text
+
+
+def test_an_unexpected_error_ends_running_batches_but_not_the_pool(pool, monkeypatch):
+    def fail_once(*_):
+        monkeypatch.undo()
+        raise MemoryError
+
+    monkeypatch.setattr(pool, "_read", fail_once)
+    pool.submit(group := WorkerGroup(), [call := Call(signal.pause)])
+    assert isinstance(call.wait(), Died)
+    assert run(pool, group, abs, -1) == 1

@@ -43,6 +43,10 @@ def explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) ->
     """Return the exception for a call that has no result and is not retried."""
     if batch.expired:
         return TimeoutError(f"{call} took longer than {options.timeout:g} s")
+    if batch.dropped_bytes:
+        return MemoryError(
+            f"{call} returned {batch.dropped_bytes:,} bytes, which this program cannot allocate"
+        )
     if isinstance(end, NotRun):
         return JobFailed(f"{call} was not run: {end.why}")
     if isinstance(end, Died):

@@ -47,6 +47,8 @@ class Batch:
     where = ""
     """The peer that ran it."""
     output = b""
+    dropped_bytes = 0
+    """The size of its results, if this process had no memory to receive them."""
     number = ticket = 0
     """Its ids between submitter and peer, and between pool and worker."""
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import logging
+import threading
 from collections.abc import Callable, Generator
 from concurrent import futures
+from functools import partial
 from typing import Any, TypeVar
 
 from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
@@ -18,6 +21,7 @@ class Future(futures.Future[T]):
         super().__init__()
         self._stop: Callable[[Future[T]], None] | None = stop
         self._has_started = has_started
+        self._is_cancel_handled = False
         self.output = ""
         self.where = ""
 
@@ -33,13 +37,24 @@ class Future(futures.Future[T]):
         """Cancel the call, also while it runs: its process gets SIGINT, and a second later SIGKILL."""
         if self.cancelled():
             return True
-        if not super().cancel():
-            return False
+        try:
+            return super().cancel()
+        finally:  # a callback may exit
+            self._handle_cancel()
+
+    def add_done_callback(self, fn: Callable[[futures.Future[T]], object]) -> None:
+        """In a background thread, even a `SystemExit` from `fn` is only logged: other calls need that thread."""
+        super().add_done_callback(fn if self.done() else partial(_run_callback, fn))
+
+    def _handle_cancel(self) -> None:
+        with self._condition:
+            if self._is_cancel_handled or not self.cancelled():
+                return
+            self._is_cancel_handled = True
         self.set_running_or_notify_cancel()
         stop, self._stop, self._has_started = self._stop, None, bool
         if stop is not None:
             stop(self)
-        return True
 
     def finish(self, value: Any, error: BaseException | None) -> None:
         """Take in how the call has ended, unless it was cancelled."""
@@ -68,3 +83,12 @@ class Future(futures.Future[T]):
         import asyncio  # it takes longer to load than all the rest
 
         return asyncio.wrap_future(self).__await__()
+
+
+def _run_callback(callback: Callable[[futures.Future[T]], object], future: futures.Future[T]) -> None:
+    try:
+        callback(future)
+    except BaseException as error:
+        if isinstance(error, Exception) or threading.current_thread() is threading.main_thread():
+            raise
+        logging.getLogger("zlb").exception("exception calling callback for %r", future)

@@ -27,6 +27,7 @@ from zlb.protocols.calls.peer import (
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobPiece,
+    BlobWanted,
     CallBatch,
     CallOutput,
     Finished,
@@ -90,6 +91,10 @@ class HostedRuns:
         except KeyError:
             why = f"its data could not be stored in the temporary directory: {run.storage_error}"
             self._report(number, BatchEnded(sent.number, NotRun(why)))
+            # Only after a batch has failed, so that a disk that stays full cannot cause endless transfers.
+            for blob in sent.function + sent.head + sent.buffers + setup.blobs:
+                if blob not in run.blobs:
+                    self._report(number, BlobWanted(blob))
             return None
         on_end = partial(self._on_end, number, run.batches)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
@@ -111,7 +116,9 @@ class HostedRuns:
                 run, BatchEnded(batch.number, Finished(end.results.id, *end[1:]), batch.expired), end.results
             )
 
-    def _report(self, run: int, report: BatchEnded | CallOutput | str, blob: Blob | None = None) -> None:
+    def _report(
+        self, run: int, report: BatchEnded | CallOutput | BlobWanted | str, blob: Blob | None = None
+    ) -> None:
         self._reports.append((run, report, blob))
         if not self._is_due:
             self._is_due = True

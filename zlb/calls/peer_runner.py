@@ -17,7 +17,7 @@ import zmq
 
 from zlb.calls import legacy
 from zlb.calls.blobs import Blob
-from zlb.calls.call_batch import Batch, BatchEnd, NextBatch, OnOutput, Returned
+from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch, OnOutput, Returned
 from zlb.calls.function_owners import PYTHON
 from zlb.calls.watchdog import start_watchdog
 from zlb.core import endpoints as endpoint_syntax
@@ -87,7 +87,8 @@ class PeerRunner:
         self._has_warned = self._is_kicked = False
         self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
-        self._results: dict[NodeId, dict[int, memoryview]] = {}
+        self._results: dict[NodeId, dict[int, memoryview | int]] = {}
+        """By peer and blob. Only the size is kept if the allocation has failed."""
         self._watched: dict[int, weakref.ref[Blob]] = {}
         self._released: deque[int] = deque()
         expect_large_messages()
@@ -221,10 +222,7 @@ class PeerRunner:
             case AttemptEnded():
                 self._on_ended(event.node, event.ended)
             case DataReceived(node, BlobPiece() as piece):
-                results = self._results.setdefault(node, {})
-                if not piece.offset:
-                    results[piece.blob] = allocate(piece.size)
-                results[piece.blob][piece.offset : piece.offset + len(piece.data)] = piece.data
+                _store_piece(self._results.setdefault(node, {}), piece)
             case DataReceived(_, CallOutput(number, stream, data)):
                 if number in self._batches:
                     self._batches[number].keep_output(data)
@@ -253,6 +251,7 @@ class PeerRunner:
                 self._refusals = [refusal]
             else:
                 self._accepted[node] = self._node.neighbours.route_of(node)
+                self._refusals = [text for text in self._refusals if not text.startswith(f"{node}: ")]
             if self._accepted and self._refusals and not self._has_warned:
                 self._has_warned = True
                 log.warning("no functions run on %s", self._refusals[0])
@@ -277,8 +276,13 @@ class PeerRunner:
                 self._batches[number].started = True
         if isinstance(outcome, Finished):
             packed = outcome.results
-            results = packed if isinstance(packed, bytes) else Blob(self._results[node][packed])
-            batch.end(Returned(results, outcome.busy_ns, outcome.interrupted))
+            data = packed if isinstance(packed, bytes) else self._results[node][packed]
+            if isinstance(data, int):
+                batch.dropped_bytes = data
+                batch.end(INTERRUPTED_END)
+            else:
+                results = data if isinstance(data, bytes) else Blob(data)
+                batch.end(Returned(results, outcome.busy_ns, outcome.interrupted))
         else:
             batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
 
@@ -289,6 +293,16 @@ class PeerRunner:
             self._on_output(1, batch.output)
         batch.end(end)
         self.kick()
+
+
+def _store_piece(results: dict[int, memoryview | int], piece: BlobPiece) -> None:
+    if not piece.offset:
+        try:
+            results[piece.blob] = allocate(piece.size)
+        except (MemoryError, OSError, OverflowError):
+            results[piece.blob] = piece.size
+    if isinstance(memory := results[piece.blob], memoryview):
+        memory[piece.offset : piece.offset + len(piece.data)] = piece.data
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:

@@ -20,6 +20,8 @@ class SingleCall:
     _attempts = 0
     _batch: Batch | None = None
     _is_cancelled = False
+    _is_withdrawn = False
+    """A shutdown has asked for its batch back, so it is not retried."""
 
     def __init__(
         self,
@@ -71,7 +73,10 @@ class SingleCall:
         if running or batch is None:
             self.future.cancel()
         elif not batch.started:  # only its runner can be sure
+            self._is_withdrawn = True
             self._queue.stop(batch, running=False)
+            if self._batch is not batch:  # it has just ended, and a retry may be queued
+                self.future.cancel()
 
     def _has_started(self) -> bool:
         batch = self._batch
@@ -100,7 +105,10 @@ class SingleCall:
             self._finish(*((None, errors.popitem()[1]) if errors else (values[0], None)))
         elif should_retry(batch, end):
             self._attempts, self._batch = self._attempts + 1, None
-            self._queue.offer(self, first=True)
+            if self._is_withdrawn:
+                future.cancel()
+            else:
+                self._queue.offer(self, first=True)
         else:
             self._finish(
                 None, explain_failure(describe_call(self._name, self._arguments), self.options, batch, end)

@@ -6,6 +6,7 @@ slots. One thread watches all workers and makes all callbacks. Nothing is unpick
 
 from __future__ import annotations
 
+import logging
 import shutil
 import tempfile
 import threading
@@ -34,6 +35,10 @@ OUTDATED_IDLE_NS = 2 * SECOND
 SLOW_START_NS = 5 * SECOND
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
+RECOVERY_S = 0.5
+"""The pause after an unexpected error, so that a lasting one does not occupy a core."""
+
+log = logging.getLogger("zlb")
 
 
 @dataclass(eq=False)
@@ -248,26 +253,40 @@ class WorkerPool:
 
     def _watch(self) -> None:
         while not self._closing or self._groups:
-            wait_ns = max(0, self._check_at - time.monotonic_ns())
-            ready = self._events.wait(-(-wait_ns // MS) if wait_ns <= SECOND else None)
-            with self._lock:
-                for worker, events in ready.items():
-                    self._read(cast("WorkerHandle", worker), events)
-                if (now := time.monotonic_ns()) >= self._check_at:
-                    self._check(now)
-            self._call_back()
-            with self._lock:
-                self._dispatch()
-                queued = min([len(worker.batches) for worker in self._workers if worker.batches], default=0)
-            self._call_back()
-            if queued > WORKER_QUEUE_MAX // 4:
-                threading.Event().wait(GATHER_S)
+            try:
+                self._handle_events()
+            except BaseException:
+                log.exception("restarting the worker processes after an unexpected error")
+                with self._lock:
+                    for worker in self._workers:
+                        self._retire(worker)
+                    self._check_at = 0
+                threading.Event().wait(RECOVERY_S)
         self._events.close()
+
+    def _handle_events(self) -> None:
+        wait_ns = max(0, self._check_at - time.monotonic_ns())
+        ready = self._events.wait(-(-wait_ns // MS) if wait_ns <= SECOND else None)
+        with self._lock:
+            for worker, events in ready.items():
+                self._read(cast("WorkerHandle", worker), events)
+            if (now := time.monotonic_ns()) >= self._check_at:
+                self._check(now)
+        self._call_back()
+        with self._lock:
+            self._dispatch()
+            queued = min([len(worker.batches) for worker in self._workers if worker.batches], default=0)
+        self._call_back()
+        if queued > WORKER_QUEUE_MAX // 4:
+            threading.Event().wait(GATHER_S)
 
     def _call_back(self) -> None:
         while self._callbacks:
             function, *arguments = self._callbacks.popleft()
-            function(*arguments)
+            try:
+                function(*arguments)
+            except BaseException:
+                log.exception("a callback of the worker pool failed")
 
     def _end(self, batch: Batch, how: BatchEnd) -> None:
         self._callbacks.append((batch.end, how))

@@ -15,6 +15,8 @@ from zlb.core import limits
 from zlb.core.message import Count, Message
 from zlb.wire.function_messages import DataName, PublicKey
 
+TOO_MANY_RUNS = "it is serving too many programs"
+"""The only refusal after which a submitter keeps asking. The text is part of the protocol."""
 TOKEN_BYTES = 16
 Token = Annotated[bytes, Meta(min_length=TOKEN_BYTES, max_length=TOKEN_BYTES)]
 BlobIds = tuple[Count, ...]
@@ -147,7 +149,7 @@ class BlobOffered(CallItem, frozen=True, tag=13):
 
 
 class BlobWanted(CallItem, frozen=True, tag=14):
-    """An offered blob could not be fetched: send it."""
+    """A blob could not be fetched or stored: send it."""
 
     blob: Count
 

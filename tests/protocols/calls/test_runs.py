@@ -7,6 +7,7 @@ import pytest
 from tests.simulated.calls import FUNCTION, SLOTS, Call, CallsScenario, Data
 from tests.simulated.fault_mixes import draw_faults
 from zlb.calls.function_owners import PYTHON, FunctionOwners
+from zlb.core.events import FunctionsAnswered
 from zlb.core.limits import MS, RUN_GRACE_NS, SECOND
 from zlb.membership.signing_key import own_key
 from zlb.protocols.balancing.task_data import TaskData
@@ -128,3 +129,13 @@ def test_a_run_is_bound_to_its_submitter_and_peer(tmp_path):
     assert isinstance(ack := ask("s", CallFrame(token, 0, 0, [])), RunAck)
     assert isinstance(ask("other", CallFrame(token, 0, 0, [])), RunClosed)
     assert isinstance(ask("s", CallFrame(ack.token, 0, 0, [])), RunClosed)
+
+
+def test_a_full_peer_says_so_and_accepts_the_run_later(monkeypatch):
+    events = []
+    with monkeypatch.context() as patch:
+        patch.setattr("zlb.core.limits.RUNS_MAX", 0)
+        patch.setattr(CallScheduler, "_emit", lambda _, event: events.append(event))
+        scenario = start(1, MS, peers=1)
+    assert FunctionsAnswered("p0", 0, "it is serving too many programs") in events
+    finish_without_repeats(scenario)

@@ -25,6 +25,7 @@ from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.channel import BlobData, CallChannel
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
+    TOO_MANY_RUNS,
     BatchEnded,
     BlobOffered,
     BlobPiece,
@@ -53,8 +54,8 @@ from zlb.wire.status_messages import CallsStatus
 
 CheckOpening = Callable[[RunOpen, bytes], str]
 """Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not."""
-Report = tuple[int, BatchEnded | CallOutput | str, BlobData | None]
-"""From the driver: a run; an end, output or the reason why batches wait; and the blob with the results."""
+Report = tuple[int, BatchEnded | CallOutput | BlobWanted | str, BlobData | None]
+"""From the driver: a run; an end, output, a lost blob or why batches wait; and the blob with the results."""
 
 
 class HostEvent(CallEvent, frozen=True):
@@ -209,6 +210,10 @@ class CallHost(Core):
                 self._on_ended(run, report, blob)
             elif isinstance(report, CallOutput):
                 run.channel.put(report, len(report.data))
+            elif isinstance(report, BlobWanted):
+                if report.blob in run.blobs:
+                    run.blobs.remove(report.blob)
+                    run.channel.put(report)
             else:
                 run.wait_reason = report
                 self._send_status(run)
@@ -220,7 +225,8 @@ class CallHost(Core):
         if run is None and not refusal:
             self._discard_runs_of(src)  # it has given up waiting for us
             if len(self._runs) >= limits.RUNS_MAX:
-                return  # the submitter asks again
+                refusal = TOO_MANY_RUNS
+        if run is None and not refusal:
             nonce = self._rng.randbytes(TOKEN_BYTES)
             token = derive_token(request.secret + nonce)
             run = _HostedRun(

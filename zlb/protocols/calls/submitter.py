@@ -21,6 +21,7 @@ from zlb.core.timers import NEVER
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
+    TOO_MANY_RUNS,
     BatchEnded,
     BatchOutcome,
     BlobPiece,
@@ -200,7 +201,9 @@ class CallScheduler(Core):
     def _on_opened(self, now: int, src: NodeId, reply: RunOpened) -> None:
         if src not in self._opening or derive_token(self._opening[src][0].secret) != reply.request:
             return
-        request, sent_at = self._opening.pop(src)
+        request, sent_at = self._opening[src]
+        if reply.refusal != TOO_MANY_RUNS:
+            del self._opening[src]
         if not reply.refusal:
             token = derive_token(request.secret + reply.nonce)
             self.sessions[src] = PeerSession(
