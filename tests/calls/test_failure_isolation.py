@@ -92,3 +92,13 @@ def test_a_result_that_cannot_be_allocated_fails_only_its_call(start_peer, monke
             with pytest.raises(MemoryError, match="cannot allocate"):
                 list(grid.map(bytes, [size], timeout=DEADLINE_S))
         assert len(grid.submit(bytes, size).result(DEADLINE_S)) == size
+
+
+@pytest.mark.slow
+def test_shutdown_does_not_cancel_a_call_that_has_a_free_slot(monkeypatch):
+    monkeypatch.setattr("zlb.calls.local_runner.LocalRunner.kick", Mock())  # the pool's thread is late
+    monkeypatch.setattr("zlb.calls.worker_pool.DISPATCH_WAIT_S", DEADLINE_S)
+    grid = zlb.Grid(max_workers=1)
+    future = grid.submit(abs, -1)
+    grid.shutdown(cancel_futures=True)
+    assert future.result(0) == 1

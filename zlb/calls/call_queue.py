@@ -106,6 +106,9 @@ class Runner(Protocol):
     def kick(self) -> None:
         """Take from the feed what there is room for."""
 
+    def fill_slots(self) -> None:
+        """Start the calls that have a free local slot, before a shutdown cancels the waiting ones."""
+
     def stop(self, batch: Batch, running: bool = True) -> None:
         """End a batch early; one that has started only if `running`. `Batch.end` is called in any case."""
 
@@ -207,6 +210,8 @@ class CallQueue:
         """Take no more calls; end the processes when the last call has ended. In a fork, which has none, do nothing."""
         if os.getpid() != self._pid:
             return
+        if wait and cancel_waiting and not cancel_running and self._open and self._runner is not None:
+            self._runner.fill_slots()
         with self._changed:
             self._shut = True
             left = list(self._open)

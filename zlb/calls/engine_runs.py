@@ -102,6 +102,9 @@ class EngineRunner:
     def discover(self) -> None:
         """All slots are known from the start."""
 
+    def fill_slots(self) -> None:
+        """Calls that have not reached the engine count as waiting."""
+
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
         while (room := 2 * self.slots - len(self._running)) > 0:

@@ -26,6 +26,9 @@ class LocalRunner:
     def kick(self) -> None:
         self._pool.wake()
 
+    def fill_slots(self) -> None:
+        self._pool.wait_for_dispatch()
+
     def stop(self, batch: Batch, running: bool = True) -> None:
         self._pool.stop(self._group, [batch], running)
 

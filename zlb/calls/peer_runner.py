@@ -134,6 +134,9 @@ class PeerRunner:
             self._is_kicked = True
             self._reactor.call(self._dispatch)
 
+    def fill_slots(self) -> None:
+        """Calls that have not been sent count as waiting."""
+
     def stop(self, batch: Batch, running: bool = True) -> None:
         def step(now: int) -> list[Effect]:
             self._calls.withdraw(batch.number, running)

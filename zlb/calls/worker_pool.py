@@ -35,6 +35,8 @@ OUTDATED_IDLE_NS = 2 * SECOND
 SLOW_START_NS = 5 * SECOND
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
+DISPATCH_WAIT_S = 2.0
+"""Bounds the wait for the pool's thread, which a callback of the program may block."""
 RECOVERY_S = 0.5
 """The pause after an unexpected error, so that a lasting one does not occupy a core."""
 
@@ -95,6 +97,20 @@ class WorkerPool:
             self._dispatch()
         if self._callbacks:
             self.wake()
+
+    def wait_for_dispatch(self) -> None:
+        """Wait until the pool's thread has filled the free slots."""
+        done = threading.Event()
+
+        def dispatch() -> None:
+            with self._lock:
+                self._dispatch()
+            done.set()
+
+        if threading.current_thread() is not self._thread and not self._closing:
+            self._callbacks.append((dispatch,))
+            self.wake()
+            done.wait(DISPATCH_WAIT_S)
 
     def stop(self, group: WorkerGroup, batches: Iterable[Batch], running: bool = True) -> None:
         """End batches that have not started as `Recalled`. With `running`, interrupt the others."""
