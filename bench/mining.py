@@ -37,6 +37,7 @@ from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.bitcoin import header_params
 from zlb.kernels.hashes.search import HashSearch
+from zlb.mining.rig import STATUS_S
 from zlb.mining.store import read_reports
 
 ADDRESS = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
@@ -144,13 +145,29 @@ def measure_kernel(threads: int, seconds: float) -> float:
     return sum(run.result().stopped_at for run in runs) / (time.monotonic() - began)
 
 
-def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> float:
-    with MinerProcess(node, *peers) as miner:
-        miner.wait_for("work")
-        began = time.monotonic()
-        threading.Event().wait(seconds)
-        elapsed = time.monotonic() - began
-    return sum(line.hashes for line in read_reports(miner.state_dir)[0].credit) / elapsed
+def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> tuple[float, dict[str, float]]:
+    """Return the steady hash rate, and shares of the machine's CPU time.
+
+    Credit arrives in steps, so the rate is the slope of a line fitted to the ledger's totals.
+    """
+    times: list[float] = []
+    totals, usage = [], []
+    with MinerProcess(node, *peers, "--window", str(1 << 60)) as miner:
+        processes = {
+            "zlb mine": psutil.Process(miner.process.pid),
+            "bitcoind": psutil.Process(node.process.pid),
+        }
+        miner.wait_for("estimate")  # two seconds after the first credit
+        while len(times) < 2 or times[-1] - times[0] < seconds:
+            miner.wait_for("status")
+            times.append(time.monotonic())
+            used = {name: sum(process.cpu_times()[:2]) for name, process in processes.items()}
+            usage.append(used | {"idle": psutil.cpu_times().idle})
+            threading.Event().wait(STATUS_S / 2)  # the ledger is saved just after each status
+            totals.append(sum(line.hashes for line in read_reports(miner.state_dir)[0].credit))
+    capacity = (times[-1] - times[0]) * (psutil.cpu_count() or 1)
+    shares = {name: (usage[-1][name] - before) / capacity for name, before in usage[0].items()}
+    return statistics.linear_regression(times, totals).slope, shares
 
 
 def measure_cpuminer(node: Bitcoind, program: str, threads: int, seconds: float) -> float:
@@ -208,13 +225,16 @@ def main(cpuminer: str | None, cores: int, rounds: int, seconds: float, save: bo
     if PROGRAM is None:
         raise click.ClickException(MISSING)
     rates: dict[str, list[float]] = {"zlb mine": [], "bare kernel": []}
+    profiles = []
     with tempfile.TemporaryDirectory() as folder, Bitcoind(Path(folder, "node"), free_ports(1)[0]) as node:
         prepare_process(Path(folder))
         with start_peers(cores, Path(folder)) as (peers, starts):
             delays = measure_switches(node, peers, starts)
             for _ in range(rounds):
                 rates["bare kernel"].append(measure_kernel(cores, seconds))
-                rates["zlb mine"].append(measure_zlb(node, peers, seconds))
+                rate, profile = measure_zlb(node, peers, seconds)
+                rates["zlb mine"].append(rate)
+                profiles.append(profile)
                 if cpuminer:
                     rates.setdefault("cpuminer-opt", []).append(
                         measure_cpuminer(node, cpuminer, cores, seconds)
@@ -225,12 +245,16 @@ def main(cpuminer: str | None, cores: int, rounds: int, seconds: float, save: bo
         (name, f"{rate / 1e6:.1f}", f"{medians['zlb mine'] / rate:.3f}") for name, rate in medians.items()
     ]
     common.print_table(("", "MH/s", "zlb mine / this"), rows)
+    shares = {name: statistics.median(profile[name] for profile in profiles) for name in profiles[0]}
+    print(
+        "Share of all CPUs while mining:", ", ".join(f"{name} {share:.1%}" for name, share in shares.items())
+    )
     print(
         f"{cores} peers on a new block: median {statistics.median(delays):.0f} ms, slowest {max(delays):.0f} ms"
     )
     print(f"{CONNECTIONS:,} Stratum connections: {megabytes:.0f} MB resident")
     if save:
-        results = {"rates": rates, "switch_ms": delays, "megabytes": megabytes}
+        results = {"rates": rates, "cpu_shares": shares, "switch_ms": delays, "megabytes": megabytes}
         common.record("mining", {"cores": cores, "seconds": seconds}, results)
 
 
