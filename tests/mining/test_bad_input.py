@@ -34,6 +34,7 @@ def scripted_node():
     script = {
         "getblockchaininfo": [SYNCED],
         "getblocktemplate": [TEMPLATE],
+        "gettxoutsetinfo": [{"height": 1}],
         "proposal": [None],
         "getblockhash": [TIP],
         "getbestblockhash": [TIP],

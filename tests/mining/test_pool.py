@@ -1,12 +1,13 @@
 """`zlb mine --pool` against scripted pools on real sockets."""
 
+import asyncio
 import datetime
 import ipaddress
 import json
 import signal
 import socket
 import ssl
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import msgspec
 import pytest
@@ -16,7 +17,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from tests.support.mining import ALICE, WORK, answer, line, share_difficulty
 from tests.support.processes import ENOUGH_S
-from zlb.mining.store import read_reports
+from zlb.mining.options import PoolOptions
+from zlb.mining.pool import PoolMining
+from zlb.mining.rig import Reporter, Rig
+from zlb.mining.store import MiningStore, read_reports
+from zlb.mining.urls import POOL_SCHEMES, parse_url
+from zlb.protocols.mining.headers import Solution
 from zlb.protocols.mining.stratum import NotifyParams
 
 pytestmark = pytest.mark.slow
@@ -81,6 +87,35 @@ def test_the_grid_is_one_worker_and_records_credit(pools, peer, start_miner, sta
     assert miner.end(signal.SIGINT) == 0
     ((chain, (credit,)),) = read_reports(state_dir)
     assert (chain, credit.address, credit.owed, credit.paid) == ("pool", ALICE, 0, 0) and credit.hashes
+
+
+class LateRig(Rig):
+    """Stops at its first work, and finds a share while it drains."""
+
+    def switch(self, work) -> None:
+        self.work = work
+        self.stopping.set()
+
+    async def disconnect(self) -> None:
+        self.work.on_solution(Solution(self.work.template.header(b"abc"), b"abc"))
+
+
+def test_a_share_that_arrives_during_shutdown_is_submitted(pools, state_dir, monkeypatch) -> None:
+    monkeypatch.setattr("zlb.mining.pool.LAST_VERDICTS_S", ENOUGH_S)
+
+    def serve() -> None:
+        pools[0].accept()
+        pools[0].reply("mining.submit", True)
+
+    async def run() -> None:
+        mining = PoolMining(PoolOptions((parse_url(pools[0].url, POOL_SCHEMES),)), rig)
+        async with asyncio.timeout(ENOUGH_S):
+            await asyncio.gather(mining.run(), asyncio.to_thread(serve))
+
+    with closing(MiningStore(state_dir, "pool")) as store:
+        rig = LateRig("pool", store, Reporter(lambda event: None), asyncio.Event())
+        asyncio.run(run())
+    assert rig.status.accepted == 1
 
 
 def test_a_fallback_is_used_until_the_first_pool_is_back(pools, start_miner) -> None:

@@ -173,6 +173,19 @@ def test_a_block_found_while_the_node_is_down_survives_a_kill(node, start_miner,
     assert sum(check_ledger(node, state_dir).values()) == 50 * 10**8
 
 
+def test_blocks_survive_a_clean_exit_and_a_node_crash_but_not_a_reset(
+    node, mine, state_dir, tmp_path
+) -> None:
+    options = "--address", ALICE, "--local", "1", "--blocks"
+    assert mine(*node.options, *options, "2").code == 0
+    node.kill()
+    node.start()
+    assert node("getblockcount") == 2
+    with bitcoind.Bitcoind(tmp_path / "reset", *free_ports(1)) as reset:
+        assert mine(*reset.options, *options, "1").out == f"1\t{reset('getbestblockhash')}\n"
+    assert read_reports(state_dir)[0].credit[0].paid == 50 * 10**8
+
+
 def test_peers_of_a_tracker_join_late_and_only_honest_ones_are_paid(
     node, spawn, peer, start_miner, tmp_path
 ) -> None:

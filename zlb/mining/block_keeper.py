@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from msgspec import Struct
+
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining.events import BlockAccepted
 from zlb.mining.rig import Rig
@@ -11,12 +13,17 @@ from zlb.mining.rpc import NodeRpc, RpcRefused
 from zlb.protocols.mining.accounts import MinedBlock
 from zlb.protocols.mining.templates import BlockTemplate
 
+PRIVATE_CHAINS = ("regtest", "signet")
 ACCEPTED = "accepted"
 LOST_RACE = ("inconclusive", "duplicate-inconclusive", "bad-prevblk")
 NO_PARENT = "prev-blk-not-found"
 INVALID_BLOCK_CODES = (-22, -25)
 REJECTIONS_MAX = 3
 """After this many in a row, further hashing is probably wasted too."""
+
+
+class _UtxoSetInfo(Struct):
+    height: int
 
 
 class BlockKeeper:
@@ -52,6 +59,7 @@ class BlockKeeper:
         hashes, best = await self._rpc.read_chain(sorted({height, *(block.height for block in blocks)}))
         if height and hashes[height] != tip:
             self._tip = 0, None
+            self._store.reload_blocks()
             return await self.follow(template)
         if best != template.previousblockhash or await self._restore_child(best, blocks):
             return False
@@ -63,13 +71,22 @@ class BlockKeeper:
                 f"a reorganisation removed {lost} of our blocks, and with them their payouts"
             )
         self._tip = template.height - 1, best
+        self._accounts.evict_blocks(template.height - 1)
         return True
 
-    def release_accepted(self) -> None:
-        """Stop guarding blocks that the node has. They would be replayed into a regtest chain that is reset later."""
-        self._store.discard_raw(
-            [block for block in self._accounts.blocks.values() if block.answer == ACCEPTED]
-        )
+    async def release_accepted(self) -> None:
+        """Discard our copies of accepted blocks, which would be replayed into a test chain that is reset later.
+
+        A reset looks like a crash before the first flush, so the node has to flush first. `gettxoutsetinfo` forces
+        that, but takes minutes on public chains. Those are never reset, so their copies stay.
+        """
+        if self._rig.status.chain not in PRIVATE_CHAINS:
+            return
+        self._store.reload_blocks()
+        if accepted := [block for block in self._accounts.blocks.values() if block.answer == ACCEPTED]:
+            flushed = await self._rpc.call(_UtxoSetInfo, "gettxoutsetinfo", "none")
+            if flushed.height >= self._tip[0]:
+                self._store.discard_raw(accepted)
 
     async def _restore_child(self, tip: str, blocks: list[MinedBlock]) -> bool:
         """Resubmit our block on top of `tip`, if there is one: a killed node forgets what it had not flushed."""

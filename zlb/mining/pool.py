@@ -36,6 +36,7 @@ from zlb.protocols.mining.pool_session import (
 from zlb.protocols.mining.stratum import StratumError
 
 CONNECT_S = 10.0
+LAST_VERDICTS_S = 2.0
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
 READ_BYTES = 1 << 14
 
@@ -50,9 +51,22 @@ class PoolMining:
         self._active: int | None = None
         self._refusals: dict[int, str] = {}
         self._has_worked = False
+        self._answered = asyncio.Event()
+        """Clear while the active pool owes a verdict."""
+        self._answered.set()
 
     async def run(self) -> None:
-        await run_until(self._rig.stopping, self._dial_pools())
+        drained = asyncio.Event()
+        dialling = asyncio.create_task(run_until(drained, self._dial_pools()))
+        dialling.add_done_callback(lambda _: self._rig.stopping.set())
+        try:
+            await self._rig.stopping.wait()
+            if not self._has_enough_shares:
+                await self._rig.disconnect()  # delivers the last shares while the pool is still connected
+                await wait_until(self._answered, LAST_VERDICTS_S)
+        finally:
+            drained.set()
+            await dialling
         if self._is_refused:
             raise ZlbError("; ".join(self._refusals.values()), ExitCode.USAGE)
 
@@ -60,6 +74,10 @@ class PoolMining:
     def _is_refused(self) -> bool:
         """Whether all pools refuse the login or have a bad certificate from the start, which no retry will fix."""
         return not self._has_worked and len(self._refusals) == len(self._options.pools)
+
+    @property
+    def _has_enough_shares(self) -> bool:
+        return self._options.shares is not None and self._rig.status.accepted >= self._options.shares
 
     async def _dial_pools(self) -> None:
         async with self._tasks:
@@ -72,7 +90,7 @@ class PoolMining:
     async def _stay_connected(self, rank: int) -> None:
         listed = url = self._options.pools[rank]
         backoff_s, last_failure = BACKOFF_S_MIN, ""
-        while True:
+        while not self._rig.stopping.is_set():
             started = time.monotonic()
             try:
                 url = await self._converse(rank, url)
@@ -89,6 +107,7 @@ class PoolMining:
                 self._dial(rank + 1)
             if self._active == rank:
                 self._active = None
+                self._answered.set()
                 self._rig.switch(None)
             if time.monotonic() - started > BACKOFF_S_MAX:
                 backoff_s = BACKOFF_S_MIN
@@ -116,6 +135,8 @@ class PoolMining:
                                 newest = event
                             case ShareVerdict():
                                 self._on_verdict(url, event)
+                                if not session.awaits_verdict:
+                                    self._answered.set()
                             case PoolMessage(text):
                                 report.warn_sparingly(f"{url} says: {text}")
                             case PoolRedirect(host, port) if host.lower() in ("", url.host):
@@ -155,7 +176,7 @@ class PoolMining:
         job: PoolJob,
         share: Solution,
     ) -> None:
-        if self._rig.stopping.is_set():
+        if self._has_enough_shares:
             return
         self._rig.note_solution(share)
         try:
@@ -166,13 +187,14 @@ class PoolMining:
             reader.set_exception(error)
             return
         writer.write(session.stream.take_output())
+        self._answered.clear()
         self._rig.status.blocks += share.value <= job.template.block_target
 
     def _on_verdict(self, url: ServerUrl, verdict: ShareVerdict) -> None:
         self._rig.count_share(verdict.outcome)
         if verdict.outcome == "rejected":
             self._rig.report.warn_sparingly(f"{url} rejected a share: {verdict.reason}")
-        if self._rig.status.accepted == self._options.shares:
+        if self._has_enough_shares:
             self._rig.stopping.set()
 
 

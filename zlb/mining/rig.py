@@ -164,7 +164,7 @@ class Rig:
                 self.credit(worker, self._addresses[worker][1], hashes)
             case WorkerAccused(node=node, why=why):
                 self._addresses.pop(node, None)
-                self.store.accounts.forfeit(node)
+                self.store.forfeit(node)
                 self.report.warn(f"{node} {why}: it is banned and forfeits its unpaid credit")
                 self.on_forfeit()
             case NeighbourUp():

@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from zlb.core import limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining import transactions
-from zlb.mining.block_keeper import BlockKeeper
+from zlb.mining.block_keeper import PRIVATE_CHAINS, BlockKeeper
 from zlb.mining.hashers import HashingWork
 from zlb.mining.options import SoloOptions
 from zlb.mining.rig import Reporter, Rig
@@ -74,7 +74,7 @@ async def identify_chain(
         parse_address(options.address, chain)
     except ValueError as error:
         raise ZlbError(str(error), ExitCode.USAGE) from None
-    if options.every_s and chain not in ("regtest", "signet"):
+    if options.every_s and chain not in PRIVATE_CHAINS:
         raise ZlbError(
             f"--every discards blocks, so it is for regtest and signet, not {chain}", ExitCode.USAGE
         )
@@ -107,8 +107,9 @@ class SoloMining:
         try:
             async with asyncio.timeout(LAST_SUBMISSION_S):
                 await self._keeper.submit_pending()
-                await self._keeper.follow(await self._fetch())
-            self._keeper.release_accepted()
+                while not await self._keeper.follow(await self._fetch()):
+                    pass
+                await self._keeper.release_accepted()
         except (NodeUnavailable, TimeoutError):
             if self._keeper.pending:
                 self._rig.report.warn("a found block has not reached the node: the next run submits it")

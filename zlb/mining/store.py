@@ -81,6 +81,16 @@ class MiningStore:
             row = database.execute("REPLACE INTO raw_blocks VALUES (?, ?)", (block.hash, raw)).lastrowid
             database.execute("DELETE FROM raw_blocks WHERE rowid <= ? - ?", (row, RAW_BLOCKS_MAX))
 
+    def reload_blocks(self) -> None:
+        """Bring evicted blocks back into the accounts, whose balances still include them."""
+        with _explained(self.path, ExitCode.FAILED):
+            saved = {block.hash: block for block in _read_blocks(self._database)}
+        self.accounts.blocks = saved | self.accounts.blocks
+
+    def forfeit(self, worker: str) -> None:
+        self.reload_blocks()
+        self.accounts.forfeit(worker)
+
     def read_raw(self, block: MinedBlock) -> str | None:
         with _explained(self.path, ExitCode.FAILED):
             row = self._database.execute(
@@ -130,9 +140,12 @@ def _load(database: sqlite3.Connection) -> PayoutAccounts:
         number: Counter[Account](dict(msgspec.convert(json.loads(work), list[tuple[Account, int]])))
         for number, work in database.execute("SELECT number, work FROM slices")
     }
+    return PayoutAccounts(WorkWindow(None, slices), _read_blocks(database))
+
+
+def _read_blocks(database: sqlite3.Connection) -> Iterator[MinedBlock]:
     records = database.execute("SELECT record FROM blocks ORDER BY rowid")
-    blocks = (msgspec.json.decode(record, type=MinedBlock) for (record,) in records)
-    return PayoutAccounts(WorkWindow(None, slices), blocks)
+    return (msgspec.json.decode(record, type=MinedBlock) for (record,) in records)
 
 
 @contextmanager

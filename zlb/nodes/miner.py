@@ -119,6 +119,6 @@ class Miner(MonitoredNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if not self.neighbours.cluster_of(node):
-                self._absorb(now, self.jobs.on_neighbour(now, node))
+                self._absorb(now, self.jobs.on_neighbour(now, node, self.neighbours.incarnation_of(node)))
             case NeighbourLost(node, reason):
                 self._absorb(now, self.jobs.on_lost(now, node, reason == SILENT))

@@ -8,7 +8,15 @@ import pytest
 
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Send
-from zlb.core.events import HitFound, JobEnded, NeighbourLost, NeighbourUp, WorkCredited, WorkerAccused
+from zlb.core.events import (
+    SILENT,
+    HitFound,
+    JobEnded,
+    NeighbourLost,
+    NeighbourUp,
+    WorkCredited,
+    WorkerAccused,
+)
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.miner import Miner
@@ -45,6 +53,7 @@ class MiningGrid:
         self, seed: int = 1, faults: Faults | None = None, cheat: SimulatedCheat | None = None
     ) -> None:
         self.events = []
+        self.payees = {name: payee(name, f"to-{name}") for name in RATES}
         self.world = World(seed, faults, lambda node, event: node == "m" and self.events.append(event))
         self.cpus = {name: Cpu(1, rate, {PARAMS: HITS}) for name, rate in RATES.items()}
         if cheat is not None:
@@ -64,7 +73,7 @@ class MiningGrid:
             peer = Peer(
                 name, incarnation, f"tcp://{name}:1", "", ["tcp://a:1"] * (name != "a"), PeerConfig(), rng, {}
             )
-            peer.worker.review_mining = PayoutAuditor(name, payee(name, f"to-{name}")).review
+            peer.worker.review_mining = PayoutAuditor(name, self.payees[name]).review
             return peer
 
         self.world.add(name, boot, lambda: self.cpus[name], f"tcp://{name}:1")
@@ -174,3 +183,16 @@ def test_a_browser_that_leaves_is_reported_like_a_peer(says_goodbye: bool) -> No
         grid.world.call(seconds * SECOND, "a", lambda node, now, sent=sent: [sent])
     grid.world.run((5 if says_goodbye else 20) * SECOND)
     assert [lost.node for lost in grid.select(NeighbourLost)] == [browser]
+
+
+@pytest.mark.parametrize("address", ["new", ""])
+def test_a_peer_that_restarts_after_a_timeout_loses_its_old_address(address: str) -> None:
+    grid = MiningGrid()
+    grid.world.run(SECOND)
+    grid.payees["c"] = payee("z", address) if address else None
+    grid.cpus["c"] = Cpu(1, RATES["c"], {PARAMS: HITS})
+    grid.world.call(5 * SECOND, "a", lambda node, now: grid.world.crash(grid.world.machines["c"]) or [])
+    grid.world.start(40 * SECOND, "c")
+    grid.mine(4, 20 * SECOND)
+    del grid.events[: grid.events.index(NeighbourLost("c", SILENT))]
+    assert set(grid.credit("address")) == {"to-a", "to-b", address}

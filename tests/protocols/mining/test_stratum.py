@@ -94,6 +94,27 @@ def test_a_job_keeps_its_difficulty_and_takes_a_bounded_number_of_shares() -> No
 
 
 @pytest.mark.parametrize("hashes_per_s", [5e4, 4e7, 2e14])
+def test_vardiff_on_signet_misses_blocks_only_to_avoid_a_flood(hashes_per_s: float) -> None:
+    vardiff, now = Vardiff(0, 0.01), 0
+    vardiff.network_difficulty = 0.001126
+    for _ in range(500):
+        wait_s = vardiff.job_difficulty * 2**32 / hashes_per_s
+        now += int(wait_s * SECOND)
+        vardiff.add_share(vardiff.job_difficulty)
+        vardiff.retarget(now)
+    assert 0.009 < wait_s < 10
+    assert (vardiff.job_difficulty <= vardiff.network_difficulty) == (hashes_per_s < 1e8)
+
+
+@pytest.mark.parametrize(("bits", "expected"), [(0x1E0377AE, 0.00112), (0x207FFFFF, 0.01), (WORK.bits, 0.01)])
+def test_the_network_caps_the_difficulty_except_on_regtest(bits: int, expected: float) -> None:
+    session = MinerSession(0, 7, "regtest", 0.01)
+    session.set_work(WORK._replace(bits=bits))
+    list(session.receive(0, LOGIN))
+    assert parse_lines(session.stream.take_output())[-2]["params"] == [expected]
+
+
+@pytest.mark.parametrize("hashes_per_s", [5e4, 4e7, 2e14])
 def test_vardiff_finds_any_speed(hashes_per_s: float) -> None:
     rng, vardiff, now = random.Random(1), Vardiff(0, 0.01), 0
     while now < 900 * SECOND:

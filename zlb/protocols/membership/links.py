@@ -127,6 +127,9 @@ class Links(Core):
         """Return where a neighbour can be dialled; empty if nowhere."""
         return self._linked[node].listen
 
+    def incarnation_of(self, node: NodeId) -> int:
+        return self._linked[node].incarnation if node in self._linked else 0
+
     def route_of(self, node: NodeId) -> Address:
         """Return the endpoint at which we have reached a neighbour, or the connection that it has made."""
         return self._linked[node].route

@@ -104,6 +104,14 @@ class PayoutAccounts:
             self._apply(block.settlement, 1 if in_chain else -1)
             self.unsaved.add(block.hash)
 
+    def evict_blocks(self, height: int) -> None:
+        """Drop saved, answered blocks up to `height` from memory. Reload them before a reorganisation or `forfeit`."""
+        self.blocks = {
+            key: block
+            for key, block in self.blocks.items()
+            if block.height > height or not block.answer or key in self.unsaved
+        }
+
     def forfeit(self, worker: str) -> None:
         """Remove a cheat's work and unpaid earnings. Other workers with the same address keep theirs."""
         for account in [account for account in self.window.work if account.worker == worker]:

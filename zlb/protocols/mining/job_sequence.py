@@ -46,6 +46,7 @@ class _OpenJob(Struct):
 
 
 class _MiningPeer(Struct):
+    incarnation: int = 0
     claim: PayoutClaim | None = None
     count_test: CountTest = field(default_factory=CountTest)
     """Shared by all jobs: a single one may be too short to show that shares are missing."""
@@ -94,9 +95,11 @@ class JobSequence(Core):
                 self._absorb(coordinator.on_tick(now))
         return self.flush()
 
-    def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
+    def on_neighbour(self, now: int, node: NodeId, incarnation: int = 0) -> list[Effect]:
         self._neighbours[node] = None
-        self._peers.setdefault(node, _MiningPeer())
+        known = self._peers.setdefault(node, _MiningPeer())
+        if known.incarnation != incarnation:  # a claim survives a timeout, but not its process
+            known.incarnation, known.claim = incarnation, None
         if len(self._peers) > limits.WORKERS_PER_JOB_MAX:
             del self._peers[next(peer for peer in self._peers if peer not in self._neighbours)]
         for coordinator in self.coordinators:

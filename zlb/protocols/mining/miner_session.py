@@ -11,7 +11,14 @@ from typing import Any, NamedTuple
 
 from zlb.core import limits
 from zlb.protocols.mining.addresses import parse_address
-from zlb.protocols.mining.headers import BIP320_MASK, HeaderTemplate, Solution, expected_hashes, target_for
+from zlb.protocols.mining.headers import (
+    BIP320_MASK,
+    HeaderTemplate,
+    Solution,
+    difficulty_of,
+    expected_hashes,
+    target_for,
+)
 from zlb.protocols.mining.pool_session import ShareVerdict
 from zlb.protocols.mining.stratum import (
     DifficultyParams,
@@ -93,6 +100,7 @@ class MinerSession:
         if self._template is not None and self._template.previous != template.previous:
             self._jobs.clear()
         self._template = template
+        self._vardiff.network_difficulty = difficulty_of(template.block_target)
         self._issue_job()
 
     def on_tick(self, now: int) -> None:
@@ -166,7 +174,7 @@ class MinerSession:
 
     def _issue_job(self) -> None:
         """Send a job if the work or the difficulty has changed, or the current job has many shares."""
-        template, difficulty = self._template, self._vardiff.difficulty
+        template, difficulty = self._template, self._vardiff.job_difficulty
         if template is None or not (self._subscribed and self.users):
             return
         last = next(reversed(self._jobs.values()), None)

@@ -102,6 +102,10 @@ class PoolSession:
         self._request("mining.configure", ["version-rolling"], rolling)
         self._request("mining.subscribe", USER_AGENT)
 
+    @property
+    def awaits_verdict(self) -> bool:
+        return "mining.submit" in self._pending.values()
+
     def receive(self, data: bytes) -> Iterator[PoolEvent]:
         for message in self.stream.receive(data):
             before = self._job

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from decimal import ROUND_DOWN, Context
+
 from zlb.core.limits import SECOND
 
 SHARE_NS = 5 * SECOND
@@ -12,16 +14,30 @@ TOLERANCE = 2.0
 RISE_MAX = 256.0
 DIFFICULTY_MIN, DIFFICULTY_MAX = 2.0**-16, 2.0**48
 """From a microcontroller to more than the whole network."""
+EASING_MAX = 256
+"""Following an easy network may multiply a miner's shares by this much, to about 50 per second."""
+_THREE_DIGITS = Context(prec=3, rounding=ROUND_DOWN)
 
 
 class Vardiff:
     def __init__(self, now: int, difficulty: float) -> None:
         self.difficulty = difficulty
+        self.network_difficulty = DIFFICULTY_MAX
         self._floor = min(difficulty, DIFFICULTY_MIN)
         self._since, self._shares = now, 0.0
 
+    @property
+    def job_difficulty(self) -> float:
+        """Lowered towards the network's, since a miner does not submit blocks that miss its difficulty.
+
+        Not on regtest, where every second hash is a block.
+        """
+        if not DIFFICULTY_MIN <= self.network_difficulty < self.difficulty:
+            return self.difficulty
+        return float(_THREE_DIGITS.create_decimal(max(self.network_difficulty, self.difficulty / EASING_MAX)))
+
     def add_share(self, difficulty: float) -> None:
-        self._shares += difficulty / self.difficulty
+        self._shares += difficulty / self.job_difficulty
 
     def set(self, now: int, difficulty: float) -> None:
         """Round to three digits, so that the miner parses exactly the number that its shares are checked with."""
@@ -31,5 +47,6 @@ class Vardiff:
     def retarget(self, now: int) -> None:
         elapsed_ns = max(now - self._since, 1)
         if self._shares >= RETARGET_SHARES or elapsed_ns >= RETARGET_NS:
-            factor = min(max(self._shares, 1) * SHARE_NS / elapsed_ns, RISE_MAX)
+            shares = max(self._shares, 1) * self.job_difficulty / self.difficulty
+            factor = min(shares * SHARE_NS / elapsed_ns, RISE_MAX)
             self.set(now, self.difficulty * (1 if 1 / TOLERANCE < factor < TOLERANCE else factor))
