@@ -1,5 +1,6 @@
 """A miner and three unequal peers in the simulator."""
 
+import random
 from collections import Counter
 from hashlib import sha256
 
@@ -196,3 +197,15 @@ def test_a_peer_that_restarts_after_a_timeout_loses_its_old_address(address: str
     grid.mine(4, 20 * SECOND)
     del grid.events[: grid.events.index(NeighbourLost("c", SILENT))]
     assert set(grid.credit("address")) == {"to-a", "to-b", address}
+
+
+@pytest.mark.parametrize(("incarnation", "is_kept"), [(7, True), (0, False)])
+def test_a_claim_survives_a_timeout_only_for_a_known_process(incarnation: int, is_kept: bool) -> None:
+    jobs = JobSequence("m", 1, random.Random(1), verify, {})
+    jobs.on_neighbour(0, "a", incarnation)
+    search = SearchJob("j", "sha256d", PARAMS, ((0, 1000),), StopRule.ALL, 0)
+    jobs.switch(0, iter([MiningJob(search, HITS.oracle, POOL_WORK)]))
+    jobs.on_claim("a", payee("a", "to-a").claim("j", "a"))
+    jobs.on_lost(1, "a", True)
+    jobs.on_neighbour(2, "a", incarnation)
+    assert (jobs._peers["a"].claim is not None) == is_kept

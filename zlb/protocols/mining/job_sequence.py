@@ -98,7 +98,8 @@ class JobSequence(Core):
     def on_neighbour(self, now: int, node: NodeId, incarnation: int = 0) -> list[Effect]:
         self._neighbours[node] = None
         known = self._peers.setdefault(node, _MiningPeer())
-        if known.incarnation != incarnation:  # a claim survives a timeout, but not its process
+        # A claim survives a timeout only if the same process returns. For a browser that is unknown (0).
+        if not incarnation or known.incarnation != incarnation:
             known.incarnation, known.claim = incarnation, None
         if len(self._peers) > limits.WORKERS_PER_JOB_MAX:
             del self._peers[next(peer for peer in self._peers if peer not in self._neighbours)]
