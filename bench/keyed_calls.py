@@ -1,7 +1,7 @@
 """A 200 MB argument and result on a link with keys: speed against a bare CURVE socket, and peak memory.
 
 Memory is the growth of each process's peak RSS as a multiple of the array, which itself counts as 1. Mapped files are
-included. Goals: 0.7 of the bare socket, and 2 on each side.
+included.
 """
 
 from __future__ import annotations
