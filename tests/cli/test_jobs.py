@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -506,7 +507,8 @@ def test_a_job_that_waits_says_for_what(call: Call, tracked: Any, monkeypatch: p
     monkeypatch.setattr("zlb.cli.output.screen.PLAIN_EVERY_NS", 0)
     tracked.job("j-1", priority=3)
     tracked.job("j-2", priority=9)
-    said = call("wait", "j-1", "--timeout", "50ms", "--progress", "plain").stderr
+    tracked.script = [lambda: None, lambda: None, lambda: signal.raise_signal(signal.SIGINT)]
+    said = call("wait", "j-1", "--progress", "plain").stderr
     assert "0 hits, waits for j-2, which has priority 9\n" in said
 
 
@@ -519,7 +521,8 @@ def test_a_job_whose_coordinator_nobody_can_reach_says_so(
     tracked.job("j-1")
     tracked.join()
     tracked.apply(commands.Assign("j-1", "p-3f", 1))
-    said = call("wait", "j-1", "--timeout", "50ms", "--progress", "plain").stderr
+    tracked.script = [lambda: None, lambda: None, lambda: signal.raise_signal(signal.SIGINT)]
+    said = call("wait", "j-1", "--progress", "plain").stderr
     assert "can other peers reach p-3f?" in said
 
 

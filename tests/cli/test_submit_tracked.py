@@ -140,13 +140,13 @@ def test_what_ended_meanwhile_is_not_cancelled(call: Call, tracked: Any) -> None
     tell = tracked.tell
 
     def late(command: commands.Command, once: bool = False) -> object:
-        if once:
+        if once and tracked.registry.open_jobs:
             (job,) = tracked.registry.open_jobs
             tracked.work(job)
             tracked.finish(job, "found")
         return tell(command, once)
 
-    tracked.tell = late
+    tracked.tell, tracked.script = late, []
     result = call("submit", "-d", "20", "--first", "-r", ":2^20", "--timeout", "50ms", *AT)
     assert (result.exit_code, result.stdout) == (0, f"828028\t{DIGEST}\n")
 
