@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench import bitcoind, browsers
+from tests.windows.conftest import INSTALLED
 
 BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
@@ -32,6 +33,13 @@ PARTS = {
     "web": ("kernel", "drawing"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""
+OWN_OPTIONS = {
+    "distant_peer": ("--seconds", "1", "--rtt-ms", "10", "--no-save"),
+    "keyed_calls": ("--no-save",),
+    "remote_calls": ("zlb", "--no-save"),
+    "wine": ("--rounds", "1"),
+}
+"""These replace `QUICK` for scripts that lack its options."""
 NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.read_text())
 ENOUGH_S = 300
 
@@ -42,8 +50,10 @@ def test_benchmark_runs_and_leaves_the_results_alone(name: str) -> None:
         pytest.skip(bitcoind.MISSING)
     if name == "web" and browsers.CHROMIUM is None:
         pytest.skip("chromium is not installed")
+    if name == "wine" and not (INSTALLED / "wine").exists():
+        pytest.skip("needs Wine and Python for Windows: run .ci/wine-setup")
     kept = {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")}
-    command = [sys.executable, str(BENCH / f"{name}.py"), *QUICK, *PARTS.get(name, ())]
+    command = [sys.executable, str(BENCH / f"{name}.py"), *OWN_OPTIONS.get(name, QUICK), *PARTS.get(name, ())]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ENOUGH_S, check=False)
     assert done.returncode == 0, done.stderr
     assert re.search(r"\d", done.stdout)
