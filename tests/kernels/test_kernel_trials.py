@@ -62,7 +62,7 @@ def machine(cache: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
     monkeypatch.setattr(cpu_variants, "list_supported", lambda: (WIDE, SHA, cpu_variants.VARIANTS["sse2"]))
     monkeypatch.setattr(variant_trials, "CompiledFinder", finder)
-    monkeypatch.setattr(variant_trials, "time", made)
+    monkeypatch.setattr(variant_trials, "cpu_clock", getattr(made, variant_trials.cpu_clock.__name__))
     return made
 
 
