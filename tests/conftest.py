@@ -98,10 +98,14 @@ def project_files(root: Path) -> list[Path]:
     return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
 
 
-def pytest_configure() -> None:
-    """A shell starts background jobs with SIGINT ignored, which processes under test would inherit."""
-    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Start each test with Python's own SIGINT handler.
+
+    A shell starts background jobs with SIGINT ignored, which child processes inherit, and importing `zlb.cli.start`
+    makes it fatal.
+    """
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
