@@ -100,12 +100,14 @@ def project_files(root: Path) -> list[Path]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup() -> None:
-    """Start each test with Python's own SIGINT handler.
+    """Start each test with Python's default handling of SIGINT and SIGHUP.
 
     A shell starts background jobs with SIGINT ignored, which child processes inherit, and importing `zlb.cli.start`
-    makes it fatal.
+    makes it fatal. A peer command that runs in this process without a terminal leaves SIGHUP ignored.
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if hasattr(signal, "SIGHUP"):
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
