@@ -106,8 +106,8 @@ class Trackers:
             raise TrackersRefuse(value, name_subject(command))
         return value
 
-    def ask(self, query: queries.Query[T]) -> T:
-        answer = query.read(self._ask(AskKind.QUERY, commands.pack(query)))
+    def ask(self, query: queries.Query[T], kind: type[T] | None = None) -> T:
+        answer = query.read(self._ask(AskKind.QUERY, commands.pack(query)), kind)
         if isinstance(answer, Denied):
             raise TrackersRefuse(answer, name_subject(query))
         return answer

@@ -113,10 +113,10 @@ class Query(TrackerCall, Generic[T], frozen=True):
     """A read of the registry whose answer has the type `T`."""
 
     @classmethod
-    def read(cls, result: bytes) -> T | Denied:
-        """Decode the answer, or why there is none."""
+    def read(cls, result: bytes, kind: type[T] | None = None) -> T | Denied:
+        """Decode the answer, or why there is none. `kind` overrides the declared type of the answer."""
         ok, value = msgspec.msgpack.decode(result, type=tuple[bool, msgspec.Raw])
-        (answer_type,) = get_args(vars(cls)["__orig_bases__"][0])
+        answer_type = kind or get_args(vars(cls)["__orig_bases__"][0])[0]
         decoded: T | Denied = msgspec.msgpack.decode(value, type=answer_type if ok else Denied)
         return decoded
 
