@@ -223,7 +223,8 @@ class User:
         events: Events = []
         certificate.unlink(missing_ok=True)  # of the job before
         while not (is_done(events) and certificate.exists()):
-            if self._kind == "peer" or not events:  # without trackers a job ends with its client
+            # An untracked job ends with its client. That includes one submitted while no tracker answered.
+            if not (events and events[0].get("tracked")):
                 events = await self._run("submit", *job)
             elif is_done(events):
                 await self._run("result", events[0]["job"], *job[-2:])

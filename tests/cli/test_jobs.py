@@ -150,7 +150,14 @@ def test_wait_as_json(call: Call, tracked: Any) -> None:
     tracked.work()
     tracked.finish()
     accepted, hit, progress, done = lines(call("wait", "j-1", "--json", "-v"))
-    wanted = {"event": "accepted", "job": "j-1", "range": ["0", "1048576"], "expected_hits": 1.0, "peers": 1}
+    wanted = {
+        "event": "accepted",
+        "job": "j-1",
+        "range": ["0", "1048576"],
+        "expected_hits": 1.0,
+        "peers": 1,
+        "tracked": True,
+    }
     assert accepted == wanted
     assert hit == {"event": "hit", "job": "j-1", "n": "828028", "digest": DIGEST.hex(), "bits": 20}
     assert (progress["done"], "peers" in progress) == ("1048576", False)

@@ -90,7 +90,7 @@ def test_json(call: Call, tracked: Any) -> None:
     result = call("submit", "-d", "20", "-r", ":2^20", "--all", "--json", *AT)
     accepted, hit, done = map(json.loads, result.stdout.splitlines())
     job = submitted(tracked).job
-    size = {"range": ["0", "1048576"], "expected_hits": 1.0}
+    size = {"range": ["0", "1048576"], "expected_hits": 1.0, "tracked": True}
     assert accepted == {"event": "accepted", "job": job, **size, "peers": 1}
     assert hit == {"event": "hit", "job": job, "n": "828028", "digest": DIGEST, "bits": 20}
     assert (done["status"], done["tested"], done["recomputed"]) == ("complete", "1048576", "0")
@@ -263,6 +263,14 @@ def test_peers_known_from_before_do_the_job(
     assert result.stderr.splitlines()[0] == f"zlb submit: no tracker answers at ipc://t: {said}"
     (request,) = grid.calls
     assert (request.target.peers, request.timeout_ns) == (("ipc://p", "ipc://r"), 300 * 10**9)
+
+
+def test_json_does_not_call_a_job_tracked_after_the_fallback_to_peers(call, tracked, grid, seen, tmp_path):
+    known(tmp_path, "ipc://p")
+    seen.append(PeerSeen(Endpoint("ipc://p"), NodeId("p"), 1, False))
+    tracked.errors = [UNREACHABLE]
+    accepted = json.loads(call("submit", "-d", "20", "--json", *AT).stdout.splitlines()[0])
+    assert accepted["event"] == "accepted" and "tracked" not in accepted
 
 
 @pytest.mark.parametrize("more", [("--detach",), ()])

@@ -136,6 +136,8 @@ class JsonResults(TextResults):
             "expected_hits": request.expected_hits,
             "peers": peers,
         }
+        if request.target.trackers:
+            fields["tracked"] = True
         if len(request.ranges) > 1:
             fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
         if request.rolled is not None:
