@@ -27,7 +27,10 @@ def main(seed: str, *endpoints: str) -> None:
             grid = connection.options(retries=RETRIES)
             futures = [grid.submit(transform, data) for data in inputs[::2]]
             results = [*grid.map(transform, inputs[1::2]), *(future.result() for future in futures)]
-    except (zlb.Unreachable, zlb.Refused) as error:  # The peers that run functions may all be down.
+    except (zlb.Unreachable, zlb.Refused, zlb.JobFailed) as error:
+        # The peers that run functions may all be down, at the start or for longer than calls wait.
+        if isinstance(error, zlb.JobFailed) and "all peers have been gone" not in str(error):
+            raise
         print(error, file=sys.stderr)
         sys.exit(ExitCode.UNREACHABLE)
     assert results == [hashlib.shake_128(data).digest(len(data)) for data in inputs[1::2] + inputs[::2]]
