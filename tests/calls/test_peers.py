@@ -8,11 +8,13 @@ import subprocess
 import sys
 import threading
 from logging.handlers import QueueHandler
+from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
 
 import zlb
+from zlb.calls.blobs import Blob, link_file_blob
 from zlb.membership.grid_target import find_target
 from zlb.protocols.calls.channel import CallChannel
 
@@ -207,6 +209,44 @@ def test_joblib_sends_arrays_and_lists_once(start_peer, monkeypatch):
     with zlb.Grid(start_peer("--slots", "2").endpoint) as grid, grid.joblib():
         assert joblib.Parallel(batch_size=1)(look_up(n, table, names) for n in range(9)) == names[:9]
     assert sent.count(table.nbytes) == 1 and len(sent) == len(set(sent))
+
+
+@pytest.mark.parametrize(("directories", "transfers"), [("aa", 1), ("ab", 2)])
+def test_peers_of_one_machine_share_the_file_of_a_put(
+    start_peer, monkeypatch, tmp_path, directories, transfers
+):
+    sent, put_blob, peers = [], CallChannel.put_blob, []
+    monkeypatch.setattr(
+        CallChannel, "put_blob", lambda self, blob, at: sent.append(blob.size) or put_blob(self, blob, at)
+    )
+    for name in directories:
+        (tmp_path / name).mkdir(exist_ok=True)
+        monkeypatch.setenv("TMPDIR", str(tmp_path / name))
+        peers.append(start_peer("--slots", "1"))
+
+    def meet(data):
+        (tmp_path / f"at-{os.getppid()}").touch()
+        while len(list(tmp_path.glob("at-*"))) < 2:
+            threading.Event().wait(0.01)
+        return data.count(b"x")
+
+    with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:
+        data = grid.put(b"x" * 9_000_000)
+        assert list(grid.map(meet, [data, data], timeout=DEADLINE_S)) == [9_000_000] * 2
+        files = [path.stat() for path in tmp_path.glob("*/*/blob-*")]
+    assert len({file.st_ino for file in files if file.st_size >= 9_000_000}) == transfers
+    assert sum(size >= 9_000_000 for size in sent) == transfers
+
+
+@pytest.mark.parametrize(
+    "location", ["", "{path}", "{scratch}/lock", "{scratch}/../{scratch}/{name}", "{scratch}/blob-0"]
+)
+def test_only_the_files_of_blobs_are_shared(location):
+    blob = Blob(bytes(100_000))
+    path = Path(blob.to_source())
+    assert link_file_blob(blob.location).view() == bytes(100_000)
+    with pytest.raises(FileNotFoundError):
+        link_file_blob(location.format(path=path, scratch=path.parent.name, name=path.name))
 
 
 def test_a_silent_peer_is_checked_where_it_was_reached_not_where_it_advertises(start_peer, monkeypatch):

@@ -18,7 +18,18 @@ from zlb.protocols.calls.submitter import AttemptEnded, CallsWait, DataReceived,
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
-from zlb.wire.call_messages import BatchEnded, CallBatch, CallOutput, Died, Finished, Recalled, RunSetup
+from zlb.wire.call_messages import (
+    BatchEnded,
+    BlobNearby,
+    BlobPiece,
+    BlobStored,
+    CallBatch,
+    CallOutput,
+    Died,
+    Finished,
+    Recalled,
+    RunSetup,
+)
 
 SLOTS = 2
 SETUP = RunSetup()
@@ -61,11 +72,17 @@ class Pool:
 
 
 class CallsScenario:
-    def __init__(self, seed: int, calls: list[Call], faults: Faults | None = None, peers: int = 3) -> None:
+    def __init__(
+        self, seed: int, calls: list[Call], faults: Faults | None = None, peers: int = 3, siblings: int = 0
+    ) -> None:
         self.calls, self.world = calls, World(seed, faults, self._on_event)
         self.pools: dict[str, Pool] = {}
         self.broken: list[str] = []
         """Peers that cannot load the function."""
+        self.siblings = siblings
+        """The number of peers, from the first, that share a machine."""
+        self.transferred_bytes = 0
+        """Of large blobs, to all peers."""
         self.reasons: list[str] = []
         self._queue, self._left = deque(calls), len(calls)
         self._numbers = itertools.count(1)
@@ -118,6 +135,7 @@ class CallsScenario:
         config = PeerConfig(worker=WorkerConfig(slots=SLOTS), measure_kernel="")
         node = Peer(name, incarnation, listen, "", others, config, rng, {})
         node.calls.check_opening = lambda request, signed: ""
+        node.calls.machine = b"shared" if name in self.peers[: self.siblings] else b""
         self.pools[name] = Pool(node)
         return node
 
@@ -145,7 +163,7 @@ class CallsScenario:
             case CallsWait(reason):
                 self.reasons.append(reason)
             case UpdateBlobs(run, change):
-                pool.blobs[run, change.blob] = pool.blobs.get((run, change.blob), b"") + change.data
+                self._store(name, run, change)
             case StartBatches(run, batches):
                 pool.waiting += [(run, batch.number) for _, batch in batches]
             case StopBatches(run, recall):
@@ -160,6 +178,24 @@ class CallsScenario:
                 pool.running = [key for key in pool.running if key[0] != run]
         if pool:
             self._start_waiting(name, pool)
+
+    def _store(self, name: str, run: int, change: object) -> None:
+        pool, key = self.pools[name], (run, change.blob)
+        if isinstance(change, BlobNearby):
+            owner, owners_run, size = change.location.split()
+            data = self.pools[owner].blobs.get((int(owners_run), change.blob), b"")
+            pool.blobs[key] = data if len(data) == int(size) else b""  # else the owner has restarted
+        else:
+            pool.blobs[key] = pool.blobs.get(key, b"") + change.data
+            if not (isinstance(change, BlobPiece) and change.is_last):
+                return
+            self.transferred_bytes += change.size
+        stored = BlobStored(change.blob, f"{name} {run} {len(pool.blobs[key])}" if pool.blobs[key] else "")
+        self.world.call(
+            self.world.now,
+            name,
+            lambda node, now: node.calls.on_reports(now, [(run, stored, None)]) if node is pool.node else [],
+        )
 
     def _start_waiting(self, name: str, pool: Pool) -> None:
         while pool.waiting and len(pool.running) < SLOTS:

@@ -124,7 +124,7 @@ class Grid(Executor):
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
         """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
 
-        It is sent to each peer once, and the processes there share its arrays read-only. Dropping the handle frees it.
+        It is sent to each machine once, where processes share its arrays read-only. Dropping the handle frees it.
         """
         self._check_process()
         self._check_open()

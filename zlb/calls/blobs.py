@@ -1,6 +1,6 @@
 """Immutable data that many calls may share: pickled functions, array contents, modules.
 
-Equal data becomes the same `Blob`, so it is stored once and sent to each peer once. Candidates are found by a sample of
+Equal data becomes the same `Blob`, so it is stored once and sent once per machine. Candidates are found by a sample of
 their bytes and then compared, which is several times as fast as hashing. A blob lives as long as it is referenced.
 """
 
@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import threading
 import weakref
 from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 
-from zlb.calls.scratch import scratch_directory
+from zlb.calls.scratch import PREFIX, scratch_directory
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, open_source
 from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
 from zlb.drivers.system.memory import allocate
+from zlb.drivers.system.private_files import is_own_temporary
 
 SAMPLES = 1021
 COMPARED_BYTES = 64 * 1024
@@ -48,6 +51,11 @@ class Blob:
         blob.size = size
         blob._own_file(path)
         return blob
+
+    @property
+    def location(self) -> str:
+        """Names its file for `link_file_blob` in another process."""
+        return "/".join(Path(self._path).parts[-2:])
 
     def append(self, data: memoryview) -> None:
         with open(self._path, "ab") as file:
@@ -94,6 +102,16 @@ class Blob:
 def create_file_blob(size: int) -> Blob:
     """Return a blob that the caller must fill with `append`."""
     return Blob.from_file(_new_path(), size)
+
+
+def link_file_blob(location: str) -> Blob:
+    """Return a blob that shares the file of another process of this user, and may outlive it. Raise `OSError`."""
+    path = _new_path()
+    source = Path(path).parents[1] / location
+    if not (re.fullmatch(rf"{PREFIX}\w+/blob-\d+", location) and is_own_temporary(source.parent)):
+        raise FileNotFoundError(f"no blob is at {location!r}")
+    os.link(source, path)
+    return Blob.from_file(path, os.stat(path).st_size)
 
 
 def concatenate(parts: Iterable[bytes | memoryview]) -> Blob:

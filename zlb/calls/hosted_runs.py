@@ -7,18 +7,21 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from zlb.calls.blobs import Blob, create_file_blob
+from zlb.calls.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.worker_pool import WorkerGroup, WorkerPool
 from zlb.core.effects import Effect
 from zlb.drivers.reactor import Step
 from zlb.drivers.system.this_process import expect_large_messages
+from zlb.drivers.system.workers.child import identify_machine
 from zlb.protocols.calls.peer import (
+    BlobChange,
     CallHost,
     DiscardRun,
     HostEvent,
     Report,
+    Reported,
     StartBatches,
     StopBatches,
     ThrottleRun,
@@ -26,7 +29,9 @@ from zlb.protocols.calls.peer import (
 )
 from zlb.wire.call_messages import (
     BatchEnded,
+    BlobNearby,
     BlobPiece,
+    BlobStored,
     BlobWanted,
     CallBatch,
     CallOutput,
@@ -35,6 +40,7 @@ from zlb.wire.call_messages import (
     ReleaseBlobs,
     RunSetup,
     SmallBlob,
+    derive_token,
 )
 
 
@@ -54,6 +60,7 @@ class HostedRuns:
         self, host: CallHost, get_pool: Callable[[], WorkerPool], call: Callable[[Step], None]
     ) -> None:
         self._host, self._get_pool, self._call = host, get_pool, call
+        host.machine = derive_token(identify_machine().encode(errors="replace"))
         self._runs: dict[int, _RunResources] = {}
         self._reports: deque[Report] = deque()
         self._is_due = False
@@ -68,8 +75,11 @@ class HostedRuns:
             case StartBatches():
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
                 pool.submit(run.group, filter(None, batches))
-            case UpdateBlobs():
-                _update_blobs(run, event.change)
+            case UpdateBlobs(_, change):
+                _update_blobs(run, change)
+                if isinstance(change, BlobNearby) or (isinstance(change, BlobPiece) and change.is_last):
+                    blob = run.blobs.get(change.blob)
+                    self._report(number, BlobStored(change.blob, blob.location if blob else ""))
             case StopBatches(_, recall):
                 pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
             case ThrottleRun():
@@ -116,9 +126,7 @@ class HostedRuns:
                 run, BatchEnded(batch.number, Finished(end.results.id, *end[1:]), batch.expired), end.results
             )
 
-    def _report(
-        self, run: int, report: BatchEnded | CallOutput | BlobWanted | str, blob: Blob | None = None
-    ) -> None:
+    def _report(self, run: int, report: Reported, blob: Blob | None = None) -> None:
         self._reports.append((run, report, blob))
         if not self._is_due:
             self._is_due = True
@@ -129,7 +137,7 @@ class HostedRuns:
         return self._host.on_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
 
 
-def _update_blobs(run: _RunResources, change: SmallBlob | BlobPiece | ReleaseBlobs) -> None:
+def _update_blobs(run: _RunResources, change: BlobChange) -> None:
     if isinstance(change, SmallBlob):
         run.blobs[change.blob] = Blob(change.data)
     elif isinstance(change, ReleaseBlobs):
@@ -137,6 +145,9 @@ def _update_blobs(run: _RunResources, change: SmallBlob | BlobPiece | ReleaseBlo
             run.blobs.pop(blob, None)
     else:
         try:
+            if isinstance(change, BlobNearby):
+                run.blobs[change.blob] = link_file_blob(change.location)
+                return
             if not change.offset:
                 run.blobs[change.blob] = create_file_blob(change.size)
             if change.blob in run.blobs:

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Message
+from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
 
 TOO_MANY_RUNS = "it is serving too many programs"
@@ -154,8 +154,24 @@ class BlobWanted(CallItem, frozen=True, tag=14):
     blob: Count
 
 
+class BlobStored(CallItem, frozen=True, tag=15):
+    """A large blob has arrived. Other peers on that machine find it at `location`; empty if it was not stored."""
+
+    blob: Count
+    location: Text
+
+
+class BlobNearby(CallItem, frozen=True, tag=16):
+    """Share the file in which another peer on this machine has stored the blob."""
+
+    blob: Count
+    location: Text
+
+
 FrameItem = (
     BlobOffered
+    | BlobStored
+    | BlobNearby
     | BlobWanted
     | RunSetup
     | CallBatch
@@ -184,6 +200,8 @@ class RunOpened(Message, frozen=True):
     nonce: Token
     status: RunStatus
     refusal: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)] = ""
+    machine: Annotated[bytes, Meta(max_length=TOKEN_BYTES)] = b""
+    """Equal among peers that can share files. Empty: it shares none."""
 
 
 class RunClosed(Message, frozen=True):

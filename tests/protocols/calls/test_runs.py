@@ -37,7 +37,7 @@ def run_chaos(seed):
         )
         for _ in range(60)
     ]
-    scenario = CallsScenario(seed, calls, draw_faults(seed))
+    scenario = CallsScenario(seed, calls, draw_faults(seed), siblings=seed % 4)
     scenario.cause_chaos()
     scenario.finish()
     assert all(isinstance(call.outcome, Finished) for call in calls if call.retries == 99)
@@ -94,6 +94,27 @@ def test_prefetching_keeps_a_distant_peer_busy():
     scenario.world.network.get_latency_ns = lambda *_: 50 * MS
     finish_without_repeats(scenario)
     assert scenario.world.now < 1000 * 20 * MS / SLOTS / 0.95
+
+
+@pytest.mark.parametrize("size", [100_000, 1_200_000])
+@pytest.mark.parametrize(("siblings", "machines"), [(0, 3), (2, 2), (3, 1)])
+def test_large_data_travels_once_per_machine(size, siblings, machines):
+    scenario = CallsScenario(1, [Call(SECOND, 0, Data(2, size)) for _ in range(12)], siblings=siblings)
+    finish_without_repeats(scenario)
+    assert all((1, 2) in pool.blobs for pool in scenario.pools.values())
+    assert scenario.transferred_bytes == machines * size
+
+
+def test_a_peer_gets_data_directly_once_its_sibling_is_lost():
+    scenario = CallsScenario(1, [Call(SECOND, 1, Data(2, 3_000_000)) for _ in range(12)], peers=2, siblings=2)
+    scenario.world.network.get_latency_ns = lambda *_: 50 * MS
+    scenario.world.run(200 * MS)
+    [waiting] = [
+        session for session in scenario.world.machines["s"].node.calls.sessions.values() if session.awaited
+    ]
+    scenario.isolate(waiting.siblings[0].node)
+    scenario.world.run(30 * SECOND)
+    assert all(isinstance(call.outcome, Finished) for call in scenario.calls)
 
 
 def test_calls_avoid_a_peer_that_cannot_load_them_without_using_an_attempt():

@@ -27,8 +27,10 @@ from zlb.wire.call_messages import (
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     BatchEnded,
+    BlobNearby,
     BlobOffered,
     BlobPiece,
+    BlobStored,
     BlobWanted,
     CallBatch,
     CallFrame,
@@ -54,8 +56,11 @@ from zlb.wire.status_messages import CallsStatus
 
 CheckOpening = Callable[[RunOpen, bytes], str]
 """Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not."""
-Report = tuple[int, BatchEnded | CallOutput | BlobWanted | str, BlobData | None]
-"""From the driver: a run; an end, output, a lost blob or why batches wait; and the blob with the results."""
+Reported = BatchEnded | CallOutput | BlobStored | BlobWanted | str
+"""A text says why batches wait."""
+Report = tuple[int, Reported, BlobData | None]
+"""From the driver: a run, what has happened, and the blob with the results."""
+BlobChange = SmallBlob | BlobPiece | BlobNearby | ReleaseBlobs
 
 
 class HostEvent(CallEvent, frozen=True):
@@ -75,7 +80,9 @@ class StopBatches(HostEvent, frozen=True):
 
 
 class UpdateBlobs(HostEvent, frozen=True):
-    change: SmallBlob | BlobPiece | ReleaseBlobs
+    """Report `BlobStored` after a last piece and after `BlobNearby`."""
+
+    change: BlobChange
 
 
 class ThrottleRun(HostEvent, frozen=True):
@@ -103,6 +110,8 @@ class _HostedRun:
     """Those that have arrived completely."""
     fetching: dict[int, bytes] = field(default_factory=dict)
     """The names of offered blobs."""
+    linking: set[int] = field(default_factory=set)
+    """Blobs that the driver is taking from another peer on this machine."""
     waiting: dict[int, tuple[RunSetup, CallBatch]] = field(default_factory=dict)
     """Batches that lack a blob."""
     started: dict[int, str] = field(default_factory=dict)
@@ -115,6 +124,8 @@ class CallHost(Core):
     def __init__(self, me: NodeId, slots: int, data: TaskData, rng: random.Random) -> None:
         super().__init__()
         self.check_opening: CheckOpening = lambda request, signed: "it runs no functions"
+        self.machine = b""
+        """See `RunOpened.machine`."""
         self._me, self._slots, self._data, self._rng = me, slots, data, rng
         self._numbers = itertools.count(1)
         self._runs: dict[int, _HostedRun] = {}
@@ -210,6 +221,8 @@ class CallHost(Core):
                 self._on_ended(run, report, blob)
             elif isinstance(report, CallOutput):
                 run.channel.put(report, len(report.data))
+            elif isinstance(report, BlobStored):
+                self._on_stored(run, report)
             elif isinstance(report, BlobWanted):
                 if report.blob in run.blobs:
                     run.blobs.remove(report.blob)
@@ -234,7 +247,9 @@ class CallHost(Core):
             )
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
-        self._send(src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal))
+        self._send(
+            src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal, self.machine)
+        )
 
     def _describe(self, wait_reason: str) -> RunStatus:
         return RunStatus(0 if self._pause_reason else self._slots, self._pause_reason or wait_reason)
@@ -258,9 +273,13 @@ class CallHost(Core):
                     self._emit(UpdateBlobs(run.number, item))
                     if isinstance(item, SmallBlob) or item.is_last:
                         run.blobs.add(item.blob)
+                case BlobNearby():
+                    self._emit(UpdateBlobs(run.number, item))
+                    run.linking.add(item.blob)
                 case ReleaseBlobs():
                     self._emit(UpdateBlobs(run.number, item))
                     run.blobs.difference_update(item.blobs)
+                    run.linking.difference_update(item.blobs)
                     run.fetching = {
                         blob: name for blob, name in run.fetching.items() if blob not in item.blobs
                     }
@@ -277,6 +296,17 @@ class CallHost(Core):
             run.blobs.add(blob)
         else:
             run.channel.put(BlobWanted(blob))
+
+    def _on_stored(self, run: _HostedRun, stored: BlobStored) -> None:
+        run.channel.put(stored, len(stored.location))
+        if stored.blob not in run.linking:
+            return
+        run.linking.remove(stored.blob)
+        if stored.location:
+            run.blobs.add(stored.blob)
+            self._start_ready(run)
+        else:
+            run.channel.put(BlobWanted(stored.blob))
 
     def _start_ready(self, run: _HostedRun) -> None:
         ready = [

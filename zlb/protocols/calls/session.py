@@ -12,12 +12,14 @@ from zlb.core.timers import NEVER
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.wire.call_messages import (
     BatchEnded,
+    BlobNearby,
     BlobOffered,
+    BlobStored,
     CallBatch,
     RecallBatches,
     ReleaseBlobs,
+    RunOpened,
     RunSetup,
-    RunStatus,
     SmallBlob,
 )
 
@@ -57,16 +59,21 @@ class CallAttempt:
 
 
 class PeerSession:
-    def __init__(self, node: NodeId, token: bytes, status: RunStatus, rtt_ns: int, offer: OfferBlob) -> None:
+    def __init__(self, node: NodeId, token: bytes, opened: RunOpened, rtt_ns: int, offer: OfferBlob) -> None:
         self._offer = offer
-        self.node, self.status, self.rtt_ns = node, status, rtt_ns
+        self.node, self.machine, self.status, self.rtt_ns = node, opened.machine, opened.status, rtt_ns
+        self.siblings: list[PeerSession] = []
+        """The sessions with other peers on the same machine. A large blob travels to only one of them."""
+        self.awaited: dict[int, BlobData] = {}
+        """Blobs that this peer needs, and that are on their way to a sibling."""
+        self._locations: dict[int, str] = {}
         self.channel = CallChannel(token)
         self.attempts: dict[int, CallAttempt] = {}
         """In the order sent. Presumably the first `slots` are running."""
         self.detached_at = NEVER
         self.ended_at = 0
         """When a batch last ended."""
-        self.slots = status.slots
+        self.slots = self.status.slots
         """0 while the peer is detached or paused."""
         self.unloadable: set[int] = set()
         """Keys of functions that the peer has failed to load."""
@@ -124,16 +131,46 @@ class PeerSession:
         self.rtt_ns = max(MS // 10, min(sample_ns, self.rtt_ns * 9 // 8))
 
     def suspend_unneeded_blobs(self) -> None:
-        if self.channel.is_sending_blobs:
-            self._offsets.update(self.channel.suspend_blobs(self._find_needed_blobs()))
+        if self.channel.is_sending_blobs or self.awaited:
+            needed = self._find_needed_blobs()
+            self._offsets.update(self.channel.suspend_blobs(needed))
+            for blob in self.awaited.keys() - needed:
+                del self.awaited[blob], self._offsets[blob]
             self._setup = None  # its blobs may be among them
 
     def has_blob(self, blob: int) -> bool:
         return blob in self._offsets
 
+    def on_stored(self, stored: BlobStored) -> None:
+        if stored.blob in self._offsets:
+            self._locations[stored.blob] = stored.location
+
+    def resolve_awaited(self, now: int) -> None:
+        """Point the peer to the blobs that a sibling has stored, and send those that no sibling will get."""
+        for blob in list(self.awaited.values()):
+            holders = self._list_holders(blob.id)
+            if location := max((holder._locations.get(blob.id, "") for holder in holders), default=""):
+                del self.awaited[blob.id]
+                self.channel.put(BlobNearby(blob.id, location), len(location))
+            elif not holders:
+                del self.awaited[blob.id], self._offsets[blob.id]
+                self._send_blobs(now, [blob])
+
+    def _list_holders(self, blob: int) -> list[PeerSession]:
+        """Return the attached siblings that have the blob or are receiving it."""
+        return [
+            sibling
+            for sibling in self.siblings
+            if sibling.detached_at == NEVER
+            and sibling._offsets.get(blob, 0) is None
+            and blob not in sibling.awaited
+            and sibling._locations.get(blob) != ""
+        ]
+
     def resend_blob(self, now: int, blob: int) -> None:
-        """Send an offered blob directly: now, or when it is next needed."""
-        if blob in self._offsets:
+        """Send a blob directly: now, or when it is next needed."""
+        if blob in self._offsets and blob not in self.awaited:
+            self._locations.pop(blob, None)
             self._offsets[blob], self._setup = 0, None
             self._send_blobs(now, self._find_needed_blobs().values())
 
@@ -146,6 +183,8 @@ class PeerSession:
 
     def release(self, blobs: Collection[int]) -> None:
         held = tuple(blob for blob in blobs if self._offsets.pop(blob, 0) != 0)
+        for blob in held:
+            self._locations.pop(blob, None)
         for start in range(0, len(held), IDS_PER_ITEM):
             item = ReleaseBlobs(held[start : start + IDS_PER_ITEM])
             self.channel.put(item, ID_BYTES * len(item.blobs))
@@ -158,6 +197,8 @@ class PeerSession:
             size += blob.size
             if blob.size < SMALL_BLOB_BYTES:
                 self.channel.put(SmallBlob(blob.id, blob.to_bytes()), blob.size)
+            elif blob.id not in self._offsets and self._list_holders(blob.id):
+                self.awaited[blob.id] = blob
             elif blob.id not in self._offsets and (name := self._offer(now, blob, blob.id in common)):
                 self.channel.put(BlobOffered(blob.id, name))
             else:

@@ -25,6 +25,7 @@ from zlb.wire.call_messages import (
     BatchEnded,
     BatchOutcome,
     BlobPiece,
+    BlobStored,
     BlobWanted,
     CallFrame,
     CallOutput,
@@ -173,6 +174,8 @@ class CallScheduler(Core):
         self._opening.pop(node, None)
         if session := self.sessions.pop(node, None):
             del self._peer_tokens[node]
+            for sibling in session.siblings:
+                sibling.siblings.remove(session)
             self._emit(ResultsDropped(node, 0))
             for attempt in session.attempts.values():
                 self._end(attempt, PEER_LOST, node)
@@ -187,6 +190,8 @@ class CallScheduler(Core):
             for item in session.channel.receive(now, message):
                 if isinstance(item, BatchEnded):
                     self._on_ended(now, session, item)
+                elif isinstance(item, BlobStored):
+                    session.on_stored(item)
                 elif isinstance(item, BlobWanted):
                     session.resend_blob(now, item.blob)
                 elif isinstance(item, RunStatus):
@@ -206,9 +211,12 @@ class CallScheduler(Core):
             del self._opening[src]
         if not reply.refusal:
             token = derive_token(request.secret + reply.nonce)
-            self.sessions[src] = PeerSession(
-                src, token, reply.status, min(now - sent_at, TICK_NS), self._offer
-            )
+            session = PeerSession(src, token, reply, min(now - sent_at, TICK_NS), self._offer)
+            for other in self.sessions.values():
+                if session.machine and other.machine == session.machine:
+                    session.siblings.append(other)
+                    other.siblings.append(session)
+            self.sessions[src] = session
             self._peer_tokens[src] = derive_token(token)
         self._emit(FunctionsAnswered(src, 0 if reply.refusal else reply.status.slots, reply.refusal))
 
@@ -305,6 +313,8 @@ class CallScheduler(Core):
                 del self.unplaced[number]
         self._fill(now, feed)
         for session in self.sessions.values():
+            if session.awaited:
+                session.resolve_awaited(now)
             for message in session.channel.poll(now) if session.detached_at == NEVER else ():
                 self._send(session.node, message)
         return self.flush()
@@ -414,7 +424,9 @@ class CallScheduler(Core):
                 )
             elif session.status.reason:
                 reasons.append(f"{node}: {session.status.reason}")
-            elif (session.channel.is_sending_blobs or session.results) and session.ended_at < now - TICK_NS:
+            elif (
+                session.channel.is_sending_blobs or session.awaited or session.results
+            ) and session.ended_at < now - TICK_NS:
                 reasons.append(f"{node}: data is still being transferred")
         if self.unplaced and not (self.sessions or self.legacy_slots):
             reasons.append("a peer: none is connected")
