@@ -20,6 +20,7 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, open_source
 from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
 from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.private_files import is_own_temporary
+from zlb.drivers.system.raw_files import write_reserved
 
 SAMPLES = 1021
 COMPARED_BYTES = 64 * 1024
@@ -57,9 +58,10 @@ class Blob:
         """Names its file for `link_file_blob` in another process."""
         return "/".join(Path(self._path).parts[-2:])
 
-    def append(self, data: memoryview) -> None:
-        with open(self._path, "ab") as file:
-            file.write(data)
+    def write(self, offset: int, data: memoryview) -> None:
+        with open(self._path, "r+b" if offset else "wb") as file:
+            file.seek(offset)
+            write_reserved(file, data)
 
     def view(self) -> memoryview:
         data = self._data
@@ -87,7 +89,7 @@ class Blob:
             path = _new_path()
             try:
                 with open(path, "wb") as file:
-                    file.write(self.view())
+                    write_reserved(file, self.view())
             except OSError:
                 _remove(os.getpid(), path)
                 raise
@@ -100,7 +102,7 @@ class Blob:
 
 
 def create_file_blob(size: int) -> Blob:
-    """Return a blob that the caller must fill with `append`."""
+    """Return a blob that the caller must fill in order with `write`."""
     return Blob.from_file(_new_path(), size)
 
 

@@ -151,7 +151,7 @@ def _update_blobs(run: _RunResources, change: BlobChange) -> None:
             if not change.offset:
                 run.blobs[change.blob] = create_file_blob(change.size)
             if change.blob in run.blobs:
-                run.blobs[change.blob].append(change.data)
+                run.blobs[change.blob].write(change.offset, change.data)
         except OSError as error:
             run.blobs.pop(change.blob, None)
             run.storage_error = str(error)

@@ -24,6 +24,7 @@ from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.drivers.system.memory import is_memory_short, limit_memory, measure_memory
 from zlb.drivers.system.priorities import lower_process_priority
+from zlb.drivers.system.raw_files import write_reserved
 from zlb.drivers.system.workers.child import ParentLink
 
 LENGTH = struct.Struct("<Q")
@@ -90,7 +91,7 @@ class WorkerLoop:
         if large is not None and (large or size >= BUFFER_BYTES_MIN):
             try:
                 with open(result_path(self._scratch, ticket), "wb") as file:
-                    size = sum(map(file.write, join_parts([results, *large])))
+                    size = sum(write_reserved(file, part) for part in join_parts([results, *large]))
                 flags, results = flags | IN_FILE, b""
             except OSError as error:
                 with suppress(FileNotFoundError):

@@ -18,6 +18,8 @@ from zlb.wire.call_messages import BlobPiece, CallFrame, ChannelMessage, FrameIt
 
 ACK_DELAY_NS = 50 * MS
 """An acknowledgement waits this long for a frame to carry it."""
+PIECES_PER_ACK = 8
+"""A quarter of what may be in flight."""
 PROBE_NS, PROBE_NS_MAX = 400 * MS, 3 * SECOND
 ITEM_BYTES = 64
 """An upper bound for an item without its data and lists."""
@@ -136,7 +138,8 @@ class CallChannel:
             self._acknowledge(frames.list_lost(message.sequence), ())
         elif isinstance(message, BlobPiece):
             if message.blob:
-                self._ack_at = now
+                is_due = message.is_last or not message.sequence % PIECES_PER_ACK
+                self._ack_at = min(self._ack_at, now if is_due else now + ACK_DELAY_NS)
                 return pieces.accept(message)
             self._acknowledge((), pieces.list_lost(message.sequence))
         else:
