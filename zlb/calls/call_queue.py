@@ -144,7 +144,8 @@ class CallQueue:
         """How long recent calls took, by the name of the function."""
         self._start, self._pid = start, os.getpid()
         self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._open: dict[BatchSource, None] = {}
         self._shut = False
         self._runner: Runner | None = None
@@ -167,7 +168,7 @@ class CallQueue:
         self, work: BatchSource, function: PackedFunction, arguments: PackedArguments | None = None
     ) -> Program:
         """Register new work, which must call `end` later. Return the state of the program for it."""
-        with self._changed:
+        with self._lock:
             if self._shut:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             if is_ending():
@@ -198,7 +199,7 @@ class CallQueue:
 
     def end(self, work: BatchSource) -> None:
         """Nothing of this work is left to run."""
-        with self._changed:
+        with self._lock:
             self._open.pop(work, None)
             is_last = self._shut and not self._open
             if is_last:
@@ -212,7 +213,7 @@ class CallQueue:
             return
         if wait and cancel_waiting and not cancel_running and self._open and self._runner is not None:
             self._runner.fill_slots()
-        with self._changed:
+        with self._lock:
             self._shut = True
             left = list(self._open)
         for work in reversed(left):  # else cancelling one call would start the next
@@ -223,7 +224,7 @@ class CallQueue:
         if not left:
             self._close()
         try:
-            with self._changed:
+            with self._lock:
                 while wait and self._open:
                     self._changed.wait(limit_wait())
         except KeyboardInterrupt:
@@ -240,7 +241,7 @@ class CallQueue:
 
     def _start_runner(self) -> Runner:
         """Return the runner, which is started when it is first needed."""
-        with self._changed:
+        with self._lock:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
             _live[self] = None

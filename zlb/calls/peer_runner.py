@@ -194,13 +194,13 @@ class PeerRunner:
             return None
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
-        batch.started = not ahead_ns and self.slots > 0
+        batch.started = not ahead_ns and self._calls.has_slots()
         (key, code), (head, tail, buffers) = batch.function, batch.arguments
         blobs, setup_blobs = code + head + buffers, batch.program.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
-        data = _list_ids(code), _list_ids(head), tail, _list_ids(buffers)
+        data = _list_ids(code), head and _list_ids(head), tail, buffers and _list_ids(buffers)
         sent = CallBatch(number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns)
         return CallAttempt(sent, blobs, batch.program.setup, setup_blobs, not batch.retries_left, batch.needs)
 
@@ -274,7 +274,7 @@ class PeerRunner:
     def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
         batch, outcome = self._batches.pop(ended.number), ended.outcome
         batch.where, batch.expired = node, ended.expired
-        if session := self._calls.sessions.get(node):
+        if (session := self._calls.sessions.get(node)) and session.attempts:
             for number in islice(session.attempts, session.slots):
                 self._batches[number].started = True
         if isinstance(outcome, Finished):
@@ -309,7 +309,7 @@ def _store_piece(results: dict[int, memoryview | int], piece: BlobPiece) -> None
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
-    return tuple([blob.id for blob in blobs]) if blobs else ()
+    return tuple([blob.id for blob in blobs])
 
 
 def _refuses_connections(endpoint: str) -> bool:

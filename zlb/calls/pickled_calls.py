@@ -358,7 +358,7 @@ def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], di
     values, errors, each = _unpack(packed)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
-    return values, {index: _revive(error, trace, where) for index, (error, trace) in errors.items()}
+    return values, errors and {index: _revive(*error, where) for index, error in errors.items()}
 
 
 def _revive(packed: bytes, trace: str, where: str) -> BaseException:

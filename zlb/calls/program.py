@@ -53,7 +53,7 @@ class ProgramTracker:
             self._modules.clear()
             self._scanned.clear()
         has_new_modules = is_remote and self._add_modules(function, arguments)
-        settings = Settings(
+        state = (
             identify_machine(),
             self._directory.read(),
             self._path,
@@ -61,8 +61,9 @@ class ProgramTracker:
             sys.getrecursionlimit(),
             capture_settings(),
         )
-        if has_new_modules or settings != self._settings:
-            self._settings, pickled = settings, intern(pickle.dumps(settings._asdict()))
+        if has_new_modules or state != self._settings:
+            settings = self._settings = Settings(*state)
+            pickled = intern(pickle.dumps(settings._asdict()))
             setup = replace(
                 self.setup,
                 generation=self._generation,

@@ -197,6 +197,10 @@ class Reactor:
         if type(effect) is Send:  # most are: worth not going through the cases below
             self.bus.send(effect.to, effect.message)
             return
+        if type(effect) is Emit:
+            self._stopped = self._stopped or type(effect.event) is Stopped
+            self.on_event(effect.event)
+            return
         match effect:
             case Run(run_id, work):
                 assert self.workers is not None, "a node that runs work needs workers"
@@ -212,9 +216,6 @@ class Reactor:
             case Stop(run_id):
                 assert self.workers is not None
                 self.workers.stop(run_id)
-            case Emit(event):
-                self._stopped = self._stopped or isinstance(event, Stopped)
-                self.on_event(event)
 
 
 class ReactorThread:

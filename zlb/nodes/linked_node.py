@@ -17,6 +17,8 @@ from zlb.protocols.membership.links import Links
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 from zlb.wire.transport_messages import TransferProgress
 
+ABOUT_LINKS = frozenset((Hello, Welcome, ErrorReply, Goodbye))
+
 
 class TimedCore(Protocol):
     def deadline(self) -> int: ...
@@ -71,6 +73,9 @@ class LinkedNode(Core):
         """Route a message to the part that it concerns."""
         node = NodeId(src)
         match message:
+            case _ if type(message) not in ABOUT_LINKS and self.neighbours.is_linked(node):
+                self.neighbours.on_heard(now, node, message)
+                self._on_linked(now, node, message)
             case Hello():
                 self._absorb(now, self.neighbours.on_hello(now, src, message))
             case Welcome() if is_probe(message):
@@ -86,9 +91,6 @@ class LinkedNode(Core):
             case Goodbye():
                 self._on_goodbye(now, node)
                 self._absorb(now, self.neighbours.on_goodbye(now, node, message))
-            case _:
-                self.neighbours.on_heard(now, node, message)
-                self._on_linked(now, node, message)
         self._settle(now)
         return self.flush()
 

@@ -9,7 +9,10 @@ from __future__ import annotations
 import pickle
 import sys
 from collections.abc import Callable
+from functools import cache
 from importlib import import_module
+from operator import attrgetter
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 Values = dict[str, Any]
@@ -21,6 +24,8 @@ class _LibrarySettings(NamedTuple):
     read: Callable[[Any], Values]
     write: Callable[[Any, Values], object]
     defaults: Callable[[Any], Values]
+    is_default: Callable[[Any], bool] | None = None
+    """A shortcut for comparing `read` with `defaults`, which happens at every `submit`."""
 
 
 def _attributes(find_owner: Callable[[Any], object], **defaults: object) -> _LibrarySettings:
@@ -34,11 +39,29 @@ def _attributes(find_owner: Callable[[Any], object], **defaults: object) -> _Lib
         for name, value in values.items():
             setattr(find_owner(module), name, value)
 
-    return _LibrarySettings(read, write, lambda _: defaults)
+    get_all = attrgetter(*defaults)
+    usual = get_all(SimpleNamespace(**defaults))
+
+    def is_default(module: Any) -> bool:
+        try:
+            return bool(get_all(find_owner(module)) == usual)
+        except AttributeError:
+            return False
+
+    return _LibrarySettings(read, write, lambda _: defaults, is_default)
 
 
 def _read_traps(decimal: Any) -> Values:
     return {signal.__name__: is_set for signal, is_set in decimal.getcontext().traps.copy().items()}
+
+
+@cache
+def _make_default_context(decimal: Any) -> Any:
+    return decimal.Context(traps=[getattr(decimal, name) for name, is_set in _TRAPS.items() if is_set])
+
+
+def _has_default_traps(decimal: Any) -> bool:
+    return bool(decimal.getcontext().traps == _make_default_context(decimal).traps)
 
 
 def _write_traps(decimal: Any, values: Values) -> None:
@@ -67,7 +90,7 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda _: {"maxdigits": sys.int_info.default_max_str_digits},
     ),
     ("decimal", "context"): _attributes(lambda decimal: decimal.getcontext(), capitals=1, **_DECIMAL),
-    ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS),
+    ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS, _has_default_traps),
     ("numpy", "errors"): _LibrarySettings(
         lambda numpy: numpy.geterr(),
         _write_numpy,
@@ -105,6 +128,8 @@ def capture_settings() -> bytes:
         if (module := sys.modules.get(key[0])) is None:
             continue
         try:
+            if library.is_default and library.is_default(module):
+                continue
             values, defaults = library.read(module), library.defaults(module)
         except AttributeError:  # still being imported, or an unrelated module of that name
             continue

@@ -72,6 +72,9 @@ class _NumberedStream(Generic[M]):
 
     def accept(self, message: M) -> list[M]:
         """Return the messages that are now in order."""
+        if message.sequence == self.received and not self._early:
+            self.received += 1
+            return [message]
         if 0 <= message.sequence - self.received < limits.CALL_FRAMES_MAX:
             self._early[message.sequence] = message
         ready = []

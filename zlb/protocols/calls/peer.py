@@ -33,7 +33,6 @@ from zlb.wire.call_messages import (
     BlobStored,
     BlobWanted,
     CallBatch,
-    CallFrame,
     CallOutput,
     ChannelMessage,
     Died,
@@ -42,7 +41,6 @@ from zlb.wire.call_messages import (
     RecallBatches,
     Recalled,
     ReleaseBlobs,
-    RunAck,
     RunClosed,
     RunOpen,
     RunOpened,
@@ -194,7 +192,7 @@ class CallHost(Core):
         return self._transmit(now)
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
-        if isinstance(message, CallFrame | BlobPiece | RunAck):
+        if isinstance(message, ChannelMessage):
             run = self._by_token.get(message.token)
             if run is None or run.submitter != src:
                 self._send(src, RunClosed(derive_token(message.token)))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from operator import attrgetter
 from typing import NamedTuple
 
 from zlb.core import limits
@@ -27,13 +28,12 @@ from zlb.wire.call_messages import (
     BlobPiece,
     BlobStored,
     BlobWanted,
-    CallFrame,
     CallOutput,
+    ChannelMessage,
     Died,
     Finished,
     NotRun,
     Recalled,
-    RunAck,
     RunOpen,
     RunOpened,
     RunStatus,
@@ -54,6 +54,7 @@ EXPLAIN_TICKS = 7
 """A reason for waiting is reported once it has lasted this long."""
 PEER_LOST = Died("the loss of its peer")
 NOWHERE = NodeId("")
+_get_slots = attrgetter("slots")
 
 NextAttempt = Callable[[int], CallAttempt | None]
 """Returns the program's next batch: any for 0, else one that may be prefetched and takes at most so many ns."""
@@ -116,8 +117,8 @@ class CallScheduler(Core):
     def deadline(self) -> int:
         at = self._tick_at
         for session in self.sessions.values():
-            if session.detached_at == NEVER:
-                at = min(at, session.channel.deadline())
+            if session.detached_at == NEVER and (due_at := session.channel.deadline()) < at:
+                at = due_at
         return at
 
     # -- peers
@@ -185,7 +186,7 @@ class CallScheduler(Core):
             self._on_opened(now, src, message)
         elif getattr(message, "token", b"") != self._peer_tokens.get(src):
             return
-        elif isinstance(message, CallFrame | BlobPiece | RunAck):
+        elif isinstance(message, ChannelMessage):
             session = self.sessions[src]
             for item in session.channel.receive(now, message):
                 if isinstance(item, BatchEnded):
@@ -308,7 +309,7 @@ class CallScheduler(Core):
         """Fill free slots, prefetch, and return all effects since the last call."""
         if self._discovered_at == NEVER and (self.sessions or self.legacy_slots):
             self._discovered_at = now + DISCOVERY_NS
-        for number, attempt in list(self.unplaced.items()):
+        for number, attempt in list(self.unplaced.items()) if self.unplaced else ():
             if self._place(now, attempt):
                 del self.unplaced[number]
         self._fill(now, feed)
@@ -324,12 +325,15 @@ class CallScheduler(Core):
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
         while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not self._is_capped():
             free = [session for session in sessions if len(session.attempts) < session.slots]
-            if not (free or self._has_legacy_room() or (not self.unplaced and not self.count_slots())):
+            if not (free or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
                 break
             if (attempt := feed(0)) is None:
                 self._steal(free)
                 return
-            if not self._place(now, attempt):
+            best = min(free, key=_measure_load, default=None)
+            if best and not best.unloadable:  # a shortcut for the usual outcome of `_place`
+                best.send(now, attempt)
+            elif not self._place(now, attempt):
                 self.unplaced[attempt.batch.number] = attempt
         hungry = [] if self.unplaced or self.batches_max != NEVER else list(sessions)
         while hungry:
@@ -340,6 +344,9 @@ class CallScheduler(Core):
                     hungry.append(session)
                 elif not self._place(now, attempt):
                     self.unplaced[attempt.batch.number] = attempt
+
+    def has_slots(self) -> bool:
+        return any(map(_get_slots, self.sessions.values())) or any(self.legacy_slots.values())
 
     def count_slots(self) -> int:
         """Other threads may call this."""
