@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import statistics
 import tempfile
 import threading
 import time
@@ -12,7 +13,7 @@ from functools import partial
 
 import click
 import common
-from remote_calls import start_peer, timed
+from remote_calls import start_peer, time_once
 
 import zlb
 
@@ -36,24 +37,24 @@ async def relay(listener: socket.socket, port: int, delay_s: float) -> None:
     await (await asyncio.start_server(connect, sock=listener)).serve_forever()
 
 
-def measure(grid: zlb.Grid, seconds: int) -> dict[str, float]:
+def measure(grid: zlb.Grid, seconds: float) -> dict[str, float]:
     list(grid.map(time.sleep, [0.1] * 2 * SLOTS))
     naps, data = [CALL_S] * round(seconds * SLOTS / CALL_S), os.urandom(50_000_000)
-    numbers, once = range(seconds * SLOTS * 1000), partial(timed, rounds=1)
+    numbers = range(round(seconds * SLOTS * 1000))
     return {
-        "map": seconds / once(lambda: list(grid.map(time.sleep, naps))),
+        "map": seconds / time_once(lambda: list(grid.map(time.sleep, naps))),
         "submit": seconds
-        / once(lambda: [future.result() for future in [grid.submit(time.sleep, nap) for nap in naps]]),
-        "search": seconds / once(lambda: grid.search("sleep", numbers, seconds=0.001, until="all").result()),
-        "argument_MB_s": 50 / once(lambda: grid.submit(len, data).result()),
+        / time_once(lambda: [future.result() for future in [grid.submit(time.sleep, nap) for nap in naps]]),
+        "search": seconds
+        / time_once(lambda: grid.search("sleep", numbers, seconds=0.001, until="all").result()),
+        "argument_MB_s": 50 / time_once(lambda: grid.submit(len, data).result()),
     }
 
 
 @click.command(help=__doc__)
 @click.option("--rtt-ms", default=100.0, show_default=True, help="Round trip time.")
-@click.option("--seconds", default=10, show_default=True, help="Work per slot in each measurement.")
-@click.option("--no-save", is_flag=True, help="Do not record the results.")
-def main(rtt_ms: float, seconds: int, no_save: bool) -> None:
+@common.options(rounds=1, seconds=10.0, of="Work per slot in each measurement.")
+def main(rtt_ms: float, rounds: int, seconds: float, save: bool) -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     distant = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
     with tempfile.TemporaryDirectory() as state_dir:
@@ -63,11 +64,14 @@ def main(rtt_ms: float, seconds: int, no_save: bool) -> None:
         ) as endpoint:
             serving = relay(listener, int(endpoint.rpartition(":")[2]), rtt_ms / 2000)
             threading.Thread(target=asyncio.run, args=[serving], daemon=True).start()
-            with zlb.Grid(distant) as grid:
-                figures = measure(grid, seconds)
+            measured = []
+            for _ in range(rounds):
+                with zlb.Grid(distant) as grid:
+                    measured.append(measure(grid, seconds))
+    figures = {key: statistics.median(found[key] for found in measured) for key in measured[0]}
     common.print_table(list(figures), [[f"{value:.2f}" for value in figures.values()]])
-    if not no_save:
-        common.record("distant_peer", {"rtt_ms": rtt_ms, "seconds": seconds}, figures)
+    if save:
+        common.record("distant_peer", {"rtt_ms": rtt_ms, "seconds": seconds}, {"rounds": measured})
 
 
 if __name__ == "__main__":

@@ -18,8 +18,8 @@ MEASURE = """
 import sys
 from zlb.drivers.benchmark import measure
 from zlb.wire import values
-for _ in sys.stdin:
-    print(measure("sha256", values.pack({"difficulty": 256}), 1, 100_000_000), flush=True)
+for line in sys.stdin:
+    print(measure("sha256", values.pack({"difficulty": 256}), 1, int(line)), flush=True)
 """
 
 
@@ -28,24 +28,26 @@ def start(command: list[str], kernel_dir: str) -> subprocess.Popen[str]:
     return subprocess.Popen([*command, "-c", MEASURE], stdin=pipe, stdout=pipe, text=True, env=env, cwd=ROOT)
 
 
-def measure(process: subprocess.Popen[str]) -> float:
+def measure(process: subprocess.Popen[str], seconds: float) -> float:
     assert process.stdout is not None
-    print(file=process.stdin, flush=True)
+    print(int(seconds * 1e9), file=process.stdin, flush=True)
     return float(process.stdout.readline())
 
 
 @click.command(help=__doc__)
-@click.option("--rounds", default=21, show_default=True)
-def main(rounds: int) -> None:
+@common.options(rounds=21, seconds=0.1, of="The length of one measurement.")
+def main(rounds: int, seconds: float, save: bool) -> None:
     with (
         tempfile.TemporaryDirectory() as kernels,
         start([sys.executable], kernels) as linux,
         start([str(WINE), "python"], f"Z:{kernels}") as wine,
     ):
-        pairs = [(measure(linux), measure(wine)) for _ in range(rounds)]
+        pairs = [(measure(linux, seconds), measure(wine, seconds)) for _ in range(rounds)]
     rates = [f"{statistics.median(column) / 1e6:.1f}" for column in zip(*pairs, strict=True)]
     ratio = statistics.median(on_wine / on_linux for on_linux, on_wine in pairs)
     common.print_table(("Linux MH/s", "Wine MH/s", "median ratio"), [(*rates, f"{ratio:.2f}")])
+    if save:
+        common.record("wine", {"seconds": seconds}, {"rounds": pairs})
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ PARTS = {
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
     "bus": ("--seconds", "0.1"),
+    "distant_peer": ("--rtt-ms", "10"),
     "feeds": ("--seconds", "0.2"),
     "flood": ("--kind", "Hello"),
     "gateway": ("--seconds", "0.2"),
@@ -27,19 +28,13 @@ PARTS = {
     "mining": ("--cores", "1"),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
+    "remote_calls": ("zlb",),
     "security": ("--subjobs", "2", "--mode", "ping-pong", "--seconds", "0.1"),
     "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1"),
     "tracker": ("--only", "zlb", "--match", "failover"),
     "web": ("kernel", "drawing"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""
-OWN_OPTIONS = {
-    "distant_peer": ("--seconds", "1", "--rtt-ms", "10", "--no-save"),
-    "keyed_calls": ("--no-save",),
-    "remote_calls": ("zlb", "--no-save"),
-    "wine": ("--rounds", "1"),
-}
-"""These replace `QUICK` for scripts that lack its options."""
 NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.read_text())
 ENOUGH_S = 300
 
@@ -53,7 +48,7 @@ def test_benchmark_runs_and_leaves_the_results_alone(name: str) -> None:
     if name == "wine" and not (INSTALLED / "wine").exists():
         pytest.skip("needs Wine and Python for Windows: run .ci/wine-setup")
     kept = {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")}
-    command = [sys.executable, str(BENCH / f"{name}.py"), *OWN_OPTIONS.get(name, QUICK), *PARTS.get(name, ())]
+    command = [sys.executable, str(BENCH / f"{name}.py"), *QUICK, *PARTS.get(name, ())]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ENOUGH_S, check=False)
     assert done.returncode == 0, done.stderr
     assert re.search(r"\d", done.stdout)
