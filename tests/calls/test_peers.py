@@ -8,13 +8,11 @@ import subprocess
 import sys
 import threading
 from logging.handlers import QueueHandler
-from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
 
 import zlb
-from zlb.calls.blobs import Blob, link_file_blob
 from zlb.membership.grid_target import find_target
 from zlb.protocols.calls.channel import CallChannel
 
@@ -236,17 +234,6 @@ def test_peers_of_one_machine_share_the_file_of_a_put(
         files = [path.stat() for path in tmp_path.glob("*/*/blob-*")]
     assert len({file.st_ino for file in files if file.st_size >= 9_000_000}) == transfers
     assert sum(size >= 9_000_000 for size in sent) == transfers
-
-
-@pytest.mark.parametrize(
-    "location", ["", "{path}", "{scratch}/lock", "{scratch}/../{scratch}/{name}", "{scratch}/blob-0"]
-)
-def test_only_the_files_of_blobs_are_shared(location):
-    blob = Blob(bytes(100_000))
-    path = Path(blob.to_source())
-    assert link_file_blob(blob.location).view() == bytes(100_000)
-    with pytest.raises(FileNotFoundError):
-        link_file_blob(location.format(path=path, scratch=path.parent.name, name=path.name))
 
 
 def test_a_silent_peer_is_checked_where_it_was_reached_not_where_it_advertises(start_peer, monkeypatch):

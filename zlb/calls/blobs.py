@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import os
 import re
+import sys
 import threading
 import weakref
 from collections.abc import Iterable
@@ -121,11 +122,30 @@ def concatenate(parts: Iterable[bytes | memoryview]) -> Blob:
     views = [memoryview(part) for part in parts]
     copy, end = allocate(sum(map(len, views))), 0
     for view in views:
-        for start in range(0, len(view), COPIED_BYTES):
-            piece = view[start : start + COPIED_BYTES]
-            copy[end : end + len(piece)] = piece
-            end += len(piece)
+        _copy(view, copy[end : end + len(view)])
+        end += len(view)
     return Blob(copy)
+
+
+def _copy(source: memoryview, target: memoryview) -> None:
+    """Page faults bound a large copy, so two threads share it. That needs NumPy, which releases the GIL."""
+    if len(source) <= COPIED_BYTES or "numpy" not in sys.modules:
+        for start in range(0, len(source), COPIED_BYTES):
+            target[start : start + COPIED_BYTES] = source[start : start + COPIED_BYTES]
+        return
+    import numpy as np
+
+    first, second = zip(
+        *(np.array_split(np.frombuffer(view, np.uint8), 2) for view in (target, source)), strict=True
+    )
+    helper = threading.Thread(target=np.copyto, args=second, name="zlb-copy")
+    try:
+        helper.start()
+    except RuntimeError:  # no more threads, or the interpreter is exiting
+        target[:] = source
+    else:
+        np.copyto(*first)
+        helper.join()
 
 
 def intern(data: bytes | memoryview) -> Blob:
