@@ -7,13 +7,14 @@ import sys
 import threading
 from contextlib import closing
 from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
 from zlb.calls.call_batch import NO_PROGRAM, Batch
 from zlb.calls.pickled_calls import PackedArguments, pack_function, unpack_results
 from zlb.calls.worker_pool import WorkerGroup, WorkerPool
-from zlb.wire.call_messages import Died, Recalled
+from zlb.wire.call_messages import Died, NotRun, Recalled
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60
@@ -43,6 +44,22 @@ def run(pool, group, *call):
 def pool():
     with closing(WorkerPool(1)) as pool:
         yield pool
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("__init__", RuntimeError("can't start new thread")),
+        ("__init__", MemoryError()),
+        ("add", MemoryError()),
+    ],
+)
+def test_a_batch_that_cannot_reach_a_worker_ends_and_the_pool_goes_on(pool, monkeypatch, method, error):
+    with monkeypatch.context() as patch:
+        patch.setattr(f"zlb.calls.worker_pool.WorkerHandle.{method}", Mock(side_effect=error))
+        pool.submit(group := WorkerGroup(), [call := Call(len, "word")])
+        assert isinstance(call.wait(), NotRun)
+    assert run(pool, group, len, "word") == 4
 
 
 def test_an_idle_worker_ends():

@@ -94,8 +94,9 @@ class WorkerHandle(WorkerProcess):
         key, code = batch.function
         head, tail, buffers = batch.arguments
         data = _list_sources(code), head and _list_sources(head), tail, buffers and _list_sources(buffers)
-        batch.ticket, self._program = next(_tickets), batch.program
+        batch.ticket = next(_tickets)
         self._queue((batch.ticket, update, batch.memory, key, *data))
+        self._program = batch.program
         self._unissued.append(batch.ticket)
         if not self.batches:
             self.since, batch.started = time.monotonic_ns(), True

@@ -187,9 +187,10 @@ class WorkerPool:
             error.__traceback__ = None  # it is raised again for each batch
             self._end(batch, NotRun(str(error)))
             return True
-        except OSError as error:
+        except Exception as error:  # noqa: BLE001 - the batch has left its queue, so it must end or go back
             if not group.count_busy():
-                self._end(batch, NotRun(f"no process could be started: {error.strerror or error}"))
+                why = getattr(error, "strerror", None) or repr(error)
+                self._end(batch, NotRun(f"no process could be started: {why}"))
                 return True
             worker = None  # until a busy one is free
         if worker is None:
@@ -264,6 +265,8 @@ class WorkerPool:
             worker.add(batch)
         except OSError as error:
             self._end(batch, NotRun(f"its data could not be stored in the temporary directory: {error}"))
+        except MemoryError:
+            self._end(batch, NotRun("there was no memory to pass its data to a worker"))
 
     # -- watching workers
 
