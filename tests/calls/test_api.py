@@ -1,5 +1,6 @@
 """A program means the same on every kind of grid. `test_api_behind_nat.py` runs this file on a fourth one."""
 
+import ctypes
 import functools
 import operator
 import os
@@ -101,6 +102,11 @@ def test_output_is_live_separate_and_complete(grid, capsys, tmp_path):
     assert capsys.readouterr() == (lines, "started\n")
     futures = [grid.submit(print, n) for n in range(100)]
     assert [future.result() or future.output for future in futures] == [f"{n}\n" for n in range(100)]
+
+
+def test_the_output_of_c_libraries_arrives(grid):
+    future = grid.submit(lambda: ctypes.CDLL(None).printf(b"from C"))
+    assert (future.result(), future.output) == (6, "from C")
 
 
 def test_arguments_are_writable_snapshots(grid):

@@ -1,5 +1,6 @@
 """The worker pool with real processes."""
 
+import ctypes
 import os
 import pickle
 import signal
@@ -60,6 +61,12 @@ def test_a_batch_that_cannot_reach_a_worker_ends_and_the_pool_goes_on(pool, monk
         pool.submit(group := WorkerGroup(), [call := Call(len, "word")])
         assert isinstance(call.wait(), NotRun)
     assert run(pool, group, len, "word") == 4
+
+
+def test_c_output_is_not_lost_with_a_worker(pool, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    pool.submit(WorkerGroup(), [call := Call(lambda: os._exit(ctypes.CDLL(None).printf(b"last words")))])
+    assert (type(call.wait()), call.output) == (Died, b"last words")
 
 
 def test_an_idle_worker_ends():

@@ -10,7 +10,7 @@ import sys
 
 def become_child() -> None:
     """Run the module that this process was started for, and end; return if it is the program itself."""
-    if sys.argv[1:2] != ["-P"]:
+    if sys.argv[1:2] not in (["-P"], ["-Pu"]):
         return
     del sys.argv[: 3 if sys.argv[2] == "-m" else 2]
     name = sys.argv[0]

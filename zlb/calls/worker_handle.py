@@ -38,7 +38,11 @@ class WorkerHandle(WorkerProcess):
 
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
         super().__init__(
-            [python or sys.executable, "-P", start.__file__],
+            [
+                python or sys.executable,
+                "-Pu",
+                start.__file__,
+            ],  # C libraries would buffer their output until exit
             make_worker_environment(slots, setup.depth, python),
         )
         self.generation = setup.generation

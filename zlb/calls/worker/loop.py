@@ -6,7 +6,6 @@ ticket in a queue that both processes read: whoever gets the ticket owns the bat
 
 from __future__ import annotations
 
-import io
 import marshal
 import os
 import signal
@@ -171,15 +170,13 @@ def serve(arguments: Sequence[str]) -> None:
     """Run batches until the parent closes the connection."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent = ParentLink(arguments)
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(
-                encoding="utf-8",
-                errors="backslashreplace",
-                newline="\n",
-                line_buffering=True,
-                write_through=False,
-            )
+    # Buffered again: the unbuffered streams of `python -u` lose the rest of a write that a signal interrupts.
+    sys.stdout, sys.stderr = (
+        os.fdopen(
+            number, "w", buffering=1, encoding="utf-8", errors="backslashreplace", newline="\n", closefd=False
+        )
+        for number in (1, 2)
+    )
     sys.modules["__main__"] = ModuleType("__main__")  # for the submitter's classes
     with suppress(EOFError, ConnectionError):
         WorkerLoop(parent).run()
