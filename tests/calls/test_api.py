@@ -217,6 +217,26 @@ def test_a_script_with_an_initializer_package_data_and_odd_settings(where, tmp_p
     assert printed == "3 ('model', 'data') WorkerLost\n"
 
 
+POOL_SCRIPT = """
+import multiprocessing, zlb
+
+def square(n):
+    return n * n
+
+def squares():
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        return pool.map(square, [2, 3])
+
+with zlb.Grid({where!r}) as grid:
+    print(*(grid.submit(call).result() for call in (squares, lambda: square(4), squares)))
+"""
+
+
+def test_a_call_can_pass_functions_of_the_script_to_multiprocessing(where):
+    command = [sys.executable, "-P", "-c", POOL_SCRIPT.format(where=where)]
+    assert subprocess.check_output(command, text=True, timeout=2 * DEADLINE_S) == "[4, 9] 16 [4, 9]\n"
+
+
 def test_a_killed_program_frees_its_workers(where):
     call = "lambda: print(os.getpid()) or signal.pause()"
     code = f"import os, signal, zlb; zlb.Grid({where!r}).submit({call}).result()"

@@ -68,6 +68,8 @@ class CallLoader:
         self.classes: WeakValueDictionary[str, type] = WeakValueDictionary()
         """Classes that came by value, by cloudpickle's id."""
         self._functions: dict[int, Any] = {}
+        self._script_functions: dict[str, FunctionType] = {}
+        """Functions of the submitter's script that the latest pickle has brought."""
         self._shared: dict[str, Any] = {}
         self._initialized: dict[str, dict[str, Any]] = {}
         """The globals of the initializer and its helpers, by module."""
@@ -86,7 +88,15 @@ class CallLoader:
         self._is_initialized = True
 
     def load_function(self, key: int, code: Sequence[Source]) -> Any:
-        return _use(self._functions, key, FUNCTIONS_MAX, lambda: self._load(code[:1], code[1:]))
+        """Also put its helpers into `__main__`, where pickle looks for them if the call uses `multiprocessing`."""
+        function, helpers = _use(
+            self._functions,
+            key,
+            FUNCTIONS_MAX,
+            lambda: (self._load(code[:1], code[1:]), self._script_functions),
+        )
+        vars(sys.modules["__main__"]).update(helpers)
+        return function
 
     def load_arguments(self, head: Sequence[Source], tail: bytes, buffers: Sequence[Source]) -> Any:
         if head or buffers or b"cloudpickle" in tail:
@@ -112,12 +122,15 @@ class CallLoader:
         """Let a function see the globals that the initializer has set up, instead of the submitter's values."""
         set_state(function, state)
         module = function.__globals__.get("__name__", "")
+        if module == "__main__" and function.__qualname__.isidentifier():
+            self._script_functions[function.__qualname__] = function
         if not self._is_initialized:
             self._initialized.setdefault(module, function.__globals__)
         elif module in self._initialized:
             function.__globals__.update(self._initialized[module])
 
     def _load(self, parts: Sequence[Source], buffers: Sequence[Source]) -> Any:
+        self._script_functions = {}
         return _Unpickler(
             self, open_pickle(*map(open_source, parts)), buffers=map(open_source, buffers)
         ).load()
