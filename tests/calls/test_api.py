@@ -145,6 +145,20 @@ def test_put_shares_read_only_memory_until_the_handle_is_dropped(grid):
     assert list(grid.map(functools.partial(operator.getitem, grid.put("ab")), [0, 1])) == ["a", "b"]
 
 
+@pytest.mark.parametrize("beside", [None, lambda: "needs cloudpickle"])
+def test_put_shares_arrays_of_any_layout(grid, tmp_path, beside):
+    table = np.arange(12).reshape(3, 4)
+    np.save(tmp_path / "table.npy", table)
+    mapped, times = np.load(tmp_path / "table.npy", mmap_mode="r"), table.astype("datetime64[s]")
+    arrays = [table.T, table[::2, :-1], mapped, times, times[:, 1], np.array(5, "timedelta64[D]")]
+
+    def describe(shared):
+        return [(array.tolist(), array.dtype, array.flags.writeable) for array in shared[0]]
+
+    described = grid.submit(describe, grid.put((arrays, beside))).result()
+    assert described == [(array.tolist(), array.dtype, False) for array in arrays]
+
+
 def test_futures_are_arguments(grid):
     last = first = Future()
     for _ in range(50):

@@ -200,7 +200,7 @@ class PeerRunner:
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
-        data = _list_ids(code), head and _list_ids(head), tail, buffers and _list_ids(buffers)
+        data = _list_ids(code), _list_ids(head), tail, _list_ids(buffers)
         sent = CallBatch(number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns)
         return CallAttempt(sent, blobs, batch.program.setup, setup_blobs, not batch.retries_left, batch.needs)
 
@@ -309,7 +309,7 @@ def _store_piece(results: dict[int, memoryview | int], piece: BlobPiece) -> None
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
-    return tuple([blob.id for blob in blobs])
+    return tuple([blob.id for blob in blobs]) if blobs else ()
 
 
 def _refuses_connections(endpoint: str) -> bool:

@@ -34,6 +34,8 @@ NO_FILE = ", where your files are not: pass their content as an argument"
 ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
 
+Reducers = dict[Any, Callable[[Any], Any]]
+"""Replaces `__reduce__` for exactly these types."""
 
 _by_value = {b"__main__"}
 """Modules that another process cannot import: what they define travels whole, not by its name."""
@@ -134,7 +136,11 @@ def _load_pickler() -> type[pickle.Pickler]:
             }
         )
 
+        reducers: Reducers
+
         def reducer_override(self, value: object) -> Any:
+            if type(value) in self.reducers:
+                return self.reducers[type(value)](value)
             if isinstance(value, Future):
                 place = _FutureBuffer(1)
                 place.future = value
@@ -186,7 +192,12 @@ def _unpack(packed: bytes | Blob) -> Any:
     return _ResultUnpickler(first, buffers).load()
 
 
-def pack(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFFER_BYTES_MIN) -> bytes:
+def pack(
+    value: object,
+    buffers: list[pickle.PickleBuffer],
+    smallest: int = BUFFER_BYTES_MIN,
+    reducers: Reducers | None = None,
+) -> bytes:
     """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
 
     Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
@@ -204,7 +215,7 @@ def pack(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFF
     try:
         buffers.clear()
         pickler = pickle.Pickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
-        pickler.dispatch_table = list_reducers()
+        pickler.dispatch_table = list_reducers() | reducers if reducers else list_reducers()
         pickler.dump(value)
         packed = plain.getvalue()
         if not any(map(packed.__contains__, _by_value)):
@@ -213,14 +224,21 @@ def pack(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFF
         pass
     buffers.clear()
     packed_by_value = io.BytesIO()
-    _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside).dump(value)
+    by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
+    by_value.reducers = reducers or {}
+    by_value.dump(value)
     return packed_by_value.getvalue()
 
 
-def pack_value(value: object, buffers: list[pickle.PickleBuffer], smallest: int = BUFFER_BYTES_MIN) -> bytes:
+def pack_value(
+    value: object,
+    buffers: list[pickle.PickleBuffer],
+    smallest: int = BUFFER_BYTES_MIN,
+    reducers: Reducers | None = None,
+) -> bytes:
     """Like `pack`, but without futures. Raises a `TypeError` that names the part which cannot be pickled."""
     try:
-        packed = pack(value, buffers, smallest)
+        packed = pack(value, buffers, smallest, reducers)
     except Exception as error:
         what = _find_unpicklable(value) or str(error)
         raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
@@ -358,7 +376,9 @@ def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], di
     values, errors, each = _unpack(packed)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
-    return values, errors and {index: _revive(*error, where) for index, error in errors.items()}
+    return values, errors and {
+        index: _revive(error, trace, where) for index, (error, trace) in errors.items()
+    }
 
 
 def _revive(packed: bytes, trace: str, where: str) -> BaseException:

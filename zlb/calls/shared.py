@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 import pickle
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -24,7 +25,9 @@ class Shared(Generic[T]):
 
     def __init__(self, value: T) -> None:
         buffers: list[pickle.PickleBuffer] = []
-        packed = pack_value(value, buffers, smallest=0)
+        numpy = sys.modules.get("numpy")
+        reducers = dict.fromkeys((numpy.ndarray, numpy.memmap), _reduce_array) if numpy else None
+        packed = pack_value(value, buffers, 0, reducers)
         self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
         self._parts = list(locate_parts(self._blob.view()))
         self._type = type(value).__name__
@@ -43,3 +46,12 @@ class Shared(Generic[T]):
 
     def __repr__(self) -> str:
         return f"<Shared {self._type}, {self._blob.size:,} bytes>"
+
+
+def _reduce_array(array: Any) -> Any:
+    """NumPy copies mapped, strided and datetime arrays into the pickle, where workers could not share them."""
+    import numpy as np
+
+    if array.dtype.kind in "mM":
+        return np.ndarray.view, (array.view(np.int64), array.dtype)
+    return np.asarray(array, order=None if array.flags.forc else "C").__reduce_ex__(5)
