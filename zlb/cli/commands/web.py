@@ -68,6 +68,9 @@ def web(**given: Any) -> None:
         raise click.UsageError("--key needs --cert")
     if given["offer"] and not given["lend"]:
         raise click.UsageError("--offer needs --lend")
+    for job in given["offer"]:
+        if not re.fullmatch(r"mining|j-[0-9A-Z]{6}", job):
+            raise click.UsageError(f"--offer takes a job id such as j-7Q2MXK, or 'mining', not {job!r}")
     if given["token"] is not None and not re.fullmatch(r"[\w-]{16,128}", given["token"], re.ASCII):
         raise click.UsageError("--token must have 16 to 128 letters, digits, - or _")
     if not all(re.fullmatch(r"[\w.-]+", host, re.ASCII) for host in given["host"]):
