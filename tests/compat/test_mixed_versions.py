@@ -143,3 +143,25 @@ def test_the_first_release_is_told_to_upgrade(
     assert advice in client.run(*SEARCH, f"--{role}", server.endpoint, code=5).err
     if listener == CURRENT:
         server.wait_for(advice)
+
+
+NEWER_FEATURES = """
+import decimal, sys, zlb
+grids = [zlb.Grid(sys.argv[1], **more) for more in ({"requirements": ["click"]}, {"initializer": int}, {})]
+print(grids[-1].submit(len, grids[-1].put(bytes(100_000))).result())
+futures = [grid.submit(abs, 1) for grid in (*grids[:-1], grids[-1].options(retries=0))]
+decimal.getcontext().prec = 5
+for future in (*futures, grids[-1].submit(abs, 1)):
+    print(future.exception())
+"""
+
+
+def test_calls_with_new_guarantees_name_the_old_peer_to_upgrade(releases):
+    client = releases.install(CURRENT)
+    peer = releases.install(PREVIOUS).serve("peer", "--functions-from", fingerprint_of(client))
+    size, *errors = client.python("-c", NEWER_FEATURES, peer.endpoint).out.splitlines()
+    assert size == "100000"
+    for feature, error in zip(
+        ("requirements", "initializer", "retries=0", "numeric setting"), errors, strict=True
+    ):
+        assert f"{feature} needs a newer peer: upgrade zlb on p-" in error
