@@ -6,13 +6,15 @@ import plistlib
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from zlb.cli.commands import service
-from zlb.drivers.system.services.base import LoginService
+from zlb.core.errors import ZlbError
+from zlb.drivers.system.services.base import LoginService, run_manager
 from zlb.drivers.system.services.launchd import LaunchAgent
 from zlb.drivers.system.services.scheduled_task import ScheduledTask
 from zlb.drivers.system.services.systemd import SystemdUnit
@@ -111,3 +113,9 @@ def test_systemd_accepts_the_unit(login, call) -> None:
         ["systemd-analyze", "verify", login.path], capture_output=True, text=True, check=True
     )
     assert "zlb-peer" not in done.stderr
+
+
+def test_a_service_manager_that_hangs_is_reported(monkeypatch):
+    monkeypatch.setattr("zlb.drivers.system.services.base.MANAGER_TIMEOUT_S", 0.05)
+    with pytest.raises(ZlbError, match="did not finish within"):
+        run_manager(sys.executable, "-c", "import threading; threading.Event().wait()")

@@ -15,6 +15,8 @@ from zlb.drivers.system.shell import join_command
 
 MARKER = "Written by zlb service install, format 1."
 DESCRIPTION = "zlb peer: lends this machine's cores to a compute grid"
+MANAGER_TIMEOUT_S = 120
+"""Longer than the 90 s that systemd waits for a unit to stop."""
 
 
 class LoginService(ABC):
@@ -82,9 +84,14 @@ def run_manager(*command: str, check: bool = True) -> str | None:
     """Return a command's output. If it fails, raise `ZlbError` (FAILED), or return None without `check`."""
     try:
         with TemporaryFile("w+", errors="replace") as file:  # a process that it starts may keep a pipe open
-            code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            code = subprocess.call(
+                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, timeout=MANAGER_TIMEOUT_S
+            )
             file.seek(0)
             output = file.read()
+    except subprocess.TimeoutExpired:
+        why = f"{join_command(*command)} did not finish within {MANAGER_TIMEOUT_S:g} s"
+        raise ZlbError(why, ExitCode.FAILED) from None
     except OSError as error:
         raise ZlbError(f"cannot run {command[0]}: {error.strerror}", ExitCode.FAILED) from None
     if code and check:
