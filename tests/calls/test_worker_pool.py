@@ -69,6 +69,13 @@ def test_c_output_is_not_lost_with_a_worker(pool, monkeypatch):
     assert (type(call.wait()), call.output) == (Died, b"last words")
 
 
+def test_a_call_has_the_usual_standard_streams(pool):
+    assert run(pool, WorkerGroup(), lambda: (sys.stdout.name, sys.stdout is sys.__stdout__)) == (
+        "<stdout>",
+        True,
+    )
+
+
 def test_an_idle_worker_ends():
     with closing(WorkerPool(1, idle_ns=1)) as pool:
         assert run(pool, WorkerGroup(), len, "word") == 4

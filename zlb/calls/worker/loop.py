@@ -166,17 +166,20 @@ def _summarise(traceback: str) -> bytes:
     return message.strip().encode(errors="replace")[:ERROR_BYTES_MAX]
 
 
+def _reopen_stream(descriptor: int, name: str) -> None:
+    """The unbuffered streams of `python -u` would lose the rest of a write that a signal interrupts."""
+    stream: Any = os.fdopen(descriptor, "w", 1, "utf-8", "backslashreplace", newline="\n", closefd=False)
+    stream.buffer.raw.name = f"<{name}>"
+    setattr(sys, name, stream)
+    setattr(sys, f"__{name}__", stream)
+
+
 def serve(arguments: Sequence[str]) -> None:
     """Run batches until the parent closes the connection."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent = ParentLink(arguments)
-    # Buffered again: the unbuffered streams of `python -u` lose the rest of a write that a signal interrupts.
-    sys.stdout, sys.stderr = (
-        os.fdopen(
-            number, "w", buffering=1, encoding="utf-8", errors="backslashreplace", newline="\n", closefd=False
-        )
-        for number in (1, 2)
-    )
+    _reopen_stream(1, "stdout")
+    _reopen_stream(2, "stderr")
     sys.modules["__main__"] = ModuleType("__main__")  # for the submitter's classes
     with suppress(EOFError, ConnectionError):
         WorkerLoop(parent).run()
