@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import Any
 
 import grids
+from local_ray import start_ray
 
 Span = tuple[int, int]
 RunAll = Callable[[Sequence[Span]], object]
@@ -58,20 +59,15 @@ def _joblib(workers: int) -> Iterator[RunAll]:
 def _dask(workers: int) -> Iterator[RunAll]:
     from distributed import Client
 
-    with Client(n_workers=workers, threads_per_worker=1, dashboard_address=None) as client:
+    with Client(n_workers=workers, threads_per_worker=1, dashboard_address=None, host="127.0.0.1") as client:
         yield lambda spans: client.gather(client.map(search, spans, pure=False))
 
 
 @contextmanager
 def _ray(workers: int) -> Iterator[RunAll]:
-    import ray
-
-    ray.init(num_cpus=workers, include_dashboard=False, log_to_driver=False)
-    remote = ray.remote(search)
-    try:
+    with start_ray(workers) as ray:
+        remote = ray.remote(search)
         yield lambda spans: ray.get([remote.remote(span) for span in spans])
-    finally:
-        ray.shutdown()
 
 
 POOLS: dict[str, tuple[str, Callable[[int], AbstractContextManager[RunAll]]]] = {

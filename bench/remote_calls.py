@@ -20,12 +20,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
 import common
 import numpy as np
+from local_ray import start_ray
 
 import zlb
 
@@ -129,15 +129,7 @@ def open_dask(stack: ExitStack) -> System:
 
 
 def open_ray(stack: ExitStack) -> System:
-    home = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-    # Without this file, Ray queries cloud metadata services, even when usage statistics are off.
-    Path(home, "ray_bootstrap_config.yaml").write_text("provider: {type: local}\n")
-    os.environ.update(HOME=home, RAY_USAGE_STATS_ENABLED="0")
-    os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"  # loopback only
-    import ray
-
-    ray.init(num_cpus=2, include_dashboard=False, _node_ip_address="127.0.0.1", log_to_driver=False)
-    stack.callback(ray.shutdown)
+    ray = stack.enter_context(start_ray(2))
     remote = {function: ray.remote(function).remote for function in (noop, noop_all, burn, pick, ones)}
     return System(
         lambda function, *arguments: remote[function](*arguments),

@@ -1,0 +1,39 @@
+"""Starts Ray for a benchmark. With its defaults, it would contact other hosts."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+LOOPBACK_ONLY = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
+
+
+@contextmanager
+def start_ray(workers: int) -> Iterator[Any]:
+    """Yield the module `ray`, connected to a new one-node cluster."""
+    with (
+        tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home,
+        patch.dict(os.environ, LOOPBACK_ONLY, HOME=home),
+    ):
+        # Without this file, Ray queries cloud metadata services, even when usage statistics are off.
+        Path(home, "ray_bootstrap_config.yaml").write_text("provider: {type: local}\n")
+        import ray
+
+        ray.init(
+            "local",
+            num_cpus=workers,
+            num_gpus=0,
+            resources={"TPU": 0},
+            include_dashboard=False,
+            log_to_driver=False,
+            _node_ip_address="127.0.0.1",
+        )
+        try:
+            yield ray
+        finally:
+            ray.shutdown()
