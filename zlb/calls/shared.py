@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from zlb.calls.blobs import concatenate
-from zlb.calls.pickled_calls import pack_value
+from zlb.calls.pickled_calls import Reducers, pack_value
 from zlb.calls.process_state import CallOnLoad
 from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
 
@@ -26,7 +26,7 @@ class Shared(Generic[T]):
     def __init__(self, value: T) -> None:
         buffers: list[pickle.PickleBuffer] = []
         numpy = sys.modules.get("numpy")
-        reducers = dict.fromkeys((numpy.ndarray, numpy.memmap), _reduce_array) if numpy else None
+        reducers: Reducers = {numpy.ndarray: _reduce_array, numpy.memmap: _reduce_array} if numpy else {}
         packed = pack_value(value, buffers, 0, reducers)
         self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
         self._parts = list(locate_parts(self._blob.view()))
