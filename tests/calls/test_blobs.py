@@ -1,5 +1,6 @@
 """Snapshots of large data, and their files."""
 
+import sys
 import threading
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,11 +11,13 @@ import pytest
 from zlb.calls.blobs import COPIED_BYTES, Blob, concatenate, link_file_blob
 
 
-@pytest.mark.parametrize("has_threads", [True, False])
-def test_a_large_snapshot_is_complete_and_independent(monkeypatch, has_threads):
-    if not has_threads:
+@pytest.mark.parametrize("missing", [None, "threads", "numpy"])
+def test_a_large_snapshot_is_complete_and_independent(monkeypatch, missing):
+    if missing == "threads":
         monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError))
     original = np.random.default_rng(1).bytes(COPIED_BYTES + 3)
+    if missing == "numpy":
+        monkeypatch.setitem(sys.modules, "numpy", None)
     data = bytearray(original)
     blob = concatenate([b"<", memoryview(data), b">"])
     data.reverse()

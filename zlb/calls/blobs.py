@@ -129,7 +129,7 @@ def concatenate(parts: Iterable[bytes | memoryview]) -> Blob:
 
 def _copy(source: memoryview, target: memoryview) -> None:
     """Page faults bound a large copy, so two threads share it. That needs NumPy, which releases the GIL."""
-    if len(source) <= COPIED_BYTES or "numpy" not in sys.modules:
+    if len(source) <= COPIED_BYTES or not sys.modules.get("numpy"):
         for start in range(0, len(source), COPIED_BYTES):
             target[start : start + COPIED_BYTES] = source[start : start + COPIED_BYTES]
         return

@@ -37,14 +37,9 @@ class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
-        super().__init__(
-            [
-                python or sys.executable,
-                "-Pu",
-                start.__file__,
-            ],  # C libraries would buffer their output until exit
-            make_worker_environment(slots, setup.depth, python),
-        )
+        # Without -u, C libraries buffer their output until exit.
+        command = [python or sys.executable, "-Pu", start.__file__]
+        super().__init__(command, make_worker_environment(slots, setup.depth, python))
         self.generation = setup.generation
         self.batches: deque[Batch] = deque()
         """The running one first."""
