@@ -80,10 +80,13 @@ def start_peer(start_node: Callable[..., RunningNode]) -> Callable[..., RunningN
 
 
 @pytest.fixture
-def three_peers(start_peer: Callable[..., RunningNode]) -> list[RunningNode]:
-    """Peers with a slot each that know each other."""
-    first = start_peer("--slots", "1")
-    peers = [first, *(start_peer("--slots", "1", "--peer", first.endpoint) for _ in range(2))]
+def three_peers(start_peer, tmp_path_factory) -> list[RunningNode]:
+    """Peers with a slot each that know each other. Like separate machines, they share no files."""
+    peers = []
+    with pytest.MonkeyPatch.context() as patch:
+        for _ in range(3):
+            patch.setenv("TMPDIR", str(tmp_path_factory.mktemp("peer")))
+            peers.append(start_peer("--slots", "1", *(("--peer", peers[0].endpoint) if peers else ())))
     for peer in peers:
         peer.wait_for(*(f"{other.node} joined\n" for other in peers if other is not peer))
     return peers

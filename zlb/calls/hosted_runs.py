@@ -10,6 +10,7 @@ from functools import partial
 from zlb.calls.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_pool import WorkerGroup, WorkerPool
 from zlb.core.effects import Effect
 from zlb.drivers.reactor import Step
@@ -60,7 +61,7 @@ class HostedRuns:
         self, host: CallHost, get_pool: Callable[[], WorkerPool], call: Callable[[Step], None]
     ) -> None:
         self._host, self._get_pool, self._call = host, get_pool, call
-        host.machine = derive_token(identify_machine().encode(errors="replace"))
+        host.machine = derive_token(f"{identify_machine()} {find_scratch_parent()}".encode(errors="replace"))
         self._runs: dict[int, _RunResources] = {}
         self._reports: deque[Report] = deque()
         self._is_due = False

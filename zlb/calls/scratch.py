@@ -21,14 +21,18 @@ _directories: dict[int, str] = {}
 """By process id, because a fork needs its own."""
 
 
+def find_scratch_parent() -> str:
+    try:
+        return tempfile.gettempdir()
+    except FileNotFoundError:  # a container with a read-only file system
+        return "/dev/shm"
+
+
 def scratch_directory() -> str:
     """Return the directory. It is removed at exit or, after a crash, by the next process that needs one."""
     directory = _directories.get(os.getpid())
     if directory is None or not os.path.isdir(directory):  # temporary files may be cleaned up by age
-        try:
-            parent = tempfile.gettempdir()
-        except FileNotFoundError:  # a container with a read-only file system
-            parent = "/dev/shm"
+        parent = find_scratch_parent()
         _remove_abandoned(parent)
         directory = _directories[os.getpid()] = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
         lock = None

@@ -14,6 +14,7 @@ from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.peer import CallHost
 from zlb.protocols.calls.submitter import CallScheduler
 from zlb.wire.call_messages import (
+    BlobNearby,
     CallFrame,
     Died,
     Finished,
@@ -115,6 +116,13 @@ def test_a_peer_gets_data_directly_once_its_sibling_is_lost():
     scenario.isolate(waiting.siblings[0].node)
     scenario.world.run(30 * SECOND)
     assert all(isinstance(call.outcome, Finished) for call in scenario.calls)
+
+
+def test_a_peer_gets_data_directly_if_it_cannot_use_its_siblings_file(monkeypatch):
+    monkeypatch.setattr("zlb.protocols.calls.session.BlobNearby", lambda blob, _: BlobNearby(blob, "p0 99 1"))
+    scenario = CallsScenario(1, [Call(SECOND, 0, Data(2, 100_000)) for _ in range(8)], peers=2, siblings=2)
+    finish_without_repeats(scenario)
+    assert scenario.transferred_bytes == 200_000
 
 
 def test_calls_avoid_a_peer_that_cannot_load_them_without_using_an_attempt():
