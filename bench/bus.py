@@ -82,7 +82,7 @@ class Clock:
             if self.gaps_ns is not None:
                 self.gaps_ns.append(now - self._last)
             self._last_count = count
-            self.over = now >= self._until
+            self.over = now >= self._until and count >= self._first_count + common.SAMPLES_MIN
         self._last = now
         return self.over
 

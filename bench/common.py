@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import platform
@@ -9,6 +10,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from importlib import metadata
@@ -29,6 +31,9 @@ from zlb.drivers.runtime import count_cores
 HERE = Path(__file__).resolve().parent
 RESULTS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "bench"
 LIBRARIES = ("pyzmq", "msgpack", "msgspec", "numpy", "numba", "llvmlite")
+SAMPLES_MIN = 2
+"""The least that `statistics.quantiles` accepts."""
+SILENCE_S = 60
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -42,6 +47,30 @@ def options(rounds: int, seconds: float, of: str) -> Callable[[F], F]:
         return click.option("--rounds", default=rounds, show_default=True, type=click.IntRange(1))(command)
 
     return add
+
+
+def open_window(seconds: float) -> Callable[[int], bool]:
+    """Start a measurement. The result takes the number of samples so far, and says whether to go on.
+
+    A busy machine can let `seconds` pass without any, so the window stays open until it has enough.
+    """
+    until = time.monotonic() + seconds
+
+    def is_open(samples: int) -> bool:
+        overdue_s = time.monotonic() - until
+        if samples < SAMPLES_MIN and overdue_s > SILENCE_S:
+            raise TimeoutError(f"only {samples} samples in {seconds + overdue_s:.0f} s")
+        return overdue_s < 0 or samples < SAMPLES_MIN
+
+    return is_open
+
+
+def read_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process. /proc counts in ticks of 10 ms, in which a short measurement reads zero."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def commit() -> str:

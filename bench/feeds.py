@@ -135,10 +135,10 @@ class ZlbSinks:
             self._numbers[sink.fileno()] = number
             self._poll.register(sink, select.EPOLLIN)
 
-    def receive(self, until_ns: int) -> Iterator[tuple[int, bytes]]:
-        """Yield the number of a sink, and a message that it gets, until then. Most need not be decoded."""
-        while (now := time.monotonic_ns()) < until_ns:
-            if now >= self._hello_at:
+    def receive(self, is_wanted: Callable[[], bool]) -> Iterator[tuple[int, bytes]]:
+        """Yield the number of a sink, and a message that it gets, while `is_wanted`. Most need not be decoded."""
+        while is_wanted():
+            if (now := time.monotonic_ns()) >= self._hello_at:
                 self._hello_at = now + HELLO_NS
                 for sink, hello in zip(self._sinks, self._hellos, strict=True):
                     sink.sendall(hello)
@@ -193,7 +193,9 @@ def measure_tree(seconds: float) -> tuple[float, float]:
     poll = FeedPoll("t", 0, 0, 10 * MS, 1, 0, 1, 0, 1, 0, 0)
     with served("tree") as (endpoint, pipe):
         sinks, count, began = ZlbSinks(endpoint, TREE_SINKS, poll), 0, time.monotonic_ns()
-        for sink, message in sinks.receive(began + int(seconds * SECOND)):
+        is_open = common.open_window(seconds)
+        messages = sinks.receive(lambda: is_open(count))
+        for sink, message in messages:
             if not message.startswith(A_WELCOME):  # the first polls may come before the value
                 count += message.startswith(A_VALUE)
                 sinks.ask_again(sink)
@@ -210,14 +212,16 @@ def receive_pushes(sinks: int, every_ns: int, seconds: float, kind: str = "push"
     with served(kind, every_ns) as (endpoint, _):
         fleet = ZlbSinks(endpoint, sinks, subscribe)
         began_ns, server = time.monotonic_ns(), ""
-        got = Counter[int]()
-        for sink, frame in fleet.receive(began_ns + int(seconds * SECOND)):
+        got, fresh, is_open = Counter[int](), 0, common.open_window(seconds)
+        frames = fleet.receive(lambda: is_open(fresh // sinks))
+        for sink, frame in frames:
             if not frame.startswith(A_PUSH):
                 message = codec.decode(frame)
                 server = message.node if isinstance(message, Welcome) else server
                 continue
             published_ns = read_ns(frame[-1 - VALUE_BYTES : -1])  # behind the value is one octet
             if published_ns >= began_ns:  # else it was there before
+                fresh += 1
                 yield sink, published_ns
             got[sink] += 1
             if not got[sink] % ACKNOWLEDGED:
@@ -270,10 +274,11 @@ def receive_mqtt(broker: str, sinks: int, every_ns: int, seconds: float) -> Iter
         publisher = multiprocessing.get_context("spawn").Process(target=publish_mqtt, args=(every_ns, theirs))
         publisher.start()
         selector.select()  # the publisher has begun
-        until = time.monotonic_ns() + int(seconds * SECOND)
-        while time.monotonic_ns() < until:
+        count, is_open = 0, common.open_window(seconds)
+        while is_open(count):
             for key, _ in selector.select(0.1):
                 packet = key.fileobj.recv(5 + VALUE_BYTES, socket.MSG_WAITALL)  # type: ignore[union-attr]
+                count += 1
                 yield key.data, read_ns(packet[5:])
         ours.send(None)
         publisher.join()

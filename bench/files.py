@@ -115,19 +115,17 @@ class Figure(NamedTuple):
 
 def measure(act: Callable[[], int], server: int | None, seconds: float) -> Figure:
     """Let `act` ask the process `server`, again and again for `seconds` at least."""
-    began, client_began, server_began, done = time.perf_counter(), time.process_time(), read_cpu_s(server), 0
-    while (took := time.perf_counter() - began) < seconds:
+
+    def read_server_s() -> float:
+        return 0.0 if server is None else common.read_cpu_s(server)
+
+    began, client_began, server_began, done = time.perf_counter(), time.process_time(), read_server_s(), 0
+    is_open = common.open_window(seconds)
+    while is_open(done):
         done += act()
-    client_s, server_s = time.process_time() - client_began, read_cpu_s(server) - server_began
+    took = time.perf_counter() - began
+    client_s, server_s = time.process_time() - client_began, read_server_s() - server_began
     return Figure(done / took, server_s / done * 1e6, client_s / done * 1e6)
-
-
-def read_cpu_s(pid: int | None) -> float:
-    """CPU time that a process has used."""
-    if pid is None:
-        return 0.0
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def get_attributes(client: FileClient, found: Attributes) -> int:

@@ -19,7 +19,6 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -27,9 +26,9 @@ from unittest.mock import patch
 
 import click
 import common
-import numpy as np
 import psutil
 from bitcoind import MISSING, PROGRAM, Bitcoind
+from grids import measure_search
 from rivals import free_ports
 
 from zlb.drivers.process_setup import prepare_process
@@ -135,14 +134,7 @@ def measure_switches(node: Bitcoind, peers: list[str], starts: Any) -> list[floa
 
 def measure_kernel(threads: int, seconds: float) -> float:
     params = header_params(bytes(72) + bytes.fromhex("ffff001d") + bytes(4)) | {"versions": 1 << 16}
-    search, stop = load_kernel("sha256d").prepare(params), np.zeros(1, np.uint8)
-    search.search(0, 1 << 20, stop, 100)
-    with ThreadPoolExecutor(threads) as pool:
-        began = time.monotonic()
-        runs = [pool.submit(search.search, 0, 1 << 48, stop, 100) for _ in range(threads)]
-        threading.Event().wait(seconds)
-        stop[0] = 1
-    return sum(run.result().stopped_at for run in runs) / (time.monotonic() - began)
+    return measure_search(load_kernel("sha256d").prepare(params), [range(1 << 48)] * threads, seconds)
 
 
 def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> tuple[float, dict[str, float]]:
@@ -151,14 +143,15 @@ def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> tuple[float
     Credit arrives in steps, so the rate is the slope of a line fitted to the ledger's totals.
     """
     times: list[float] = []
-    totals, usage = [], []
+    totals: list[int] = []
+    usage = []
     with MinerProcess(node, *peers, "--window", str(1 << 60)) as miner:
         processes = {
             "zlb mine": psutil.Process(miner.process.pid),
             "bitcoind": psutil.Process(node.process.pid),
         }
         miner.wait_for("estimate")  # two seconds after the first credit
-        while len(times) < 2 or times[-1] - times[0] < seconds:
+        while len(set(totals)) < 2 or times[-1] - times[0] < seconds:
             miner.wait_for("status")
             times.append(time.monotonic())
             used = {name: sum(process.cpu_times()[:2]) for name, process in processes.items()}

@@ -87,9 +87,9 @@ def percentiles(times_ns: Sequence[int]) -> Figures:
 
 def repeat(once: Callable[[], Any], seconds: float, name: str, number: int = 1) -> Figures:
     """`once` again and again, each time `number` of what `name` counts; percentiles of its times."""
-    times_ns = []
+    times_ns: list[int] = []
     until = time.monotonic() + seconds
-    while time.monotonic() < until:
+    while not times_ns or time.monotonic() < until:
         began = time.perf_counter_ns()
         once()
         times_ns.append(time.perf_counter_ns() - began)
@@ -254,12 +254,12 @@ def drive(port: int, requests: Sequence[bytes], seconds: float) -> Figures:
             links.dial(port, words)
         from_ns = time.perf_counter_ns() + int(warm_up_s * 1e9)
         until_ns = from_ns + int(seconds * 1e9)
-        while time.perf_counter_ns() < until_ns:
+        while time.perf_counter_ns() < until_ns + (0 if times_ns else SILENCE_S * 1e9):
             for link in links.answered(0.1):
-                now = time.perf_counter_ns()
-                if from_ns <= now < until_ns:
+                if (now := time.perf_counter_ns()) >= from_ns:
                     times_ns.append(now - link.asked_ns)
                 link.ask()
+        seconds = (time.perf_counter_ns() - from_ns) / 1e9
         cpu_share = (time.process_time() - cpu_s) / (seconds + warm_up_s)
         if len(links.selector.get_map()) < len(requests):
             raise OSError("etcd refused or dropped some of the clients")

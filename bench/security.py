@@ -43,7 +43,6 @@ LOCAL = Endpoint("tcp://127.0.0.1:*")
 SLOTS, GOAL = 2, 0.03
 SIDES = ("without", "with")
 MODES = list(messages.WINDOW)
-TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
 def open_side(side: str, name: str, state_dir: Path, listens: bool) -> tuple[Bus, NodeId]:
@@ -108,8 +107,8 @@ def measure_handshakes(side: str, state_dir: Path, seconds: float) -> dict[str, 
     process.start()
     endpoint = ours.recv()
     bus, me = open_side(side, "dialler", state_dir, listens=False)
-    began, count = time.monotonic(), 0
-    while time.monotonic() - began < seconds:
+    began, count, is_open = time.monotonic(), 0, common.open_window(seconds)
+    while is_open(count):
         bus.send(endpoint, Hello(me, 1, endpoint, "", ""))
         while not any(
             isinstance(message, Welcome)
@@ -143,22 +142,17 @@ def measure_job(side: str, state_dir: Path, subjobs: int) -> float:
         lines = map(json.loads, peer.stdout)
         endpoint = next(line["endpoint"] for line in lines if line["event"] == "listening")
         next(line for line in lines if "integers a second" in line.get("text", ""))  # its start is over
-        before = _read_cpu_s(peer.pid)
+        before = common.read_cpu_s(peer.pid)
         words = f"-a sleep --param seconds=1 -r :{subjobs} --all --json -q --peer {endpoint}".split()
         with run([*python, "zlb.cli.commands.submit", *words]) as submitter:
             assert submitter.stdout is not None
             for line in map(json.loads, submitter.stdout):
                 if line["event"] == "accepted":
-                    before += _read_cpu_s(submitter.pid)
+                    before += common.read_cpu_s(submitter.pid)
                 elif line["event"] == "done":
-                    after = _read_cpu_s(submitter.pid) + _read_cpu_s(peer.pid)
+                    after = common.read_cpu_s(submitter.pid) + common.read_cpu_s(peer.pid)
         peer.terminate()
     return (after - before) / subjobs
-
-
-def _read_cpu_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * TICK_S
 
 
 @click.command(help=__doc__)

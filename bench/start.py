@@ -41,12 +41,6 @@ def wall_s(words: tuple[str, ...], environment: dict[str, str]) -> float:
     return took
 
 
-def cpu_s(pid: int) -> float:
-    """User and system time of a process so far."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def memory_mb(pid: int) -> dict[str, float]:
     """RSS, PSS and private pages, MB (10^6 bytes)."""
     found = {}
@@ -62,11 +56,11 @@ def memory_mb(pid: int) -> dict[str, float]:
 
 def idle(pids: list[int], seconds: float) -> list[dict[str, float]]:
     """What each process uses while nothing is to be done."""
-    before, began = [cpu_s(pid) for pid in pids], time.monotonic()
+    before, began = [common.read_cpu_s(pid) for pid in pids], time.monotonic()
     time.sleep(seconds)
     took = time.monotonic() - began
     return [
-        {"cpu_percent": 100 * (cpu_s(pid) - was) / took, **memory_mb(pid)}
+        {"cpu_percent": 100 * (common.read_cpu_s(pid) - was) / took, **memory_mb(pid)}
         for pid, was in zip(pids, before, strict=True)
     ]
 

@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from math import log2
 from pathlib import Path
 from typing import Any
@@ -65,7 +66,10 @@ def run_together(jobs: int, size: int, endpoint: Endpoint) -> None:
 
 def wanted_s(pid: int) -> float:
     """Seconds that threads of a process have run, or waited for a core, so far."""
-    texts = [(task / "schedstat").read_text() for task in Path(f"/proc/{pid}/task").iterdir()]
+    texts = []
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            texts.append((task / "schedstat").read_text())
     return sum(int(ran) + int(waited) for ran, waited, _ in map(str.split, texts)) / 1e9
 
 

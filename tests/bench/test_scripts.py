@@ -15,21 +15,21 @@ BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
 NO_BENCHMARKS = {"arm_model", "history", "http_suites", "rivals", "sklearn_search", "storm", "storm_calls"}
 """Run by tests of their own, by the tracker's benchmark, and by bin/check; `sklearn_search` needs downloads."""
+NO_TIME = ("--seconds", "0")
+"""A busy machine can miss a whole measurement window. This makes it happen in every run."""
 PARTS = {
+    **dict.fromkeys(("bus", "feeds", "files", "gateway"), NO_TIME),
     "balance": ("--tasks", "100", "--seconds", "0.01", "--peers", "4", "--simulated", "10"),
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
-    "bus": ("--seconds", "0.1"),
     "distant_peer": ("--rtt-ms", "10"),
-    "feeds": ("--seconds", "0.2"),
     "flood": ("--kind", "Hello"),
-    "gateway": ("--seconds", "0.2"),
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
-    "mining": ("--cores", "1"),
+    "mining": ("--cores", "1", *NO_TIME),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
     "remote_calls": ("zlb",),
-    "security": ("--subjobs", "2", "--mode", "ping-pong", "--seconds", "0.1"),
+    "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1"),
     "tracker": ("--only", "zlb", "--match", "failover"),
     "web": ("kernel", "drawing"),
