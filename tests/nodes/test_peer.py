@@ -1,6 +1,7 @@
 """A peer as a whole: who is heard, when it begins to pull, and how it leaves."""
 
 import random
+from unittest.mock import patch
 
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Effect, Emit, Persist, Publish, Run, Send, Stop
@@ -12,6 +13,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Failed, Measure, Measured, Rate, Searched
 from zlb.nodes.peer import Peer
 from zlb.wire.balancing_messages import SentTask, TasksMove, TasksMoved
+from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, RunSetup, derive_token
 from zlb.wire.function_messages import KERNEL, DataAsk
 from zlb.wire.messages import (
     ErrorReply,
@@ -215,3 +217,20 @@ def test_a_lease_cannot_name_a_kernel_that_the_peer_declines() -> None:
         assert any(isinstance(effect, Run) for effect in node.on_message(0, S, transfer)) == (
             kernel == "sha256"
         )
+
+
+def test_a_series_of_call_frames_hides_no_deadline_of_another_part():
+    node, secret = peer(), bytes(TOKEN_BYTES)
+    node.calls.check_opening = lambda request, signed: ""
+    (opened,) = messages(node.on_message(0, S, RunOpen(secret, bytes(32), "3.11", bytes(64))))
+    token = derive_token(secret + opened.nonce)
+    node.on_message(0, S, CallFrame(token, 0, 0, [RunSetup()]))
+    assert node.deadline() <= node.calls.deadline() < NEVER
+    with patch.object(node.data, "deadline", lambda: -1 if node.data.is_fetching else NEVER):
+        node.on_message(0, S, CallFrame(token, 1, 0, [BlobOffered(1, bytes(32))]))
+        assert node.deadline() == -1
+    node.data.on_lost(0, S)
+    node.on_message(0, S, CallFrame(token, 2, 0, [RunSetup()]))
+    with patch.object(node.worker, "deadline", lambda: -2):
+        node.on_message(0, S, ADVERT)
+        assert node.deadline() == -2

@@ -23,7 +23,7 @@ from zlb.core.events import (
     RosterKnown,
     Stopped,
 )
-from zlb.core.ids import Endpoint, JobId, NodeId, RunId
+from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId
 from zlb.core.limits import (
     COORDINATORS_DIALLED_MAX,
     LOAD_NS_MAX,
@@ -74,7 +74,7 @@ from zlb.wire.balancing_messages import (
     TasksMoved,
     TasksWanted,
 )
-from zlb.wire.call_messages import CALL_MESSAGES
+from zlb.wire.call_messages import CALL_MESSAGES, CallFrame
 from zlb.wire.function_messages import (
     KERNEL,
     DataAsk,
@@ -120,6 +120,8 @@ class Peer(MonitoredNode):
 
     rest_reason = ""
     """Shown on dashboards while the peer rests."""
+    _others_due_at: int | None = None
+    """The deadline as it was before a series of call frames. They cannot make other parts due sooner."""
 
     def __init__(
         self,
@@ -183,7 +185,26 @@ class Peer(MonitoredNode):
         """When there was something to do last, or we started."""
 
     def deadline(self) -> int:
+        if self._others_due_at is not None:
+            return min(self._others_due_at, self.calls.deadline())
         return min(super().deadline(), self._stop_at, self.gossip.deadline(), self.view.deadline())
+
+    def flush(self) -> list[Effect]:
+        self._others_due_at = None
+        return super().flush()
+
+    def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
+        """Call frames bypass the other parts, which would cost more than a short call does."""
+        node = NodeId(src)
+        if type(message) is not CallFrame or self._stop_at != NEVER or not self.neighbours.is_linked(node):
+            return super().on_message(now, src, message)
+        self.neighbours.on_heard(now, node, message)
+        effects = self.calls.on_message(now, node, message)
+        if self.data.is_fetching:  # the frame may have offered a blob
+            self._others_due_at = None
+        elif self._others_due_at is None:
+            self._others_due_at = self.deadline()
+        return effects
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the neighbours, and measure our rate."""

@@ -97,6 +97,10 @@ class TaskData(Core):
         """Least recently used first."""
         self._fetches: dict[bytes, _Fetch] = {}
 
+    @property
+    def is_fetching(self) -> bool:
+        return bool(self._fetches)
+
     def deadline(self) -> int:
         """Return the time in ns at which to repeat a request, or to drop data."""
         due_at = next((kept.used_at + self._keep_ns for kept in self._kept.values()), NEVER)
