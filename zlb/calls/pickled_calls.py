@@ -21,10 +21,10 @@ from zlb.calls.blobs import Blob, intern
 from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.loading import ClassUnpickler, open_pickle
+from zlb.calls.worker.results import SCALARS
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.limits import BATCH_BUFFERS_MAX
 
-SCALARS = frozenset((int, float, bool, type(None)))
 HEAD_STEP = 128 * 1024
 """A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
 DEPTH_MAX = 4

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import cast
 
 import zmq
 
@@ -16,12 +15,12 @@ DONTWAIT, MORE = int(zmq.DONTWAIT), int(zmq.DONTWAIT | zmq.SNDMORE)
 """Plain integers: pyzmq's enum flags cost more than a microsecond a call."""
 send_part: Callable[..., object] = zmq.backend.Socket.send
 """Without pyzmq's wrapper, which looks for options that we never give: that takes a microsecond a call."""
-EVENTS, POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
+POLLIN = int(zmq.POLLIN)
 
 
 def is_readable(socket: zmq.Socket[bytes]) -> bool:
-    """Takes half as long as a `recv` that fails."""
-    return bool(cast(int, socket.get(EVENTS)) & POLLIN)
+    """Cheaper than a `recv` that fails, and than reading EVENTS. False for a closed socket."""
+    return bool(socket.underlying and zmq.zmq_poll([(socket, POLLIN)], 0))
 
 
 def view_frame(part: zmq.Frame) -> Frame:

@@ -11,11 +11,15 @@ from typing import Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
+SCALARS = frozenset((int, float, bool, type(None)))
+
 
 def pack_values(
     values: list[Any], errors: dict[int, tuple[bytes, str]], large: list[memoryview] | None = None
 ) -> bytes:
     """Pickle `(values, errors by index, whether each value is a pickle)`. Large buffers go to `large`, if given."""
+    if len(values) == 1 and type(values[0]) in SCALARS:
+        return pickle.dumps((values, errors, False), 5)
     with suppress(Exception):  # it needs cloudpickle
         together, buffers = _dump(pickle.dumps, (values, errors, False), large is not None)
         if b"__main__" not in together:

@@ -330,10 +330,7 @@ class CallScheduler(Core):
             if (attempt := feed(0)) is None:
                 self._steal(free)
                 return
-            best = min(free, key=_measure_load, default=None)
-            if best and not best.unloadable:  # a shortcut for the usual outcome of `_place`
-                best.send(now, attempt)
-            elif not self._place(now, attempt):
+            if not self._place(now, attempt):
                 self.unplaced[attempt.batch.number] = attempt
         hungry = [] if self.unplaced or self.batches_max != NEVER else list(sessions)
         while hungry:
