@@ -132,3 +132,37 @@ def test_an_unexpected_error_ends_running_batches_but_not_the_pool(pool, monkeyp
     pool.submit(group := WorkerGroup(), [call := Call(signal.pause)])
     assert isinstance(call.wait(), Died)
     assert run(pool, group, abs, -1) == 1
+
+
+def collect_until_ended(pool, call):
+    while call.ends.empty():
+        threading.Event().wait(0.001)
+        pool.collect()
+    return call.wait()
+
+
+def test_a_direct_group_gets_output_before_results(pool):
+    printed = []
+    group = WorkerGroup(lambda _batch, _stream, data: printed.append(data), is_direct=True)
+    for number in range(50):
+        pool.submit(group, [call := Call(os.write, 1, b"%d" % number)])
+        collect_until_ended(pool, call)
+        assert printed[number:] == [b"%d" % number]
+
+
+def test_a_reply_that_the_owner_has_not_collected_is_no_timeout(pool):
+    call = Call(len, "word")
+    call.timeout_ns = 30 * 10**9
+    pool.submit(WorkerGroup(is_direct=True), [call])
+    assert (call.result(), call.expired) == (4, False)
+
+
+def test_an_error_while_collecting_only_restarts_the_workers(pool, monkeypatch, caplog):
+    pid = run(pool, group := WorkerGroup(is_direct=True), os.getpid)
+    with monkeypatch.context() as patch:
+        patch.setattr(pool, "_read_direct", Mock(side_effect=MemoryError))
+        pool.collect()
+    assert "restarting the worker processes" in caplog.text
+    while pid in pool.pids():
+        threading.Event().wait(0.01)
+    assert run(pool, group, os.getpid) != pid

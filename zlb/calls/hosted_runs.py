@@ -13,7 +13,7 @@ from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_pool import WorkerGroup, WorkerPool
 from zlb.core.effects import Effect
-from zlb.drivers.reactor import Step
+from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.protocols.calls.peer import (
@@ -55,12 +55,10 @@ class _RunResources:
 
 
 class HostedRuns:
-    """`call` has the peer's thread take a step. `handle` runs in that thread, the `_on` methods in the pool's."""
+    """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
 
-    def __init__(
-        self, host: CallHost, get_pool: Callable[[], WorkerPool], call: Callable[[Step], None]
-    ) -> None:
-        self._host, self._get_pool, self._call = host, get_pool, call
+    def __init__(self, host: CallHost, get_pool: Callable[[], WorkerPool], reactor: Reactor) -> None:
+        self._host, self._get_pool, self._reactor = host, get_pool, reactor
         host.machine = derive_token(f"{identify_machine()} {find_scratch_parent()}".encode(errors="replace"))
         self._runs: dict[int, _RunResources] = {}
         self._reports: deque[Report] = deque()
@@ -70,7 +68,11 @@ class HostedRuns:
         pool, number = self._get_pool(), event.run
         if (run := self._runs.get(number)) is None:
             expect_large_messages()
-            group = WorkerGroup(partial(self._on_output, number), partial(self._report, number))
+            group = WorkerGroup(
+                partial(self._on_output, number), partial(self._report, number), is_direct=True
+            )
+            if pool.collect_descriptor is not None:
+                self._reactor.watch(pool.collect_descriptor, self._collect)
             run = self._runs[number] = _RunResources(group)
         match event:
             case StartBatches():
@@ -131,7 +133,12 @@ class HostedRuns:
         self._reports.append((run, report, blob))
         if not self._is_due:
             self._is_due = True
-            self._call(self._deliver)
+            self._reactor.call(self._deliver)
+
+    def _collect(self, now: int) -> list[Effect]:
+        self._is_due = True
+        self._get_pool().collect()
+        return self._deliver(now)
 
     def _deliver(self, now: int) -> list[Effect]:
         self._is_due = False

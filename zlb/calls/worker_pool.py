@@ -1,7 +1,7 @@
 """Runs batches of calls in worker processes, for a local `Grid` and for a peer alike.
 
 Each run of a program has its own group of workers, so no state leaks from one run to the next. The groups share the
-slots. One thread watches all workers and makes all callbacks. Nothing is unpickled here.
+slots. One thread watches the workers and makes the callbacks, but see `is_direct`. Nothing is unpickled here.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, cast
 
 from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
@@ -41,6 +42,7 @@ RECOVERY_S = 0.5
 """The pause after an unexpected error, so that a lasting one does not occupy a core."""
 
 log = logging.getLogger("zlb")
+_get_batches, _get_queue = attrgetter("batches"), attrgetter("queue")
 
 
 @dataclass(eq=False)
@@ -54,6 +56,10 @@ class WorkerGroup:
     """Asked for batches when `queue` is empty."""
     level: int = 0
     """Each level has its own slots, so that calls which wait for nested calls cannot starve these."""
+    is_direct: bool = False
+    """The pool's owner reads its replies with `collect`, which saves a thread switch per call. To stay in order, its
+    output and results are passed on under the pool's lock, so their callbacks must not block. A direct
+    group has no `feed`."""
     is_detached: bool = False
     """Its submitter is silent and may never return, so its calls do not keep other runs waiting."""
     is_muted: bool = False
@@ -87,6 +93,8 @@ class WorkerPool:
         self._closing = False
         self._events = ProcessEvents()
         self.wake = self._events.wake
+        self.collect_descriptor = self._events.diverted_descriptor
+        """Call `collect` when this is readable. If it is None, the pool's thread reads all replies."""
         self._thread = threading.Thread(target=self._watch, name="zlb-workers", daemon=True)
         self._thread.start()
 
@@ -95,6 +103,18 @@ class WorkerPool:
             self._groups[group] = None
             group.queue.extend(batches)
             self._dispatch()
+        if self._callbacks:
+            self.wake()
+
+    def collect(self) -> None:
+        """End the batches that workers of direct groups have answered."""
+        try:
+            with self._lock:
+                self._read_direct()
+                if any(map(_get_batches, self._workers)) or any(map(_get_queue, self._groups)):
+                    self._dispatch()
+        except Exception:  # noqa: BLE001 - logged there
+            self._restart_workers()
         if self._callbacks:
             self.wake()
 
@@ -237,6 +257,8 @@ class WorkerPool:
         worker = WorkerHandle(python, setup, group.scratch, self.slots, self._nice)
         self._workers[worker] = group
         group.workers.append(worker)
+        if group.is_direct:
+            self._events.divert(worker)
         self._events.watch(worker, REPLIES, EXITED)
         self.mute(group, group.is_muted)
         return worker
@@ -274,14 +296,18 @@ class WorkerPool:
         while not self._closing or self._groups:
             try:
                 self._handle_events()
-            except BaseException:
-                log.exception("restarting the worker processes after an unexpected error")
-                with self._lock:
-                    for worker in self._workers:
-                        self._retire(worker)
-                    self._check_at = 0
+            except BaseException:  # noqa: BLE001 - logged there
+                self._restart_workers()
                 threading.Event().wait(RECOVERY_S)
         self._events.close()
+
+    def _restart_workers(self) -> None:
+        log.exception("restarting the worker processes after an unexpected error")
+        with self._lock:
+            for worker in self._workers:
+                self._events.ignore(worker, REPLIES)
+                self._retire(worker)
+            self._check_by(0)
 
     def _handle_events(self) -> None:
         wait_ns = max(0, self._check_at - time.monotonic_ns())
@@ -290,6 +316,7 @@ class WorkerPool:
             for worker, events in ready.items():
                 self._read(cast("WorkerHandle", worker), events)
             if (now := time.monotonic_ns()) >= self._check_at:
+                self._read_direct()  # a batch must not time out because the owner is late
                 self._check(now)
         self._call_back()
         with self._lock:
@@ -310,9 +337,13 @@ class WorkerPool:
     def _end(self, batch: Batch, how: BatchEnd) -> None:
         self._callbacks.append((batch.end, how))
 
+    def _read_direct(self) -> None:
+        for worker in self._events.list_replying():
+            self._read(cast("WorkerHandle", worker), [])
+
     def _read(self, worker: WorkerHandle, events: list[int]) -> None:
         # A worker replies only once its output was read. So after the replies, any output is the running batch's.
-        if not worker.read_replies(self._end):
+        if not worker.read_replies(Batch.end if self._workers[worker].is_direct else self._end):
             self._events.ignore(worker, REPLIES)
             self._retire(worker)
         for stream in (STDOUT, STDERR):
@@ -331,7 +362,10 @@ class WorkerPool:
             batch = worker.batches[0] if worker.batches else None
             if batch is not None:
                 batch.keep_output(data)
-            self._callbacks.append((self._workers[worker].on_output, batch, stream, data))
+            if (group := self._workers[worker]).is_direct:
+                group.on_output(batch, stream, data)
+            else:
+                self._callbacks.append((group.on_output, batch, stream, data))
 
     def _on_exit(self, worker: WorkerHandle) -> None:
         group = self._workers.pop(worker)

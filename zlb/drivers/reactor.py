@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import socket as posix
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from zlb.core.effects import Effect, Emit, HangUp, Link, Multicast, Persist, Publish, Run, Send, Stop
@@ -19,44 +17,13 @@ from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.signals import limit_poll
 from zlb.drivers.system.sockets import POLLIN, Poller
+from zlb.drivers.system.wakeup import Wakeup
 
 if TYPE_CHECKING:
     from zlb.drivers.bus import Bus
 
 POLL_MS_MAX = 60_000
 Step = Callable[[int], list[Effect]]
-
-
-class Wakeup:
-    """Lets other threads and signal handlers wake the poll, by a byte in a socket pair."""
-
-    def __init__(self) -> None:
-        self.receiver, self._sender = posix.socketpair()
-        self.receiver.setblocking(False)
-        self._sender.setblocking(False)
-        self._rung = False
-
-    def ring(self) -> None:
-        """Wake the reactor soon."""
-        if not self._rung:
-            self._rung = True
-            with suppress(OSError):  # full, so it will wake anyway; or closed, and nobody is to be woken
-                self._sender.send(b"\0")
-
-    def answer(self) -> None:
-        """Take the byte out: the reactor is awake, and the next `ring` wakes it again.
-
-        In this order: a ring between the two lines has left its work before, which is looked for next, while the
-        other way round its byte would be eaten and every later ring be taken for rung already.
-        """
-        with suppress(BlockingIOError):
-            self.receiver.recv(4096)
-        self._rung = False
-
-    def close(self) -> None:
-        """Close both ends."""
-        self.receiver.close()
-        self._sender.close()
 
 
 class NoBus:
@@ -99,6 +66,7 @@ class Reactor:
         self.bus = cast("Bus", NoBus()) if bus is None else bus
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
+        self._readers: dict[object, Step] = {}
         self._held: list[Effect] = []
         """Effects from the first `Persist` on that is not durable yet."""
         self._stopped = False
@@ -113,13 +81,18 @@ class Reactor:
         self._steps.append(step)
         self._wakeup.ring()
 
+    def watch(self, descriptor: int, step: Step) -> None:
+        """Take `step` whenever `descriptor` is readable. Only for the reactor's own thread."""
+        self._readers[descriptor] = step
+        self.bus.poller.register(descriptor, POLLIN)
+
     def stop(self) -> None:
         """Have the node stop. May be called from any thread or signal handler."""
         self.call(self._on_stop)
 
     def run(self) -> None:
         """Drive the node until it ends; then close the bus and the workers."""
-        poller, wakeup_fd = self.bus.poller, self._wakeup.receiver.fileno()
+        poller, wakeup_fd = self.bus.poller, self._wakeup.descriptor
         poller.register(wakeup_fd, POLLIN)
         self._poll_ms_max = limit_poll(POLL_MS_MAX)
         try:
@@ -130,6 +103,8 @@ class Reactor:
                 for socket, _ in poller.poll(self._wait_ms(min(deadline, self.bus.deadline()))):
                     if socket == wakeup_fd:
                         self._wakeup.answer()
+                    elif socket in self._readers:
+                        self._perform(self._readers[socket](time.monotonic_ns()))
                     else:
                         for src, message in self.bus.receive(socket):
                             self._perform(self.node.on_message(time.monotonic_ns(), src, message))

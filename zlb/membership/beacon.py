@@ -12,8 +12,8 @@ from contextlib import suppress
 from zlb.core.ids import Endpoint
 from zlb.core.limits import BEACON_BYTES_MAX, BEACONS_HEARD_MAX
 from zlb.drivers.dns import list_own_addresses
-from zlb.drivers.reactor import Wakeup
 from zlb.drivers.system.sockets import POLLIN, Poller, share_multicast_port
+from zlb.drivers.system.wakeup import Wakeup
 from zlb.wire.beacon_text import read_beacon, write_beacon
 
 log = logging.getLogger(__name__)
@@ -88,7 +88,7 @@ class Beacon:
     def _listen(self, until: float) -> None:
         """Report each peer once that was heard until then. Of a flood only `BEACONS_HEARD_MAX` datagrams are read."""
         poller, reported = Poller(), set[Endpoint]()
-        poller.register(self._wakeup.receiver.fileno(), POLLIN)
+        poller.register(self._wakeup.descriptor, POLLIN)
         poller.register(self._socket.fileno(), POLLIN)
         read = 0
         while not self._ended and (left_s := until - time.monotonic()) > 0:

@@ -148,7 +148,7 @@ def make_peer_reactor(
     node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1 and not config.searches_only)
     node.calls.check_opening = owners.check_opening
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    runs = HostedRuns(node.calls, workers.get_pool, reactor.call)
+    runs = HostedRuns(node.calls, workers.get_pool, reactor)
     reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 

@@ -23,23 +23,23 @@ class ParentLink:
     """The connection to the pool, which arrives as stdin, and the pipes that `arguments` name."""
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        lifeline, self._tickets, *output = inherited = list(map(int, arguments))
+        lifeline, self._tickets, self._replies, *output = inherited = list(map(int, arguments))
         for descriptor in inherited:
             os.set_inheritable(descriptor, False)
         for number in (signal.SIGIO, signal.SIGCHLD, signal.SIGTERM):  # the parent may ignore or block them
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         end_with_parent(lifeline)
-        self._connection = os.dup(0)
+        requests = os.dup(0)
         with open(os.devnull, "rb") as nothing:
             os.dup2(nothing.fileno(), 0)
-        self.read = os.fdopen(self._connection, "rb", 1 << 16).read
+        self.read = os.fdopen(requests, "rb", 1 << 16).read
         self._unread = select.poll()
         for descriptor in output:
             self._unread.register(descriptor, select.POLLIN)
 
     def write(self, data: bytes | memoryview) -> None:
-        while (written := os.write(self._connection, data)) < len(data):
+        while (written := os.write(self._replies, data)) < len(data):
             data = memoryview(data)[written:]
 
     def claim_ticket(self) -> int:

@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 
+from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
 
 assert sys.platform != "win32"
@@ -31,7 +32,8 @@ class WorkerProcess:
             lifeline, _ = _open_pipe(theirs, ours)
             self._tickets, self._new_tickets = _open_pipe(ours, ours)
             stdout, stderr = _open_pipe(ours, theirs), _open_pipe(ours, theirs)
-            inherited = lifeline, self._tickets, stdout[0], stderr[0]
+            replies = _open_pipe(ours, theirs)  # reading them from the socket would wake the idle worker
+            inherited = lifeline, self._tickets, replies[1], stdout[0], stderr[0]
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until the worker has a handler
             theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
             self._process = subprocess.Popen(
@@ -44,8 +46,9 @@ class WorkerProcess:
                 process_group=0,  # a terminal's Ctrl-C goes to the parent only
             )
             self.pid = self._process.pid
-            self.descriptors = self._connection.fileno(), stdout[0], stderr[0], _watch_death(self.pid)
+            self.descriptors = replies[0], stdout[0], stderr[0], _watch_death(self.pid)
             """By event."""
+            self.requests = self._connection.fileno()
             ours.callback(os.close, self.descriptors[EXITED])
             self._resources = ours.pop_all()
         self.unsent = bytearray()
@@ -65,8 +68,6 @@ class WorkerProcess:
             return os.read(self.descriptors[event], READ_BYTES) or None
         except BlockingIOError:
             return b""
-        except ConnectionError:
-            return None
 
     def issue_tickets(self, tickets: list[int]) -> None:
         os.write(self._new_tickets, b"".join([ticket.to_bytes(TICKET_BYTES) for ticket in tickets]))
@@ -110,43 +111,69 @@ class ProcessEvents:
     def __init__(self) -> None:
         self._poller = select.poll()
         self._watched: dict[int, tuple[int, WorkerProcess]] = {}
-        self._bell, self._ringer = socket.socketpair()
-        self._bell.setblocking(False)
-        self._ringer.setblocking(False)
-        self._poller.register(self._bell, select.POLLIN)
-        self._is_rung = False
+        self._wakeup = Wakeup()
+        self.wake = self._wakeup.ring
+        self._poller.register(self._wakeup.descriptor, select.POLLIN)
+        self._diverted: dict[int, WorkerProcess] = {}
+        self.diverted_descriptor: int | None = None
+        """Readable while `list_replying` is not empty. None on systems where `divert` does nothing."""
+        if sys.platform == "linux":
+            self._replies = select.epoll()
+            self.diverted_descriptor = self._replies.fileno()
+
+    def divert(self, process: WorkerProcess) -> None:
+        """Report its replies through `list_replying` instead of `wait`. Call this before `watch`."""
+        if sys.platform == "linux":
+            self._replies.register(process.descriptors[REPLIES], select.EPOLLIN)
+            self._diverted[process.descriptors[REPLIES]] = process
+
+    def list_replying(self) -> list[WorkerProcess]:
+        if sys.platform == "linux" and self._diverted:
+            return [
+                self._diverted[descriptor] for descriptor, _ in self._replies.poll(0, len(self._diverted))
+            ]
+        return []
 
     def watch(self, process: WorkerProcess, *events: int) -> None:
         """Report these events. While there is unsent data, REPLIES also means that more can be sent."""
         for event in events:
-            self._watched[process.descriptors[event]] = event, process
-            writable = select.POLLOUT if event == REPLIES and process.unsent else 0
-            self._poller.register(process.descriptors[event], select.POLLIN | writable)
+            self._register(process.descriptors[event], select.POLLIN, event, process)
+        if process.unsent and REPLIES in events:
+            self._register(process.requests, select.POLLOUT, REPLIES, process)
+        elif not process.unsent:
+            self._unregister(process.requests)
 
     def ignore(self, process: WorkerProcess, *events: int) -> None:
         for event in events:
-            if self._watched.pop(process.descriptors[event], None):
-                self._poller.unregister(process.descriptors[event])
+            self._unregister(process.descriptors[event])
+        if REPLIES in events:
+            self._unregister(process.requests)
+
+    def _register(self, descriptor: int, mask: int, event: int, process: WorkerProcess) -> None:
+        if descriptor not in self._watched and descriptor not in self._diverted:
+            self._watched[descriptor] = event, process
+            self._poller.register(descriptor, mask)
+
+    def _unregister(self, descriptor: int) -> None:
+        if self._watched.pop(descriptor, None):
+            self._poller.unregister(descriptor)
+        elif sys.platform == "linux" and descriptor in self._diverted:
+            del self._diverted[descriptor]
+            self._replies.unregister(descriptor)
 
     def wait(self, timeout_ms: int | None) -> dict[WorkerProcess, list[int]]:
         ready: dict[WorkerProcess, list[int]] = {}
         for descriptor, _ in self._poller.poll(timeout_ms):
             if watched := self._watched.get(descriptor):
                 ready.setdefault(watched[1], []).append(watched[0])
-            elif descriptor == self._bell.fileno():
-                self._bell.recv(READ_BYTES)
-                self._is_rung = False
+            elif descriptor == self._wakeup.descriptor:
+                self._wakeup.answer()
         return ready
 
-    def wake(self) -> None:
-        if not self._is_rung:
-            self._is_rung = True
-            with contextlib.suppress(OSError):  # closed
-                self._ringer.send(b"\0")
-
     def close(self) -> None:
-        self._ringer.close()
-        self._bell.close()
+        self._wakeup.close()
+        if sys.platform == "linux":
+            self._replies.close()
 
 
 def _open_pipe(reader_owner: contextlib.ExitStack, writer_owner: contextlib.ExitStack) -> tuple[int, int]:

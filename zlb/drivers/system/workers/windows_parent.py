@@ -147,6 +147,13 @@ class WindowsEvents:
     def __init__(self) -> None:
         self._watched: dict[WindowsWorker, set[int]] = {}
         self._woken = threading.Event()
+        self.diverted_descriptor: int | None = None
+
+    def divert(self, process: WindowsWorker) -> None:
+        """Replies always arrive through `wait` here."""
+
+    def list_replying(self) -> list[WindowsWorker]:
+        return []
 
     def watch(self, process: WindowsWorker, *events: int) -> None:
         self._watched.setdefault(process, set()).update(events)
