@@ -75,7 +75,10 @@ def test_a_private_file_is_not_exposed(tmp_path: Path) -> None:
     assert find_exposure(tmp_path / "key") is None
 
 
-def test_a_temporary_secret_is_gone_afterwards() -> None:
+@pytest.mark.parametrize("lacks_memfd", [False, True])
+def test_a_temporary_secret_is_gone_afterwards(lacks_memfd, monkeypatch) -> None:
+    if lacks_memfd:
+        monkeypatch.delattr(os, "memfd_create", raising=False)
     with temporary_secret(ALL_BYTES) as path:
         assert Path(path).read_bytes() == ALL_BYTES
     assert not os.path.exists(path)

@@ -34,8 +34,8 @@ def create_file(path: Path, mode: int) -> int:
 
 @contextmanager
 def temporary_secret(content: bytes) -> Iterator[str]:
-    """Yield a path for libraries that load keys only from files. On Linux it never touches a disk."""
-    if sys.platform == "linux":
+    """Yield a path for libraries that load keys only from files. With memfd it never touches a disk."""
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):  # builds for an old glibc lack it
         with open(os.memfd_create("secret"), "wb") as file:
             file.write(content)
             file.flush()
