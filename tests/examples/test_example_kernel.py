@@ -48,23 +48,13 @@ for steps, start, stop, hits_max, stopped in json.load(sys.stdin):
     print(json.dumps([found.stopped_at, [(hit.n, hit.digest.hex()) for hit in found.hits]]))
 """
 STOP = """
-import threading, time
-import numpy as np
+import sys
+sys.path.append(input())
+from tests.support.stop_flags import stop_midway
 from zlb.kernels import load_kernel
-search, delays = load_kernel("collatz").prepare({"steps": 10_000}), []
-while len(delays) < 5:  # the machine may be busy; the search must manage once
-    flag, found = np.zeros(1, np.uint8), []
-    searcher = threading.Thread(target=lambda: found.append(search.search(0, 2**40, flag, 1)), daemon=True)
-    searcher.start()
-    searcher.join(timeout=0.05)
-    assert searcher.is_alive()  # this thread goes on meanwhile: the interpreter lock is free
-    before = time.perf_counter()
-    flag[0] = 1
-    searcher.join(timeout=30)
-    if found[0].stopped_at:  # else it had not begun yet
-        delays.append(time.perf_counter() - before)
-    assert found[0].stopped_at < 2**40 and not found[0].hits
-print(min(delays))
+found, delay_s = stop_midway(load_kernel("collatz").prepare({"steps": 10_000}), range(2**40))
+assert 0 < found.stopped_at < 2**40 and not found.hits
+print(delay_s)
 """
 
 
@@ -199,8 +189,8 @@ def test_zlb_submit_searches_with_it(
     ]
 
 
-def test_a_flag_set_by_another_thread_stops_within_50_ms(installed: dict[str, str]) -> None:
-    assert float(run(installed, STOP)) < 0.05
+def test_a_flag_set_by_another_thread_stops_within_50_ms(installed: dict[str, str], root: Path) -> None:
+    assert float(run(installed, STOP, str(root))) < 0.05
 
 
 def test_some_numbers_are_those_everybody_knows(example: ModuleType) -> None:

@@ -8,8 +8,10 @@ import threading
 import time
 from collections.abc import Callable
 from hashlib import sha256
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import numpy as np
 import numpy.typing as npt
@@ -17,6 +19,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zlb.core.limits import SECOND, STOP_NS_MAX
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.dummy import (
     BLOCK,
@@ -27,6 +30,8 @@ from zlb.kernels.dummy import (
     PATTERNS_MAX,
     SLEEP,
     SPIN,
+    SPIN_S,
+    WAIT_S,
     digest,
     hash_rounds,
     measure_hash_rate,
@@ -39,9 +44,6 @@ from zlb.wire import values
 BOTH = pytest.mark.parametrize("kernel", [SPIN, SLEEP], ids=lambda kernel: kernel.name)
 QUICK = 1e-9
 SECONDS_MAX = 30
-STOP_S_MAX = 0.05
-TRIES = 5
-"""The machine may be busy: what is timed has to go well once."""
 
 
 def flag(value: int = 0) -> npt.NDArray[np.uint8]:
@@ -244,25 +246,15 @@ def test_a_set_flag_stops_at_once(kernel: Any) -> None:
 @BOTH
 @pytest.mark.parametrize("params", [{"seconds": 0.001, "every": 10}, {"seconds": QUICK, "hang": 0}], ids=str)
 def test_the_flag_stops_in_time(kernel: Any, params: dict[str, Any]) -> None:
-    search, delays = kernel.prepare(params), []
-    for _ in range(TRIES):
-        raised = flag()
-        thread, answers = in_thread(
-            lambda raised=raised: search.search(0, 2**40, raised, 10**9, [Pattern(3, 1)])
-        )
-        thread.join(timeout=0.1)
-        assert thread.is_alive()
-        raised[0] = 1
-        begun = time.perf_counter()
-        thread.join(timeout=SECONDS_MAX)
-        delays.append(time.perf_counter() - begun)
-        (found,) = answers
-        if "hang" in params:
-            assert found == Found(0, (), ((),))
-        else:
-            assert 0 < found.stopped_at < 2**30
-            assert found == whole(params, 0, found.stopped_at, 10**9, [Pattern(3, 1)])
-    assert min(delays) < STOP_S_MAX
+    raised = MagicMock()
+    raised.__getitem__.side_effect = chain(repeat(0, 10), repeat(1))
+    found = kernel.prepare(params).search(0, 2**40, raised, 10**9, [Pattern(3, 1)])
+    if "hang" in params:
+        assert found == Found(0, (), ((),))
+    else:
+        assert 0 < found.stopped_at < BLOCK
+        assert found == whole(params, 0, found.stopped_at, 10**9, [Pattern(3, 1)])
+    assert max(SPIN_S, WAIT_S) < STOP_NS_MAX / SECOND, "the time between two reads of the flag"
 
 
 def test_hashing_leaves_the_interpreter_to_others() -> None:

@@ -1,7 +1,5 @@
 """The compiled search against a loop over hashlib: same hits, at every edge of ranges, numbers and blocks."""
 
-import threading
-import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import blake2b, sha256
@@ -15,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from tests.support.stop_flags import stop_midway
 from zlb.kernels.hashes import fips180, hash_function
 from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.bitcoin import header_params
@@ -330,27 +329,9 @@ def test_a_flag_set_beforehand_stops_at_once() -> None:
 @pytest.mark.parametrize("suffix_bytes", [0, AFFIX_BYTES_MAX])
 def test_a_flag_set_by_another_thread_stops_within_50_ms(suffix_bytes: int) -> None:
     ready = SHA256.prepare({"difficulty": 256, "suffix": bytes(suffix_bytes)})
-    ready.search(0, 1, np.zeros(1, np.uint8), 1)  # compiled beforehand
-    delays_ms = []
-    for _ in range(5):  # the machine may be busy; the search must manage once
-        flag = np.zeros(1, np.uint8)
-        found: list[Found] = []
-        searcher = threading.Thread(
-            target=lambda flag=flag, found=found: found.append(ready.search(0, 2**64, flag, 1)), daemon=True
-        )
-        searcher.start()
-        searcher.join(timeout=0.05)
-        assert searcher.is_alive()
-        before = time.perf_counter()
-        flag[0] = 1
-        searcher.join(timeout=30)
-        delays_ms.append(1000 * (time.perf_counter() - before))
-        assert found
-        assert 0 < found[0].stopped_at < 2**64
-        assert not found[0].hits
-        if delays_ms[-1] < 50:
-            return
-    pytest.fail(f"slow to stop: {delays_ms} ms")
+    found, delay_s = stop_midway(ready, range(10**18, 10**19))
+    assert 10**18 < found.stopped_at < 10**19 and not found.hits
+    assert delay_s < 0.05
 
 
 def test_one_search_serves_many_threads() -> None:

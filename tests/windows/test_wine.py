@@ -48,7 +48,9 @@ def test_a_windows_peer_in_a_keyed_linux_grid_is_killed_mid_job(windows, spawn, 
         more=owner,
     )
     invitation = hub.wait_for(r"--join (\S+)")[1]  # with its single quotes, as cmd passes it on
-    guest = windows.start("peer", "--join", invitation, "--slots", "1", "--listen", "127.0.0.1:*")
+    guest = windows.start(
+        "peer", "--join", invitation, "--slots", "1", "--nice", "0", "--listen", "127.0.0.1:*"
+    )
     guest.wait_for(r"^(\S+) listening on")[1]
     guest.wait_for("integers a second")
     size = 12_000 * count_cores()  # twelve seconds of sleep for the hub
@@ -72,7 +74,15 @@ with zlb.Grid(sys.argv[1]) as grid:
     key = own_key(windows.home / "state")
     linux = peer("--nice", "0", "--functions-from", key.fingerprint)
     guest = windows.start(
-        "peer", "--listen", "127.0.0.1:*", "--slots", "1", "--functions-from", own_key(tmp_path).fingerprint
+        "peer",
+        "--listen",
+        "127.0.0.1:*",
+        "--slots",
+        "1",
+        "--nice",
+        "0",
+        "--functions-from",
+        own_key(tmp_path).fingerprint,
     )
     answer = windows.python("-c", script, linux.endpoint)
     assert answer.out.split() == ["linux"], answer.err

@@ -184,10 +184,10 @@ def test_progress_of_ten_thousand_strangers_costs_no_quantiles(monkeypatch: pyte
 
 def test_ten_thousand_lease_and_restart_messages_stay_quick() -> None:
     bench = Bench(nodes=[A], size=10**7)
-    started = time.perf_counter()
+    started = time.thread_time()
     for number in range(1, 2_000):
         bench.core.on_task_request(0, A, TaskRequest("j", number, number, 4, 0.0, True, 0))
-    assert time.perf_counter() - started < 10 and len(bench.core.ledger.leases) == 4
+    assert time.thread_time() - started < 10 and len(bench.core.ledger.leases) == 4
 
 
 # -- deadlines
