@@ -166,3 +166,10 @@ def test_an_error_while_collecting_only_restarts_the_workers(pool, monkeypatch, 
     while pid in pool.pids():
         threading.Event().wait(0.01)
     assert run(pool, group, os.getpid) != pid
+
+
+def test_without_epoll_the_pools_thread_serves_direct_groups(monkeypatch):
+    monkeypatch.delattr("select.epoll", raising=False)
+    with closing(WorkerPool(1)) as pool:
+        assert pool.collect_descriptor is None
+        assert run(pool, WorkerGroup(is_direct=True), len, "word") == 4

@@ -136,7 +136,7 @@ class HostedRuns:
             self._reactor.call(self._deliver)
 
     def _collect(self, now: int) -> list[Effect]:
-        self._is_due = True
+        self._is_due = True  # the reports need no wake-up
         self._get_pool().collect()
         return self._deliver(now)
 

@@ -117,13 +117,13 @@ class ProcessEvents:
         self._diverted: dict[int, WorkerProcess] = {}
         self.diverted_descriptor: int | None = None
         """Readable while `list_replying` is not empty. None on systems where `divert` does nothing."""
-        if sys.platform == "linux":
+        if sys.platform == "linux" and hasattr(select, "epoll"):  # gevent removes it
             self._replies = select.epoll()
             self.diverted_descriptor = self._replies.fileno()
 
     def divert(self, process: WorkerProcess) -> None:
         """Report its replies through `list_replying` instead of `wait`. Call this before `watch`."""
-        if sys.platform == "linux":
+        if sys.platform == "linux" and self.diverted_descriptor is not None:
             self._replies.register(process.descriptors[REPLIES], select.EPOLLIN)
             self._diverted[process.descriptors[REPLIES]] = process
 
@@ -172,7 +172,7 @@ class ProcessEvents:
 
     def close(self) -> None:
         self._wakeup.close()
-        if sys.platform == "linux":
+        if sys.platform == "linux" and self.diverted_descriptor is not None:
             self._replies.close()
 
 
