@@ -16,6 +16,8 @@ import pytest
 
 import zlb
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 300
 STARTS = {
     "zlb": "zlb",
@@ -200,7 +202,6 @@ def first_calls(clone: Path, env: dict[str, str], tmp_path: Path) -> Iterator[li
         started.communicate()
 
 
-@pytest.mark.slow
 def test_two_first_calls_at_once(first_calls: list[subprocess.Popen[str]], clone: Path) -> None:
     """The one test that needs the network: pip fetches what builds zlb."""
     (out_1, err_1), (out_2, err_2) = (started.communicate(timeout=SECONDS_MAX) for started in first_calls)

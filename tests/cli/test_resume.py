@@ -15,6 +15,8 @@ from zlb.core.events import HitFound, JobSnapshot
 from zlb.core.work import Hit
 from zlb.search import direct_search, word_search
 
+pytestmark = pytest.mark.slow
+
 REAL_SUBMITTER = direct_search.coordinate
 SEARCH = ("-d", "10", "-r", ":10000", "--local", "1")
 DIGESTS = (hashlib.sha256(b"%d" % n).digest() for n in range(10_000))
@@ -98,7 +100,6 @@ def test_automatic_checkpoints_are_deleted_when_finished_or_expired(interrupt, c
     assert [path.stem for path in folder.iterdir()] == ["recent"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("rule", "total"), [("--all", len(HITS)), ("-n5", 5), ("-n2", 2)])
 def test_a_word_search_continues(call, tmp_path, monkeypatch, rule, total):
     def read_until_second_hit(word):
@@ -123,7 +124,6 @@ def test_a_word_search_continues(call, tmp_path, monkeypatch, rule, total):
     assert not list(tmp_path.rglob("*.checkpoint"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["--first", "--all"])
 def test_a_finished_word_search_repeats_its_result_and_warning(tmp_path, rule):
     (tmp_path / "words").write_text(f"blank \n{HITS[0].n}\n")
@@ -164,7 +164,6 @@ def test_an_unfit_file_is_refused_and_kept(interrupt, call, tmp_path, arguments,
     assert reason in result.stderr
 
 
-@pytest.mark.slow
 def test_a_checkpoint_survives_sigkill(call, tmp_path):
     file = tmp_path / "c"
     arguments = ["submit", "-d", "20", "-r", ":2^60", "--all", "--local", "1", "--checkpoint", str(file)]

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 UNQUOTED = "zlb-submit --range 0:2**32 --difficulty 20 --dry-run"
 COMPLETION = 'autoload -Uz compinit; compinit -u -D\neval "$(_ZLB_SUBMIT_COMPLETE=zsh_source zlb-submit)"\n'
 

@@ -18,6 +18,8 @@ from zlb.cli.output import status_line
 from zlb.sim.studies import loss
 from zlb.sim.studies.rows import Say
 
+pytestmark = pytest.mark.slow
+
 SMALL = ["jobs", "--peers", "5", "--hours", "0.005", "--seed", "2"]
 
 

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 BALANCE = ("zlb.cli.main", "sim", "balance", "--peers", "20", "--duration", "4s", "--load", "0.9", "--json")
 
 

@@ -36,6 +36,8 @@ from zlb.wire.messages import (
     WirePattern,
 )
 
+pytestmark = pytest.mark.slow
+
 SIZE = 1000
 small = st.integers(0, 9)
 numbers = st.one_of(small, st.integers(0, SIZE), st.sampled_from([2**32, 2**63, 2**64 - 1]))

@@ -34,6 +34,8 @@ from zlb.wire.messages import Goodbye
 from zlb.wire.mining_messages import MiningAnnouncement
 from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, StatusRequest
 
+pytestmark = pytest.mark.slow
+
 RATES = {"a": 10_000, "b": 20_000, "c": 40_000}
 PARAMS, HITS = values.pack({}), KnownHits(list(range(0, 10**6, 1000)))
 POOL_WORK = msgspec.msgpack.encode(MiningAnnouncement("pool"))
