@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import subprocess
-import threading
 import time
 from contextlib import closing
 from decimal import Decimal
@@ -56,7 +55,7 @@ class Bitcoind:
                 if self.process.poll() is not None or time.monotonic() > deadline:
                     self.kill()
                     raise
-                threading.Event().wait(0.05)
+                time.sleep(0.05)
 
     def kill(self) -> None:
         self.process.kill()

@@ -16,7 +16,6 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -125,7 +124,7 @@ def measure_switches(node: Bitcoind, peers: list[str], starts: Any) -> list[floa
         for _ in peers:
             starts.get(timeout=60)
         for _ in range(SWITCHES):
-            threading.Event().wait(0.23)
+            time.sleep(0.23)
             began = time.monotonic()
             node("generatetoaddress", 1, ADDRESS)
             delays.append(1e3 * (max(starts.get(timeout=60) for _ in peers) - began))
@@ -156,7 +155,7 @@ def measure_zlb(node: Bitcoind, peers: list[str], seconds: float) -> tuple[float
             times.append(time.monotonic())
             used = {name: sum(process.cpu_times()[:2]) for name, process in processes.items()}
             usage.append(used | {"idle": psutil.cpu_times().idle})
-            threading.Event().wait(STATUS_S / 2)  # the ledger is saved just after each status
+            time.sleep(STATUS_S / 2)  # the ledger is saved just after each status
             totals.append(sum(line.hashes for line in read_reports(miner.state_dir)[0].credit))
     capacity = (times[-1] - times[0]) * (psutil.cpu_count() or 1)
     shares = {name: (usage[-1][name] - before) / capacity for name, before in usage[0].items()}
@@ -179,7 +178,7 @@ def measure_cpuminer(node: Bitcoind, program: str, threads: int, seconds: float)
             "--no-color",
         )
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-            threading.Event().wait(max(seconds, 6))  # it reports when a job ends
+            time.sleep(max(seconds, 6))  # it reports when a job ends
             process.terminate()
             output = process.communicate()[0]
     reports = re.findall(r"Thread (\d+).*?([\d.]+) ([kM])h/s", output)

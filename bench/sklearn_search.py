@@ -47,7 +47,7 @@ import zlb
 
 def score(model, X, y):
     if "PEER_NAME" in environ:
-        threading.Event().wait(0.3)  # so that the faults hit the middle of the search
+        time.sleep(0.3)  # so that the faults hit the middle of the search
         print("fitted on", environ["PEER_NAME"], flush=True)
     return model.score(X, y)
 
@@ -136,7 +136,7 @@ def main(wheels: Path, suspend: float) -> None:
                 log(f"both peers compute; killing one, and suspending the submitter for {suspend:g} s")
                 processes["victim"].kill()
                 submitter.send_signal(signal.SIGSTOP)
-                threading.Event().wait(suspend)
+                time.sleep(suspend)
                 submitter.send_signal(signal.SIGCONT)
         if submitter.wait() or not all(fits.values()):
             raise click.ClickException(f"the search exited with {submitter.returncode}; fits: {fits}")

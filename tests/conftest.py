@@ -38,6 +38,7 @@ def memory_path() -> Iterator[Path]:
 WORDS = """
 import os
 import threading
+import time
 import zlb
 
 @zlb.task
@@ -52,7 +53,7 @@ def shift(n):
 
 @zlb.task
 def wait(n):
-    threading.Event().wait(0.02)
+    time.sleep(0.02)
     return -n
 
 @zlb.task

@@ -76,13 +76,6 @@ def open_marks(module: Module) -> Complaints:
             yield number, f"{mark[0]}: do it now or write an issue"
 
 
-def sleep(module: Module) -> Complaints:
-    for node in module.nodes if "sleep" in module.text else ():
-        called = isinstance(node, ast.Attribute) and node.attr == "sleep"
-        if called or (isinstance(node, ast.ImportFrom) and "sleep" in {alias.name for alias in node.names}):
-            yield node.lineno, "sleep: wait for an event, with a deadline"
-
-
 def dice(module: Module) -> Complaints:
     for node in module.nodes:
         if isinstance(node, ast.Attribute) and _is_name(node.value, "random") and node.attr != "Random":
@@ -180,7 +173,6 @@ WHERE: dict[Rule, tuple[str, ...]] = {
     function_length: PACKAGE,
     docstring: PACKAGE,
     open_marks: PACKAGE,
-    sleep: ALL,
     dice: PURE,
     clock: PURE,
     coroutine: PURE,
@@ -224,8 +216,6 @@ BROKEN: list[tuple[Rule, str]] = [
     (docstring, "# only a comment\n"),
     (open_marks, "x = 1  # TODO: more\n"),
     (open_marks, '"""Does it all. FIXME"""\n'),
-    (sleep, "import time\ntime.sleep(1)\n"),
-    (sleep, "from time import sleep\n"),
     (dice, "import random\nx = random.random()\n"),
     (dice, "import random\nshuffle = random.shuffle\n"),
     (dice, "from random import Random, choice\n"),

@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 import time
 from concurrent.futures import Future
 from contextlib import ExitStack
@@ -59,7 +58,7 @@ def wait_until(condition):
     deadline = time.monotonic() + DEADLINE_S
     while not condition():
         assert time.monotonic() < deadline
-        threading.Event().wait(0.01)
+        time.sleep(0.01)
 
 
 def make_gate(path):
@@ -67,7 +66,7 @@ def make_gate(path):
 
     def wait():
         while not path.exists():
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
 
     return wait
 

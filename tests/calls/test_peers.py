@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from logging.handlers import QueueHandler
 from queue import SimpleQueue
 
@@ -117,7 +118,7 @@ def test_a_running_call_is_cancelled_on_its_peer(start_peer, tmp_path):
 def test_a_map_survives_a_killed_peer(start_peer):
     peers = [start_peer("--slots", "1") for _ in range(2)]
     with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:
-        results = grid.map(lambda n: threading.Event().wait(n % 7 / 1000) or n, range(600))
+        results = grid.map(lambda n: time.sleep(n % 7 / 1000) or n, range(600))
         got = [next(results) for _ in range(100)]
         peers[0].process.kill()
         assert got + list(results) == list(range(600))
@@ -177,7 +178,7 @@ def test_calls_move_away_from_a_peer_that_lacks_a_package(start_peer):
 
     with zlb.Grid(lacking.endpoint, complete.endpoint) as grid:
         while grid.count_slots() < 2:
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
         futures = [grid.options(retries=0).submit(bool, Argument()) for _ in range(30)]
         futures += [grid.submit(need_package) for _ in range(30)]
         assert {future.result(DEADLINE_S) or future.where for future in futures} == {complete.node}
@@ -225,7 +226,7 @@ def test_peers_of_one_machine_share_the_file_of_a_put(
     def meet(data):
         (tmp_path / f"at-{os.getppid()}").touch()
         while len(list(tmp_path.glob("at-*"))) < 2:
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
         return data.count(b"x")
 
     with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:

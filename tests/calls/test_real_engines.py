@@ -50,11 +50,10 @@ def test_a_grid_is_a_scheduler_for_dask(peer, environment, tmp_path):
 
     def meet(name):
         """Return only when three calls run at once."""
-        import threading
 
         (tmp_path / name).touch()
         while len(os.listdir(tmp_path)) < 3:
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
         return os.getpid()
 
     endpoint = peer("--slots", "3").endpoint

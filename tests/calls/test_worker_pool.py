@@ -5,7 +5,7 @@ import os
 import pickle
 import signal
 import sys
-import threading
+import time
 from contextlib import closing
 from queue import SimpleQueue
 from unittest.mock import Mock
@@ -80,7 +80,7 @@ def test_an_idle_worker_ends():
     with closing(WorkerPool(1, idle_ns=1)) as pool:
         assert run(pool, WorkerGroup(), len, "word") == 4
         while pool.pids():
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
 
 
 def test_a_worker_that_is_slow_to_read_does_not_block_submit(pool):
@@ -136,7 +136,7 @@ def test_an_unexpected_error_ends_running_batches_but_not_the_pool(pool, monkeyp
 
 def collect_until_ended(pool, call):
     while call.ends.empty():
-        threading.Event().wait(0.001)
+        time.sleep(0.001)
         pool.collect()
     return call.wait()
 
@@ -164,7 +164,7 @@ def test_an_error_while_collecting_only_restarts_the_workers(pool, monkeypatch, 
         pool.collect()
     assert "restarting the worker processes" in caplog.text
     while pid in pool.pids():
-        threading.Event().wait(0.01)
+        time.sleep(0.01)
     assert run(pool, group, os.getpid) != pid
 
 

@@ -6,7 +6,6 @@ import os
 import shlex
 import subprocess
 import sys
-import threading
 import time
 
 import pytest
@@ -172,7 +171,7 @@ def test_a_checkpoint_survives_sigkill(call, tmp_path):
             deadline = time.monotonic() + 120
             while not (file.exists() and (saved := json.loads(file.read_text()))["hits"] and saved["done"]):
                 assert time.monotonic() < deadline and process.poll() is None
-                threading.Event().wait(0.05)
+                time.sleep(0.05)
         finally:
             process.kill()
     result = call(*arguments, "--timeout", "1ms")

@@ -4,7 +4,6 @@ import gzip
 import os
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -160,5 +159,5 @@ def test_a_killed_writer_leaves_a_hidden_file_that_expires(
     with closing(shared_directory.SharedDirectory(root, writable=True)):
         deadline = time.monotonic() + ENOUGH_S
         while any(root.glob("*.part")) and time.monotonic() < deadline:
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
     assert contents(root) == {"old": b"old"}

@@ -1,6 +1,7 @@
 """Gateways as processes, and small HTTP servers in this one."""
 
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -44,7 +45,7 @@ class Handler(BaseHTTPRequestHandler):
             self.end_headers()
             return
         self.server.held.wait(ENOUGH_S)
-        threading.Event().wait(self.server.takes_s)
+        time.sleep(self.server.takes_s)
         self.answer(self.server.address.encode())
 
     def do_POST(self) -> None:

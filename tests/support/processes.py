@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -307,7 +308,7 @@ def free_endpoints(count: int) -> list[str]:
 
 def pause() -> None:
     """Leave the processor to others, between two looks at them."""
-    threading.Event().wait(LOOK_S)
+    time.sleep(LOOK_S)
 
 
 @pytest.fixture(scope="module")

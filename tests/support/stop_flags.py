@@ -18,7 +18,7 @@ def stop_midway(search, numbers):
         running = pool.submit(search.search, numbers.start, numbers.stop, flag, 1)
         try:
             while time.clock_gettime(clock) < RUNNING_S and not running.done():
-                threading.Event().wait(0.01)
+                time.sleep(0.01)
         finally:
             flag[0] = 1
         set_at = time.clock_gettime(clock)

@@ -298,7 +298,7 @@ class WorkerPool:
                 self._handle_events()
             except BaseException:  # noqa: BLE001 - logged there
                 self._restart_workers()
-                threading.Event().wait(RECOVERY_S)
+                time.sleep(RECOVERY_S)
         self._events.close()
 
     def _restart_workers(self) -> None:
@@ -324,7 +324,7 @@ class WorkerPool:
             queued = min([len(worker.batches) for worker in self._workers if worker.batches], default=0)
         self._call_back()
         if queued > WORKER_QUEUE_MAX // 4:
-            threading.Event().wait(GATHER_S)
+            time.sleep(GATHER_S)
 
     def _call_back(self) -> None:
         while self._callbacks:

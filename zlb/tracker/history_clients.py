@@ -84,7 +84,7 @@ class HistoryClients:
                     while time.monotonic_ns() < self._until:
                         if not self._do(f"c{number}.{lives}", trackers, dice):
                             break
-                        threading.Event().wait(dice.randrange(PAUSE_NS_MAX) / SECOND)
+                        time.sleep(dice.randrange(PAUSE_NS_MAX) / SECOND)
         except BaseException as error:  # noqa: BLE001 - raised again by `run`
             self._failures.append(error)
 

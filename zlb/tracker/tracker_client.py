@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import threading
 import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
@@ -124,7 +123,7 @@ class Trackers:
             line = self.ask(queries.WatchJob(job, HITS_PER_JOB_MAX)).line
             if line.detail != CANCELLING or not line.coordinator:
                 break
-            threading.Event().wait(LOOK_NS / SECOND)
+            time.sleep(LOOK_NS / SECOND)
         self.tell(Steer(job, Status.CANCELLED), once=True)
 
     def list_jobs(self) -> list[queries.JobLine]:

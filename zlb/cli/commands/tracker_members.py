@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -216,7 +215,7 @@ def _watch_cluster(trackers: Trackers, timeout_ns: int, why: Callable[[], str]) 
 
 def _pause() -> None:
     """Between two looks; a signal ends it."""
-    threading.Event().wait(LOOK_NS / SECOND)
+    time.sleep(LOOK_NS / SECOND)
 
 
 def _require_leader(state: TrackerState) -> TrackerState:

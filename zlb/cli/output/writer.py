@@ -9,6 +9,7 @@ import select
 import stat
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
@@ -29,7 +30,7 @@ OnFailure = Callable[[OSError], bool]
 
 def retry(_: OSError) -> bool:
     """Wait for `OUTPUT_RETRY_NS`, then have the text written again: the disk may have room by then."""
-    threading.Event().wait(OUTPUT_RETRY_NS / SECOND)
+    time.sleep(OUTPUT_RETRY_NS / SECOND)
     return True
 
 

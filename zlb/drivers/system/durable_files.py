@@ -6,7 +6,6 @@ import errno
 import os
 import secrets
 import sys
-import threading
 import time
 from pathlib import Path
 
@@ -50,7 +49,7 @@ def move_into_place(source: Path, target: Path) -> None:
             except PermissionError:
                 if time.monotonic_ns() >= deadline:
                     raise
-            threading.Event().wait(RETRY_S)
+            time.sleep(RETRY_S)
     else:
         source.replace(target)
 

@@ -6,6 +6,7 @@ import mmap
 import os
 import sys
 import threading
+import time
 from contextlib import suppress
 from functools import cache
 
@@ -91,7 +92,8 @@ class MemoryWatch:
         import ctypes
 
         main = ctypes.c_ulong(threading.main_thread().ident or 0)
-        while not threading.Event().wait(WATCH_S):
+        while True:
+            time.sleep(WATCH_S)
             if 0 < self.limit < measure_memory():
                 self.limit = 0
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(main, ctypes.py_object(MemoryError))

@@ -79,7 +79,7 @@ if sys.platform == "win32":
     def _on_console_event(event: int) -> bool:
         if event >= CTRL_CLOSE_EVENT and _close_callbacks:  # or logoff, or shutdown
             _close_callbacks[-1]()
-            threading.Event().wait(CLOSE_GRACE_S)
+            time.sleep(CLOSE_GRACE_S)
         return False
 
     _console_handler = win32.HandlerRoutine(_on_console_event)

@@ -2,7 +2,6 @@
 
 import plistlib
 import sys
-import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -47,7 +46,7 @@ class LaunchAgent(LoginService):
             run_manager("launchctl", "bootout", self._target)
             deadline = time.monotonic() + 2 * EXIT_TIMEOUT_S
             while self._describe() is not None and time.monotonic() < deadline:  # bootout does not wait
-                threading.Event().wait(POLL_S)
+                time.sleep(POLL_S)
 
     def _describe(self) -> str | None:
         """Return None if the agent is not loaded."""

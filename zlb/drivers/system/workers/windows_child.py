@@ -50,7 +50,7 @@ class WindowsLink:
         began = time.perf_counter()
         while any(map(count_available, self._output)):
             _winapi.WriteFile(self._bell, b"\0")
-            threading.Event().wait(min(time.perf_counter() - began, OUTPUT_POLL_S))
+            time.sleep(min(time.perf_counter() - began, OUTPUT_POLL_S))
 
     def handle_interrupts(self, handler: Callable[[int, FrameType | None], None]) -> None:
         signal.signal(signal.SIGINT, handler)
