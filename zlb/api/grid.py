@@ -197,6 +197,7 @@ class Grid(Executor):
         priority: int | None = None,
         memory: int | None = None,
         verify: str | None = None,
+        cores: int | None = None,
     ) -> Grid:
         """Return the same grid with other rules for calls: `grid.options(timeout=60).submit(fit, x)`.
 
@@ -206,7 +207,7 @@ class Grid(Executor):
         """
         grid = copy.copy(self)
         grid._options = self._options.change(
-            timeout=timeout, retries=retries, priority=priority, memory=memory, verify=verify
+            timeout=timeout, retries=retries, priority=priority, memory=memory, verify=verify, cores=cores
         )
         return grid
 

@@ -20,7 +20,12 @@ OVERHEAD_NS = 30_000
 
 def may_prefetch(options: Options, attempts: int) -> bool:
     """A call queued on a peer that is then lost may have started. So only a first attempt of several takes the risk."""
-    return not attempts and options.retries > 0 and options.timeout is None
+    return (
+        not attempts
+        and options.retries > 0
+        and options.timeout is None
+        and not (options.memory or options.cores)
+    )
 
 
 def make_batch(
@@ -32,7 +37,9 @@ def make_batch(
     """Return the next attempt after `attempts` failed ones. `expected_ns` is 0 if unknown."""
     cost_ns = int(expected_ns) + OVERHEAD_NS if expected_ns and may_prefetch(options, attempts) else 0
     needs = "" if options.retries else "retries=0"
-    return Batch(*parts, options.memory, options.timeout_ns, cost_ns, options.retries - attempts, needs)
+    batch = Batch(*parts, options.memory, options.timeout_ns, cost_ns, options.retries - attempts, needs)
+    batch.cores = options.cores
+    return batch
 
 
 def should_retry(batch: Batch, end: BatchEnd) -> bool:

@@ -49,6 +49,10 @@ class Batch:
     output = b""
     dropped_bytes = 0
     """The size of its results, if this process had no memory to receive them."""
+    cores = 0
+    """The slots that its only call has asked for; 0 if it has not."""
+    deaths: tuple[tuple[str, Died], ...] = ()
+    """On which peer, and how, the earlier attempts of its only call have ended."""
     number = ticket = 0
     """Its ids between submitter and peer, and between pool and worker."""
 

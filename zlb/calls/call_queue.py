@@ -19,7 +19,7 @@ from zlb.calls.function_cache import FunctionCache
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.printed_output import show_output
 from zlb.calls.program import ProgramTracker
-from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND
+from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.drivers.system.signals import limit_wait
 
 _live: dict[CallQueue, None] = {}
@@ -59,6 +59,7 @@ class Options(NamedTuple):
     priority: int = PRIORITY_DEFAULT
     memory: int = 0
     verify: str | None = None
+    cores: int = 0
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -86,6 +87,7 @@ RULES: dict[str, tuple[type, float, float, str]] = {
     "retries": (int, 0, sys.maxsize, "a number from 0 on"),
     "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),
     "memory": (int, 1, 1 << 50, "a number of bytes above 0"),
+    "cores": (int, 1, SLOTS_MAX, f"a number from 1 to {SLOTS_MAX}"),
 }
 """What options may be: type, least, most, and in words."""
 
