@@ -21,7 +21,6 @@ from pathlib import Path
 
 import click
 import common
-import zmq
 
 from zlb.core.config import BALANCING_POLICY, PeerConfig
 from zlb.core.events import Event, TaskEnded
@@ -29,8 +28,8 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchRange, Task
 from zlb.drivers.runtime import run_reactor
-from zlb.drivers.state_dir import State
-from zlb.membership.grid_membership import open_bus
+from zlb.drivers.state_dir import State, default_state_dir
+from zlb.membership.connections import open_bus
 from zlb.nodes.peer import Peer
 from zlb.peer.run_peer import make_peer_reactor
 from zlb.protocols.balancing.policy_names import find_policy
@@ -55,7 +54,7 @@ Found = tuple[float, float]
 def serve(known: str) -> None:
     """Be a peer of one slot that dials `known`. Print where it listens, and at the end how many tasks it gave away."""
     anywhere, dialled = Endpoint("tcp://127.0.0.1:*"), (Endpoint(known),) if known else ()
-    bus = open_bus(NodeId(f"p-{secrets.token_hex(3)}"), zmq.Context.instance(), dialled, anywhere, anywhere)
+    bus = open_bus(NodeId(f"p-{secrets.token_hex(3)}"), default_state_dir(), dialled, anywhere, anywhere)
     with tempfile.TemporaryDirectory() as directory, State(Path(directory), ()) as state:
         config = PeerConfig(measure_kernel="")
         reactor = make_peer_reactor(time.time_ns(), bus, config, state, lambda _event: None, dialled)

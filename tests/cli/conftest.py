@@ -98,7 +98,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> list[PeerSeen]:
     """The peers that answer when asked how they are, if their endpoint is among those asked."""
     answering: list[PeerSeen] = []
 
-    def answer(endpoints: Iterable[Endpoint]) -> list[PeerSeen]:
+    def answer(endpoints: Iterable[Endpoint], state_dir) -> list[PeerSeen]:
         asked = list(endpoints)
         return [one for one in answering if one.endpoint in asked]
 
@@ -157,8 +157,10 @@ class FakeTrackers(Trackers):
     linked: bool = False
     now: int = SECOND
 
-    def __call__(self, endpoints: tuple[Endpoint, ...], patience_ns: int = 0) -> "FakeTrackers":
-        self.endpoints, self.patience_ns = endpoints, patience_ns
+    def __call__(
+        self, endpoints: tuple[Endpoint, ...], patience_ns: int = 0, state_dir=None
+    ) -> "FakeTrackers":
+        self.endpoints, self.patience_ns, self.state_dir = endpoints, patience_ns, state_dir
         return self
 
     def __enter__(self) -> "FakeTrackers":

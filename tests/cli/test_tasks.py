@@ -24,7 +24,9 @@ def given(monkeypatch: pytest.MonkeyPatch) -> list[Task]:
     """The tasks that would have been run; the second fails, the others hit their first integer."""
     taken: list[Task] = []
 
-    def run(tasks: Sequence[Task], _peers: object, on_event: Callable[[Event], None], _stop: object) -> int:
+    def run(
+        tasks: Sequence[Task], _peers: object, on_event: Callable[[Event], None], _stop: object, state_dir
+    ) -> int:
         for number, task in enumerate(tasks):
             hits = (Hit(task.search.start, b"\xab"),) if number != 1 else ()
             on_event(TaskEnded(task.id, hits, "" if hits else "broken", NodeId("p-1"), 20 * MS))
@@ -111,7 +113,9 @@ def test_a_file_without_tasks_is_refused(call: Call, given: list[Task], tmp_path
 def test_a_recorded_run_is_shown_and_simulated_again(
     call: Call, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    def run(tasks: Sequence[Task], _peers: object, on_event: Callable[[Event], None], _stop: object) -> int:
+    def run(
+        tasks: Sequence[Task], _peers: object, on_event: Callable[[Event], None], _stop: object, state_dir
+    ) -> int:
         for number, task in enumerate(tasks):
             name = NodeId(f"p-{number % 2}")
             on_event(LoadHeard(name, Load(40 * MS, 1.0, 2, 1, 30 * MS)))

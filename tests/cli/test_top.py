@@ -43,7 +43,7 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
             return bool(found)
 
     @contextmanager
-    def watch(_peers: object) -> Iterator[Watch]:
+    def watch(_peers: object, state_dir) -> Iterator[Watch]:
         yield Watch()
 
     monkeypatch.setattr(watch_grid, "watch_grid", watch)

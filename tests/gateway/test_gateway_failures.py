@@ -16,6 +16,7 @@ import pytest
 from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, pause
 from zlb.core.ids import Endpoint
+from zlb.drivers.state_dir import default_state_dir
 from zlb.gateway import gateway_link
 from zlb.gateway.gateway_link import GatewayLink
 from zlb.protocols.gateway.router import Router
@@ -167,6 +168,7 @@ def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> Non
                 GatewayLink(
                     Endpoint("tcp://127.0.0.1:*"),
                     [link.endpoint for link in links],
+                    default_state_dir(),
                     Router((), 1, random.Random()),
                     False,
                     lambda text: loop.call_soon_threadsafe(said.put_nowait, text) and None,

@@ -24,6 +24,7 @@ import pytest
 
 from bench.rivals import free_ports
 from tests.support.module_process import ModuleProcess
+from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
 from zlb.files.serving import SharingStarted, serve_directory
 
@@ -322,7 +323,7 @@ def files_address() -> Iterator[str]:
             started.put(event.endpoint.replace("tcp://", "zlb://"))
 
     with TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as shared:
-        arguments = Path(shared), "tcp://127.0.0.1:*", True, None, on_event, stop
+        arguments = Path(shared), "tcp://127.0.0.1:*", True, None, default_state_dir(), on_event, stop
         thread = threading.Thread(target=serve_directory, args=arguments)
         thread.start()
         yield started.get(timeout=10)

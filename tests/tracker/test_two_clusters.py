@@ -130,7 +130,7 @@ def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path,
     def run(data: Path, adopt: bool = False) -> str:
         me, stop = NodeId("a"), StopToken()
         at = Endpoint("tcp://127.0.0.1:*")
-        options = TrackerOptions(me, "zlb", Configuration((me,)), {}, data, adopt, at, None, SECOND)
+        options = TrackerOptions(me, "zlb", Configuration((me,)), {}, data, adopt, at, None, SECOND, data)
         run_tracker(options, lambda _event: stop.request(), stop)
         store, registry = Store(data, "zlb", None), Registry()
         snapshot = store.load().snapshot

@@ -308,7 +308,8 @@ class Grid(Executor):
         """
         from zlb.feeds.feed import Feed, FeedOptions
 
-        return Feed(FeedOptions(name, tuple(map(parse_endpoint, peers)) or self._where))
+        state_dir = Path(self._state_dir or default_state_dir())
+        return Feed(FeedOptions(name, tuple(map(parse_endpoint, peers)) or self._where, state_dir=state_dir))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Take no more calls. Those that were submitted are done first, or cancelled if they have not begun."""

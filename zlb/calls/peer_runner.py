@@ -31,7 +31,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.this_process import expect_large_messages
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.protocols.calls.session import CallAttempt
@@ -94,7 +94,7 @@ class PeerRunner:
         expect_large_messages()
         name = draw_node_id("g")
         self._context = zmq.Context()
-        bus = open_bus(name, self._context, endpoints, state_dir=state_dir)
+        bus = open_bus(name, state_dir, endpoints, context=self._context)
         self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()

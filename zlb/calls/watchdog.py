@@ -48,11 +48,11 @@ def _say_goodbye(name: str, state_dir: str, *addresses: str) -> None:
 
     from zlb.core.ids import Endpoint, NodeId
     from zlb.drivers.reactor import Reactor
-    from zlb.membership.grid_membership import open_bus
+    from zlb.membership.connections import open_bus
     from zlb.nodes.observer import Observer
 
     endpoints, context = list(map(Endpoint, addresses)), zmq.Context()
-    bus = open_bus(NodeId(name), context, endpoints, state_dir=Path(state_dir))
+    bus = open_bus(NodeId(name), Path(state_dir), endpoints, context=context)
     reactor = Reactor(Observer(bus.me, time.time_ns(), endpoints, random.Random()), bus, lambda event: None)
     threading.Timer(FAREWELL_S, reactor.stop).start()
     reactor.run()

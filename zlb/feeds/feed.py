@@ -36,11 +36,12 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.runtime import OnEvent, run_reactor
+from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.feed_log import FeedLog
 from zlb.feeds.feed_records import FeedRecord, claim_slot, find_servers
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.feed import FeedNode
 from zlb.nodes.push_feed import PushServerNode, PushSinkNode
 from zlb.protocols.feeds.pull_sink import FeedSink
@@ -60,7 +61,7 @@ class FeedOptions:
     """Which feed, and how its node takes part. `peers` are nodes that know the feed, or are to know it.
 
     `listen`: None is a free port of this machine; a follower of another machine's feed then listens nowhere, and so
-    serves no others. `state_dir`: None is the platform's place.
+    serves no others. `state_dir`: None is the user's state directory.
     """
 
     feed: str
@@ -81,6 +82,7 @@ class _FeedProcess:
 
     def __init__(self, options: FeedOptions, on_event: OnEvent) -> None:
         self.options, self._on_event = options, on_event
+        self.state_dir = Path(options.state_dir or default_state_dir())
         self._context: zmq.Context[zmq.Socket[bytes]]
         self._thread: ReactorThread | None = None
         self.failure: ZlbError | None = None
@@ -129,12 +131,7 @@ class _FeedProcess:
 
     def _open_bus(self, me: NodeId, peers: tuple[Endpoint, ...], listen: Endpoint | None) -> Bus:
         self._context = zmq.Context()
-        try:
-            directory = self.options.state_dir
-            bus = open_bus(me, self._context, peers, listen, state_dir=directory)
-        except ZlbError:
-            self._context.term()
-            raise
+        bus = open_bus(me, self.state_dir, peers, listen, context=self._context)
         advertise = self.options.advertise
         self.endpoint = bus.listen if advertise is None else bus.add_key(advertise)
         return bus
@@ -217,7 +214,7 @@ class FeedReplica(_FeedProcess):
         self._log: FeedLog | None = None
         if options.trackers:
             try:
-                self._log = FeedLog(options.feed, options.trackers, self._on_log, on_event)
+                self._log = FeedLog(options.feed, options.trackers, self.state_dir, self._on_log, on_event)
             except ZlbError:
                 record.release()
                 raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from queue import Empty, SimpleQueue
 
 import msgspec
@@ -31,12 +32,17 @@ class FeedLog:
     """
 
     def __init__(
-        self, feed: str, trackers: tuple[Endpoint, ...], on_rows: OnRows, on_event: Callable[[Event], None]
+        self,
+        feed: str,
+        trackers: tuple[Endpoint, ...],
+        state_dir: Path,
+        on_rows: OnRows,
+        on_event: Callable[[Event], None],
     ) -> None:
         self._feed, self._on_rows, self._on_event = feed, on_rows, on_event
         self._queue: SimpleQueue[tuple[Rows, bool]] = SimpleQueue()
         self._is_closing = False
-        self._trackers = Trackers(trackers)
+        self._trackers = Trackers(trackers, state_dir=state_dir)
         self._trackers.unwanted = lambda: self._is_closing
         try:
             self._trackers.ask(ListSinks(feed))

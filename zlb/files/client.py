@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import io
 import os
+import pathlib
 import threading
 import time
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ from zlb.core.limits import (
     SECOND,
 )
 from zlb.drivers.file_names import check_name, encode_name
+from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
@@ -43,10 +45,13 @@ class FileClient:
     """The files at `address`, `zlb://HOST[:PORT]`. Paths are relative to the directory that is shared there.
 
     May be used from any thread, and after a fork. Raises `OSError` as the functions of `os` do, `NoFileServer` when no
-    server answers for `patience_ns`.
+    server answers for `patience_ns`. `state_dir` holds this machine's keys.
     """
 
-    def __init__(self, address: str, patience_ns: int = PATIENCE_NS) -> None:
+    def __init__(
+        self, address: str, patience_ns: int = PATIENCE_NS, state_dir: str | pathlib.Path | None = None
+    ) -> None:
+        self._state_dir = pathlib.Path(state_dir or default_state_dir())
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
         self._local = threading.local()
@@ -56,7 +61,7 @@ class FileClient:
         """The connection of this thread."""
         found: FileConnection | None = getattr(self._local, "connection", None)
         if found is None or self._local.process != os.getpid():
-            found = self._local.connection = FileConnection(self.endpoint, self._patience_ns)
+            found = self._local.connection = FileConnection(self.endpoint, self._state_dir, self._patience_ns)
             self._local.process = os.getpid()
         return found
 

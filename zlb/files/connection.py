@@ -8,9 +8,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TypeVar
-
-import zmq
 
 from zlb.core.effects import Effect, Emit, HangUp, Send
 from zlb.core.errors import ErrorCode
@@ -21,7 +20,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.protocols.files.calls import FileCalls, limit_in_flight
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import ErrorReply
@@ -48,13 +47,13 @@ class FileConnection:
     `server` is where names are looked up. Handles may belong to other servers, which it names.
     """
 
-    def __init__(self, server: Endpoint, patience_ns: int = PATIENCE_NS) -> None:
+    def __init__(self, server: Endpoint, state_dir: Path, patience_ns: int = PATIENCE_NS) -> None:
         self.server, self.patience_ns = server, patience_ns
         self.requests = 0
         """The number of requests sent, for statistics."""
         name = f"f-{secrets.token_hex(8)}"
         self._name = name
-        self._bus = open_bus(NodeId(name), zmq.Context.instance(), (server,))
+        self._bus = open_bus(NodeId(name), state_dir, (server,))
         self._calls: dict[Endpoint, FileCalls] = {}
         self._servers: dict[int, Endpoint] = {}
         """Which endpoint serves the handles of a server."""

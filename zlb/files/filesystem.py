@@ -37,7 +37,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """The files of the server at `host` and `port`.
 
     `patience_s`: how long a server that went away is waited for. `auto_mkdir`: whether a new file creates the
-    directories above it, as with fsspec's local files.
+    directories above it, as with fsspec's local files. `state_dir` holds this machine's keys.
     """
 
     protocol = "zlb"
@@ -50,11 +50,14 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         port: int | None = None,
         patience_s: float = PATIENCE_NS / 1e9,
         auto_mkdir: bool = False,
+        state_dir: str | None = None,
         **options: Any,
     ) -> None:
         super().__init__(**options)
         self.auto_mkdir = auto_mkdir
-        self.client = FileClient(f"{SCHEME}{host}{f':{port}' if port else ''}", int(patience_s * 1e9))
+        self.client = FileClient(
+            f"{SCHEME}{host}{f':{port}' if port else ''}", int(patience_s * 1e9), state_dir
+        )
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:

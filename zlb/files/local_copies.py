@@ -18,7 +18,12 @@ from zlb.files.client import FileClient
 from zlb.files.transfers import download
 
 
-def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COPIES_BYTES_MAX) -> Path:
+def fetch(
+    address: str,
+    directory: Path | None = None,
+    bytes_max: int = FILE_COPIES_BYTES_MAX,
+    state_dir: str | Path | None = None,
+) -> Path:
     """Return the path of a local copy of the file at `address`, `zlb://HOST/path`. It must not be changed.
 
     The server is asked whether the copy is still what is there. All processes of this machine share the copies in
@@ -28,7 +33,7 @@ def fetch(address: str, directory: Path | None = None, bytes_max: int = FILE_COP
     _, path = parse_address(address)
     directory = directory or cache_directory() / "files"
     directory.mkdir(parents=True, exist_ok=True)
-    with FileClient(address) as client:
+    with FileClient(address, state_dir=state_dir) as client:
         try:
             found = client.stat(path)
         except OSError as error:

@@ -23,7 +23,7 @@ from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.files.file_store import FileStore, Storage
 from zlb.files.numbered_files import NumberedFiles
 from zlb.files.shared_directory import SharedDirectory
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.directory_server import DirectoryServer
 from zlb.nodes.file_server import FileServer
 
@@ -38,28 +38,38 @@ OnEvent = Callable[[Event | SharingStarted], None]
 
 
 def serve_directory(
-    root: Path, listen: Endpoint, writable: bool, bytes_max: int | None, on_event: OnEvent, stop: StopToken
+    root: Path,
+    listen: Endpoint,
+    writable: bool,
+    bytes_max: int | None,
+    state_dir: Path,
+    on_event: OnEvent,
+    stop: StopToken,
 ) -> None:
     """Serve the files below `root` until `stop` is requested. Clients can make them take `bytes_max` together.
 
     Raises `ZlbError`: FAILED if the directory cannot be read, BIND if the endpoint is taken.
     """
     storage = _open_storage(lambda: SharedDirectory(root, writable, bytes_max=bytes_max), root)
-    _serve(FileServer(time.time_ns()), listen, on_event, stop, storage)
+    _serve(FileServer(time.time_ns()), listen, state_dir, on_event, stop, storage)
 
 
-def serve_numbered_files(root: Path, listen: Endpoint, on_event: OnEvent, stop: StopToken) -> None:
+def serve_numbered_files(
+    root: Path, listen: Endpoint, state_dir: Path, on_event: OnEvent, stop: StopToken
+) -> None:
     """Serve files that have numbers and no names, kept in `root`. Else like `serve_directory`."""
     storage = _open_storage(lambda: NumberedFiles(root), root)
-    _serve(FileServer(time.time_ns()), listen, on_event, stop, storage)
+    _serve(FileServer(time.time_ns()), listen, state_dir, on_event, stop, storage)
 
 
-def serve_names(files: Endpoint, listen: Endpoint, on_event: OnEvent, stop: StopToken) -> None:
+def serve_names(
+    files: Endpoint, listen: Endpoint, state_dir: Path, on_event: OnEvent, stop: StopToken
+) -> None:
     """Serve directories that are kept in the numbered files at `files`. Clients read and write content there."""
     require_posix("serving files")
     boot = time.time_ns()
     node = DirectoryServer(boot, f"names-{secrets.token_hex(8)}", files)
-    _serve(node, listen, on_event, stop, dialled=(files,))
+    _serve(node, listen, state_dir, on_event, stop, dialled=(files,))
 
 
 def _open_storage(create: Callable[[], Storage], root: Path) -> Storage:
@@ -73,6 +83,7 @@ def _open_storage(create: Callable[[], Storage], root: Path) -> Storage:
 def _serve(
     node: Node,
     listen: Endpoint,
+    state_dir: Path,
     on_event: OnEvent,
     stop: StopToken,
     storage: Storage | None = None,
@@ -80,7 +91,9 @@ def _serve(
 ) -> None:
     keep_freed_memory()
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    bus = open_bus(NodeId("files"), context, dialled, listen, queue_max=FILE_REPLIES_QUEUED_MAX)
+    bus = open_bus(
+        NodeId("files"), state_dir, dialled, listen, context=context, queue_max=FILE_REPLIES_QUEUED_MAX
+    )
     assert bus.listen is not None
     reactor = Reactor(node, bus, on_event, None if storage is None else FileStore(storage))
     bus.yields = False  # it computes nothing that many requests could hold up

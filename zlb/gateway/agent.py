@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
+from pathlib import Path
 
 import zmq
 
@@ -20,7 +21,7 @@ from zlb.drivers.system.activity import total_cpu_ticks
 from zlb.drivers.system.host_activity import TICK_NS, Meter
 from zlb.drivers.system.server_activity import count_requests, read_memory_share
 from zlb.gateway.gateway_directory import GatewayDirectory
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.gateway import AgentNode
 from zlb.wire.gateway_messages import ServerLoad
 
@@ -50,6 +51,7 @@ def run_agent(
     address: str,
     peers: tuple[Endpoint, ...],
     trackers: tuple[Endpoint, ...],
+    state_dir: Path,
     say: Callable[[str], None],
     on_load: Callable[[ServerLoad], None],
     is_over: threading.Event,
@@ -73,8 +75,8 @@ def run_agent(
                 say(f"no gateway answers at {endpoint}; still trying")
 
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+    bus = open_bus(draw_node_id("a"), state_dir, (*peers, *trackers), context=context)
     try:
-        bus = open_bus(draw_node_id("a"), context, (*peers, *trackers))
         node = AgentNode(bus.me, time.time_ns(), peers, random.Random())
         reactor = Reactor(node, bus, on_event)
         thread = ReactorThread(reactor, "agent link")
@@ -86,7 +88,7 @@ def run_agent(
         with ExitStack() as stack:
             stack.callback(thread.join)
             if trackers:
-                stack.enter_context(closing(GatewayDirectory(trackers, None, dial, say)))
+                stack.enter_context(closing(GatewayDirectory(trackers, state_dir, None, dial, say)))
             for load in measure_server(address):
                 reactor.call(partial(_tell, node, load))
                 on_load(load)

@@ -33,10 +33,10 @@ class BackendsFeed:
     Raise `ZlbError` (UNREACHABLE) if there is no such feed.
     """
 
-    def __init__(self, name: str, peers: tuple[Endpoint, ...]) -> None:
+    def __init__(self, name: str, peers: tuple[Endpoint, ...], state_dir: Path) -> None:
         self._name, self._value, self._news = name, b"", threading.Event()
         try:
-            self._follower = FeedFollower(FeedOptions(name, peers), self._on_event)
+            self._follower = FeedFollower(FeedOptions(name, peers, state_dir=state_dir), self._on_event)
         except ZlbError as error:
             if peers or error.exit_code != ExitCode.UNREACHABLE:
                 raise

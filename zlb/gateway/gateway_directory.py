@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from zlb.core import endpoints
 from zlb.core.complaint import Complaint
@@ -36,6 +37,7 @@ class GatewayDirectory:
     def __init__(
         self,
         trackers: tuple[Endpoint, ...],
+        state_dir: Path,
         listen: Endpoint | None,
         on_found: Callable[[Endpoint], None],
         say: Callable[[str], None],
@@ -43,7 +45,7 @@ class GatewayDirectory:
         self._listen = None if listen is None else with_own_address(listen)
         self._on_found, self._say = on_found, say
         self._is_closing = threading.Event()
-        self._trackers = Trackers(trackers, PATIENCE_NS)
+        self._trackers = Trackers(trackers, PATIENCE_NS, state_dir=state_dir)
         self._trackers.unwanted = self._is_closing.is_set
         try:
             self._look()

@@ -7,10 +7,10 @@ import random
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from pathlib import Path
 
 import zmq
 
-from zlb.core.errors import ZlbError
 from zlb.core.events import (
     EndpointSilent,
     Event,
@@ -23,7 +23,7 @@ from zlb.core.events import (
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.gateway import GatewayNode
 from zlb.protocols.gateway.router import Router
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
@@ -40,6 +40,7 @@ class GatewayLink:
         self,
         gossip: Endpoint,
         peers: Iterable[Endpoint],
+        state_dir: Path,
         router: Router,
         accept_agents: bool,
         say: Callable[[str], None],
@@ -48,12 +49,7 @@ class GatewayLink:
         self._accept_agents = accept_agents
         self._refused: set[NodeId] = set()
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        try:
-            me = draw_node_id("g")
-            bus = open_bus(me, self._context, peers, gossip)
-        except ZlbError:
-            self._context.term()
-            raise
+        bus = open_bus(draw_node_id("g"), state_dir, peers, gossip, context=self._context)
         assert bus.listen is not None
         self.endpoint = bus.listen
         self.node = GatewayNode(bus.me, time.time_ns(), bus.listen, peers, random.Random())

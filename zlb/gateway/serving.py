@@ -11,7 +11,7 @@ import ssl
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
+from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
 from zlb.gateway.access_log import AccessLog, Log, Served
 from zlb.gateway.backend_list import BackendList, BackendsFeed, read_backends
@@ -69,6 +70,7 @@ class GatewayOptions:
     peers: tuple[Endpoint, ...] = ()
     trackers: tuple[Endpoint, ...] = ()
     """Trackers that know other gateways."""
+    state_dir: Path = field(default_factory=default_state_dir)
     requests_max: int = 256
     policy: str = DEFAULT_POLICY
     accept_agents: bool = False
@@ -177,15 +179,26 @@ async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say
     async with AsyncExitStack() as stack:
         feed = None
         if options.backends_feed is not None:
-            feed = stack.enter_context(closing(BackendsFeed(options.backends_feed, options.feed_peers)))
+            feed = stack.enter_context(
+                closing(BackendsFeed(options.backends_feed, options.feed_peers, options.state_dir))
+            )
         gateway = Gateway(options, feed, log, say, complain)
         proxy, router = gateway.proxy, gateway.router
-        link = GatewayLink(options.gossip, options.peers, router, options.accept_agents, say)
+        link = GatewayLink(
+            options.gossip, options.peers, options.state_dir, router, options.accept_agents, say
+        )
         await proxy.start()
         stopped = _stop_on_signals()
         stack.push_async_callback(asyncio.to_thread, link.close)
         if options.trackers:
-            find = partial(GatewayDirectory, options.trackers, link.endpoint, link.try_dialling, complain)
+            find = partial(
+                GatewayDirectory,
+                options.trackers,
+                options.state_dir,
+                link.endpoint,
+                link.try_dialling,
+                complain,
+            )
             stack.push_async_callback(asyncio.to_thread, (await asyncio.to_thread(find)).close)
         stack.push_async_callback(gateway.close)
         tasks: list[Callable[[], Coroutine[Any, Any, None]]] = [

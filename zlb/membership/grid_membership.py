@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import zmq
 from msgspec import Struct
 
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import SEND_QUEUE_MAX
-from zlb.drivers.bus import Bus
-from zlb.drivers.dns import list_own_addresses, resolve_now
+from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
 
@@ -132,7 +129,7 @@ def find_grid(state_dir: Path | None = None) -> GridMembership | None:
     return GridMembership(state_dir, record, own_curve_key(state_dir))
 
 
-def join_grid(text: str, state_dir: Path | None = None, name: str | None = None) -> GridMembership:
+def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMembership:
     """Join the grid that the invitation `text` is for, and return our place in it.
 
     A machine that has joined already stays what it is. Raise `ZlbError`: USAGE if the invitation is damaged, or this
@@ -147,7 +144,6 @@ def join_grid(text: str, state_dir: Path | None = None, name: str | None = None)
     from zlb.wire.membership_messages import JoinReply, JoinRequest, Membership
     from zlb.wire.messages import ErrorReply
 
-    state_dir = state_dir or default_state_dir()
     try:
         invitation = read_invitation(text)
     except ValueError as error:
@@ -186,56 +182,9 @@ def join_grid(text: str, state_dir: Path | None = None, name: str | None = None)
     return GridMembership(state_dir, record, curve)
 
 
-def open_bus(
-    me: NodeId,
-    context: zmq.Context[zmq.Socket[bytes]],
-    dialled: Iterable[Endpoint] = (),
-    listen: Endpoint | None = None,
-    publish: Endpoint | None = None,
-    grid: GridMembership | None = None,
-    state_dir: Path | None = None,
-    queue_max: int = SEND_QUEUE_MAX,
-    insecure: bool = False,
-) -> Bus:
-    """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
-
-    Links beyond this machine need a grid: if none is given, that in `state_dir`. In a grid the node is called `bus.me`
-    instead of `me`. Raise `ZlbError` as `Bus` does, and (USAGE) if there is no grid for an endpoint with a key.
-    With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
-    """
-    try:
-        dialled = tuple(dialled)
-        others = [one for one in dialled if endpoints.needs_key(one)]
-        if grid is None and any(one.startswith("tcp://") for one in (*dialled, listen or "")):
-            grid = find_grid(state_dir)
-    except ValueError as error:
-        raise ZlbError(str(error), ExitCode.USAGE) from None
-    if grid is not None:
-        keys = grid.make_keys()
-        for one in others:
-            if not _is_key_known(one, keys.hosts):
-                where = endpoints.parse(one).host
-                why = f"the key of {where} is not known here: put it in front, KEY@{where}; zlb doctor there says it"
-                raise ZlbError(why, ExitCode.USAGE)
-        return Bus(grid.name_node(me), context, listen, publish, keys, queue_max)
-    if any(endpoints.parse(one).key for one in others):
-        why = f"only members of its grid can reach {endpoints.shown(others[0])}: see zlb grid join"
-        raise ZlbError(why, ExitCode.USAGE)
-    return Bus(me, context, listen, publish, queue_max=queue_max, insecure=insecure)
-
-
-def _is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:
-    """Return whether `Bus` can dial it. A host without an address may get one later."""
-    parts = endpoints.parse(endpoint)
-    if parts.key or parts.host in hosts:
-        return True
-    where = resolve_now(endpoint)
-    return where is None or endpoints.is_local(where) or endpoints.parse(where).host in hosts
-
-
-def leave_grid(state_dir: Path | None = None) -> None:
+def leave_grid(state_dir: Path) -> None:
     """Forget the grid. Its owner's key and list of members stay. Raise `ZlbError` if there is none."""
-    path = (state_dir or default_state_dir()) / GRID_FILE
+    path = state_dir / GRID_FILE
     try:
         path.unlink()
     except FileNotFoundError:

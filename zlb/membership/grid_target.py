@@ -34,7 +34,7 @@ def find_target(named: tuple[Endpoint, ...], state_dir: Path, slots: int) -> Gri
     if named:
         from zlb.membership.peer_status import survey
 
-        trackers = tuple(one.endpoint for one in survey(named, only_who=True) if one.is_tracker)
+        trackers = tuple(one.endpoint for one in survey(named, state_dir, only_who=True) if one.is_tracker)
         return GridTarget(state_dir, slots, () if trackers else named, trackers, is_named=True)
     trackers, peers = _read_variable("ZLB_TRACKERS"), _read_variable("ZLB_PEERS")
     if not (trackers or peers):

@@ -149,7 +149,7 @@ def _check_membership(grid: GridMembership) -> Finding:
 
 def _check_peers(grid: GridMembership) -> Iterator[Finding]:
     """See who answers of those that this machine knows. Of several addresses of a machine one is enough."""
-    answering = {one.endpoint: one for one in survey(grid.peers, grid=grid)}
+    answering = {one.endpoint: one for one in survey(grid.peers, grid.state_dir)}
     reached = {endpoints.parse(one).key for one in answering}
     for peer in grid.peers:
         where = endpoints.shown(peer).removeprefix("tcp://")

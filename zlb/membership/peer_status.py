@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-
-import zmq
+from pathlib import Path
 
 from zlb.core.ids import Endpoint
 from zlb.core.limits import PEERS_KNOWN_MAX, SECOND
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
-from zlb.membership.grid_membership import GridMembership, open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.peer_survey import PeerSeen, Survey
 
 PATIENCE_NS = 1 * SECOND
@@ -19,21 +18,16 @@ PATIENCE_NS = 1 * SECOND
 
 
 def survey(
-    endpoints: Iterable[Endpoint],
-    patience_ns: int = PATIENCE_NS,
-    only_who: bool = False,
-    grid: GridMembership | None = None,
+    endpoints: Iterable[Endpoint], state_dir: Path, patience_ns: int = PATIENCE_NS, only_who: bool = False
 ) -> list[PeerSeen]:
     """Return what is known of each node that answers, `PEERS_KNOWN_MAX` at most, in the order of `endpoints`.
 
     Blocks for `patience_ns` at most. With `only_who` it is not asked how busy and how far away they are.
-    `grid` is that of this machine unless given.
     """
     wanted = tuple(dict.fromkeys(endpoints))[:PEERS_KNOWN_MAX]
     if not wanted:
         return []
-    me = draw_node_id("u")
-    bus = open_bus(me, zmq.Context.instance(), wanted, grid=grid, insecure=True)
+    bus = open_bus(draw_node_id("u"), state_dir, wanted, insecure=True)
     node = Survey(bus.me, time.time_ns(), wanted, patience_ns, only_who)
     Reactor(node, bus, lambda event: None).run()
     by_node = {node.seen[one].node: node.seen[one] for one in reversed(wanted) if one in node.seen}

@@ -7,16 +7,15 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from queue import SimpleQueue
 from typing import TypeVar
-
-import zmq
 
 from zlb.core.effects import Effect
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.observer import Observer, PeerWatched
 
 T = TypeVar("T")
@@ -29,8 +28,8 @@ COMPLETE_S = 0.7
 class GridWatch:
     """Asks an observer, which lives in a thread of its own."""
 
-    def __init__(self, peers: tuple[Endpoint, ...]) -> None:
-        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), peers, insecure=True)
+    def __init__(self, peers: tuple[Endpoint, ...], state_dir: Path) -> None:
+        bus = open_bus(draw_node_id("u"), state_dir, peers, insecure=True)
         self._observer = Observer(bus.me, time.time_ns(), peers, random.Random())
         self._reactor = Reactor(self._observer, bus, lambda _event: None)
         self._thread = ReactorThread(self._reactor, "observer")
@@ -72,9 +71,9 @@ class GridWatch:
 
 
 @contextmanager
-def watch_grid(peers: tuple[Endpoint, ...]) -> Iterator[GridWatch]:
+def watch_grid(peers: tuple[Endpoint, ...], state_dir: Path) -> Iterator[GridWatch]:
     """Watch the peers at these endpoints, and those that they know, until the end of the `with` block."""
-    watch = GridWatch(peers)
+    watch = GridWatch(peers, state_dir)
     try:
         yield watch
     finally:

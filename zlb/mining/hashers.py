@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import msgspec
-import zmq
 
 from zlb.core import endpoints
 from zlb.core.config import WorkerConfig
@@ -27,7 +26,7 @@ from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.state_dir import State
 from zlb.drivers.system.cores import count_cores
 from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, VERSION_SHIFT, Versions
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import is_signed
 from zlb.nodes.miner import Miner
@@ -75,7 +74,7 @@ class Hashers:
         me, incarnation, rng = draw_node_id("m"), time.time_ns(), random.SystemRandom()
         if dialled := target.endpoints:
             insecure = not all(map(endpoints.is_local, dialled))
-            bus = open_bus(me, zmq.Context.instance(), dialled, state_dir=state.path, insecure=insecure)
+            bus = open_bus(me, state.path, dialled, insecure=insecure)
             trust = {standing.node: read_standing(standing) for standing in state.standings()}
             self._node = Miner(JobSequence(bus.me, incarnation, rng, is_signed, trust), dialled, rng)
             reactor = Reactor(self._node, bus, self._forward, save=state.save)

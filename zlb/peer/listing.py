@@ -31,10 +31,10 @@ def list_peers(place: GridTarget) -> list[PeerInfo]:
     from zlb.membership.watch_grid import watch_grid
     from zlb.tracker.tracker_client import find_peers
 
-    peers = find_peers(place.trackers) if place.trackers else place.peers
+    peers = find_peers(place.trackers, place.state_dir) if place.trackers else place.peers
     if not peers:
         return []
-    with watch_grid(peers) as watch:
+    with watch_grid(peers, place.state_dir) as watch:
         watch.wait_for_peers(threading.Event())
         found = watch.list_peers()
     return [PeerInfo(one.node, one.endpoint, one.load.slots, one.load.left_ns / SECOND) for one in found]

@@ -28,7 +28,8 @@ from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
-from zlb.membership.grid_membership import GridMembership, open_bus
+from zlb.membership.connections import open_bus
+from zlb.membership.grid_membership import GridMembership
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
@@ -190,7 +191,11 @@ def _run_as(
     if options.grid is not None:
         dialled += tuple(map(Endpoint, options.grid.record.peers))
         beside = options.grid.record.local  # the latest peer of this machine, which may still run
-    bus = _open_peer_bus(me.node, context, dialled, options)
+    # An insecure peer publishes over its links, which reach other machines.
+    publish = None if options.insecure else options.publish or publish_beside(options.listen)
+    bus = open_bus(
+        me.node, state.path, dialled, options.listen, publish, context=context, insecure=options.insecure
+    )
     assert bus.listen is not None
     slots = options.slots or count_cores()
     known = state.contacts()
@@ -231,15 +236,6 @@ def _run_as(
         on_event(Notice(f"refused messages of others: {refused}"))
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
-
-
-def _open_peer_bus(
-    me: NodeId, context: zmq.Context[zmq.Socket[bytes]], dialled: tuple[Endpoint, ...], options: PeerOptions
-) -> Bus:
-    if options.insecure:  # it publishes over its links, which reach other machines
-        return Bus(me, context, options.listen, None, insecure=True)
-    publish = options.publish or publish_beside(options.listen)
-    return open_bus(me, context, dialled, options.listen, publish, options.grid)
 
 
 def _configure(options: PeerOptions, slots: int) -> PeerConfig:

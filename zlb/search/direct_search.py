@@ -100,9 +100,8 @@ def coordinate(
 def _prepare_for_peers(
     request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent
 ) -> Reactor:
-    import zmq
 
-    from zlb.membership.grid_membership import open_bus
+    from zlb.membership.connections import open_bus
     from zlb.nodes.submitter import Submitter
     from zlb.protocols.verification.trust import read_standing
 
@@ -110,14 +109,7 @@ def _prepare_for_peers(
     peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True)
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not _is_task(job)
-    bus = open_bus(
-        draw_node_id("c"),
-        zmq.Context.instance(),
-        peers,
-        publish=publish,
-        state_dir=state.path,
-        insecure=insecure,
-    )
+    bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
     node = Submitter(
         bus.me,
         time.time_ns(),

@@ -94,8 +94,8 @@ def find_job(target: GridTarget, job: JobId) -> Job:
             "jobs that outlive their program are at trackers: name one, as in Grid('tcp://lab:7101')"
         )
     try:
-        with Trackers(target.trackers) as trackers:
-            request = fetch_request(trackers, job, target.state_dir)
+        with Trackers(target.trackers, state_dir=target.state_dir) as trackers:
+            request = fetch_request(trackers, job)
     except ZlbError as error:
         raise explain(error) from None
     kind = TaskJob if request.job.kernel.startswith(f"{TASK_FAMILY}:") else Job

@@ -65,7 +65,7 @@ def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchReques
     if not isinstance(error, TrackersUnreachable):
         return None
     known = State(target.state_dir, target.trackers).find_peers()
-    peers = tuple(peer.endpoint for peer in survey(known))
+    peers = tuple(peer.endpoint for peer in survey(known, target.state_dir))
     if not peers:
         return None
     request = request._replace(

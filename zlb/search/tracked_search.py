@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-from pathlib import Path
 from queue import Empty, SimpleQueue
 
 from msgspec.structs import asdict
@@ -26,7 +25,7 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, PEERS_KNOWN_MAX, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Oracle, Row, SearchJob
-from zlb.drivers.state_dir import State, default_state_dir
+from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import (
@@ -65,10 +64,10 @@ MISS_TRIES = 64
 """Finds an integer that is not a hit even at a difficulty of one bit."""
 
 
-def fetch_request(trackers: Trackers, job: JobId, state_dir: Path | None = None) -> SearchRequest:
+def fetch_request(trackers: Trackers, job: JobId) -> SearchRequest:
     """Return a job as it was submitted. Raise `TrackersRefuse` if there is no such job."""
     spec = trackers.ask(DescribeJob(job))
-    target = GridTarget(state_dir or default_state_dir(), 0, trackers=trackers.endpoints)
+    target = GridTarget(trackers.state_dir, 0, trackers=trackers.endpoints)
     search = SearchJob(job, spec.kernel, spec.params, read_spans(spec.spans), spec.rule, spec.hits_wanted)
     return SearchRequest.recall(target, search)._replace(options=spec, name=humanize.text(spec.name) or None)
 
@@ -83,7 +82,9 @@ class TrackedSearch(SearchRun):
         if request.certificate is not None and not request.options.certified:
             raise TrackersRefuse(Denied.NO_EVIDENCE, request.job.id)
         super().__init__(request)
-        self.trackers = trackers or self.enter_context(tracker_client.Trackers(request.target.trackers))
+        self.trackers = trackers or self.enter_context(
+            tracker_client.Trackers(request.target.trackers, state_dir=request.target.state_dir)
+        )
         self.left = ""
         """Why following stopped before the job ended: `INTERRUPTED` or `TIMEOUT`."""
         self.line: JobLine | None = None

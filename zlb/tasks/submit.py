@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Mapping, Sequence
-
-import zmq
+from pathlib import Path
 
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Event, NeighbourRefused, TaskEnded
@@ -16,9 +15,10 @@ from zlb.core.work import SearchRange, Task
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import OnEvent, run_reactor
+from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import load_kernel
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.nodes.task_submitter import TaskSubmitter
 from zlb.search.result_checker import checker
 from zlb.wire import values
@@ -58,6 +58,7 @@ def run_tasks(
     on_event: OnEvent,
     stop: StopToken | None = None,
     explore: bool = True,
+    state_dir: str | Path | None = None,
 ) -> int:
     """Run `tasks` on the peers at `peers`, and return how many have no result: 0 unless `stop` was requested.
 
@@ -68,7 +69,7 @@ def run_tasks(
         if max(task.search.stop - task.search.start, task.cost_ns) > COUNT_MAX:
             why = "the size of its range and its cost in ns must be below 2**64"
             raise ZlbError(f"task {task.id.rpartition('/')[2]}: {why}", ExitCode.USAGE)
-    bus = open_bus(draw_node_id("t"), zmq.Context.instance(), peers)
+    bus = open_bus(draw_node_id("t"), Path(state_dir or default_state_dir()), peers)
     left = {task.id for task in tasks}
     refusals: list[str] = []
 

@@ -15,7 +15,7 @@ from zlb.tracker.tracker_client import Trackers
 
 
 def first_records(
-    survivor: Path, cluster: str, me: NodeId, listen: Endpoint
+    survivor: Path, cluster: str, me: NodeId, listen: Endpoint, state_dir: Path
 ) -> tuple[list[ReplicaRecord], str]:
     """Return what `me` saves first, and a line about it for people. `survivor` is only read.
 
@@ -24,7 +24,7 @@ def first_records(
     saved = _read(survivor, cluster)
     records, jobs, former = continue_alone(saved, me, random.SystemRandom())
     if others := tuple(endpoint for endpoint in former if endpoint != listen):
-        _require_lost(others, survivor)
+        _require_lost(others, survivor, state_dir)
     goes_on = f"a new cluster that goes on with {humanize.count(jobs, 'job')} of {survivor}"
     return records, f"{goes_on}; 'zlb tracker add' lets other trackers join"
 
@@ -39,10 +39,10 @@ def _read(survivor: Path, cluster: str) -> Saved:
     raise ZlbError(f"there is no log in {survivor}: nothing to go on from", ExitCode.USAGE)
 
 
-def _require_lost(endpoints: tuple[Endpoint, ...], survivor: Path) -> None:
+def _require_lost(endpoints: tuple[Endpoint, ...], survivor: Path, state_dir: Path) -> None:
     """Raise `ZlbError` (USAGE) if the trackers there still are a majority, with the one of `survivor`."""
     try:
-        with Trackers(endpoints) as trackers:
+        with Trackers(endpoints, state_dir=state_dir) as trackers:
             state = trackers.state()
     except ZlbError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:

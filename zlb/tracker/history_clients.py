@@ -7,6 +7,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from zlb.core.errors import ExitCode, ZlbError
@@ -31,8 +32,11 @@ LIST, REGISTER = "name:", "job:"
 class HistoryClients:
     """Clients that each do one thing after the other, and what all of them saw."""
 
-    def __init__(self, trackers: tuple[Endpoint, ...], clients: int, duration_ns: int) -> None:
+    def __init__(
+        self, trackers: tuple[Endpoint, ...], state_dir: Path, clients: int, duration_ns: int
+    ) -> None:
         self._trackers, self._clients, self._duration_ns = trackers, clients, duration_ns
+        self._state_dir = state_dir
         self._run = secrets.token_hex(3)
         """Part of the names of our jobs: those of another run are none of ours."""
         self._jobs: list[str] = []
@@ -46,7 +50,7 @@ class HistoryClients:
 
         Raises `ZlbError`: UNREACHABLE if no tracker leads, FAILED if peers have enrolled, who would end the jobs.
         """
-        with Trackers(self._trackers) as trackers:
+        with Trackers(self._trackers, state_dir=self._state_dir) as trackers:
             if trackers.list_peers():
                 raise ZlbError(
                     "peers have enrolled: exercise a cluster that nobody else uses", ExitCode.FAILED
@@ -71,7 +75,7 @@ class HistoryClients:
 
     def _clean_up(self) -> None:
         """Cancel our jobs: they are no use to anybody."""
-        with Trackers(self._trackers) as trackers:
+        with Trackers(self._trackers, state_dir=self._state_dir) as trackers:
             for job in self._jobs:
                 trackers.tell(Steer(job, Status.CANCELLED))
 
@@ -80,7 +84,7 @@ class HistoryClients:
         try:
             while time.monotonic_ns() < self._until:  # a new one after each unknown outcome
                 lives += 1
-                with Trackers(self._trackers) as trackers:
+                with Trackers(self._trackers, state_dir=self._state_dir) as trackers:
                     while time.monotonic_ns() < self._until:
                         if not self._do(f"c{number}.{lives}", trackers, dice):
                             break

@@ -10,8 +10,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-import zmq
-
 from zlb.core import endpoints, ids
 from zlb.core.config import RaftConfig
 from zlb.core.errors import ExitCode, ZlbError
@@ -19,13 +17,12 @@ from zlb.core.events import Event, Notice
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
-from zlb.drivers.bus import Bus
 from zlb.drivers.dns import with_own_address
-from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.durable_files import replace_file
+from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.admission import GridRole
 
@@ -50,6 +47,7 @@ class TrackerOptions:
     listen: Endpoint
     advertise: Endpoint | None
     election_ns: int
+    state_dir: Path
     survivor: Path | None = None
     insecure: bool = False
     """Deprecated: link with other machines without keys."""
@@ -83,8 +81,11 @@ def run_tracker(
         raise ZlbError(f"--cluster may list at most {REPLICAS_MAX} trackers", ExitCode.USAGE)
     # Before the directory is made: a refusal leaves none behind.
     first = None if Store.is_at(options.data) else _first_records(options)
-    keys = _find_keys(options.me) if endpoints.needs_key(options.listen) else None
-    bus = Bus(options.me, zmq.Context.instance(), options.listen, None, keys=keys, insecure=options.insecure)
+    if endpoints.needs_key(options.listen):
+        _require_role(options.me, options.state_dir)
+    bus = open_bus(
+        options.me, options.state_dir, (), options.listen, insecure=options.insecure, is_tracker=True
+    )
     assert bus.listen is not None
     store = Store(
         options.data,
@@ -158,11 +159,11 @@ def _load_state(
     return saved, is_new, line
 
 
-def _find_keys(me: NodeId) -> Keys | None:
-    """Return this machine's keys; None if it is in no grid. Raise `ZlbError` (USAGE) if it may run no such tracker."""
-    grid = find_grid()
+def _require_role(me: NodeId, state_dir: Path) -> None:
+    """Raise `ZlbError` (USAGE) if this machine is in a grid in which it may not run a tracker of that name."""
+    grid = find_grid(state_dir)
     if grid is None:
-        return None
+        return
     member = grid.read_membership()
     if member is None or member.role < GridRole.TRACKER:
         why = "this machine may run no tracker: ask the grid's owner for zlb grid invite --role tracker, and join again"
@@ -170,7 +171,6 @@ def _find_keys(me: NodeId) -> Keys | None:
     if me != member.name:
         why = f"in a grid, a tracker has the name of its machine: {member.name}, not {me}"
         raise ZlbError(why, ExitCode.USAGE)
-    return grid.make_keys()
 
 
 def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
@@ -178,7 +178,7 @@ def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
     if options.survivor is not None:
         from zlb.tracker.cluster_recovery import first_records
 
-        return first_records(options.survivor, options.cluster, options.me, options.listen)
+        return first_records(options.survivor, options.cluster, options.me, options.listen, options.state_dir)
     from zlb.protocols.membership.cluster_identity import draw_history
     from zlb.protocols.tracker.cluster_start import make_first_snapshot
 

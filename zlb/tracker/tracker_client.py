@@ -5,11 +5,10 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TypeVar
-
-import zmq
 
 from zlb.core import humanize
 from zlb.core.effects import Effect
@@ -21,7 +20,8 @@ from zlb.core.limits import DRAIN_NS_MAX, ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS,
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.membership.grid_membership import open_bus
+from zlb.drivers.state_dir import default_state_dir
+from zlb.membership.connections import open_bus
 from zlb.nodes.client import Client
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.client import SILENCE
@@ -65,8 +65,11 @@ class Trackers:
     Raise `ZlbError` (UNREACHABLE) if nobody answers, and `TrackersRefuse` if the answer is no.
     """
 
-    def __init__(self, endpoints: tuple[Endpoint, ...], patience_ns: int = PATIENCE_NS) -> None:
+    def __init__(
+        self, endpoints: tuple[Endpoint, ...], patience_ns: int = PATIENCE_NS, state_dir: Path | None = None
+    ) -> None:
         self.endpoints, self.patience_ns = endpoints, patience_ns
+        self.state_dir = state_dir or default_state_dir()
         self.unwanted: Callable[[], bool] = lambda: False
         """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered."""
         self.on_delay: Callable[[str], None] = lambda line: None
@@ -80,7 +83,7 @@ class Trackers:
         self.linked = False
         """Whether any has ever answered."""
         self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
-        bus = open_bus(draw_node_id("u"), zmq.Context.instance(), endpoints, insecure=True)
+        bus = open_bus(draw_node_id("u"), self.state_dir, endpoints, insecure=True)
         self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
         self._reactor = Reactor(self._client, bus, self._on_event)
         self._thread = ReactorThread(self._reactor, "trackers")
@@ -216,9 +219,9 @@ class Trackers:
                     self._strangers[where] = None
 
 
-def find_peers(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+def find_peers(endpoints: tuple[Endpoint, ...], state_dir: Path) -> tuple[Endpoint, ...]:
     """Return where the peers on the roster of these trackers listen. Raises `ZlbError` as `Trackers` does."""
-    with Trackers(endpoints) as trackers:
+    with Trackers(endpoints, state_dir=state_dir) as trackers:
         return tuple(Endpoint(line.endpoint) for line in trackers.list_peers() if line.endpoint)
 
 

@@ -10,8 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-import zmq
-
 from zlb.core.effects import Effect
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
@@ -20,7 +18,7 @@ from zlb.core.limits import PEERS_KNOWN_MAX, SECOND, STATUS_HITS_MAX, WEB_SEARCH
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.run_executor import RunExecutor
-from zlb.membership.grid_membership import open_bus
+from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.dashboard import DashboardNode, Observation
 from zlb.protocols.membership.admission import Admission, GridRole
@@ -61,12 +59,14 @@ class GridLink:
         self.hosted: dict[str, HostedSearch] = {}
         self._loop = asyncio.get_running_loop()
         self._bus = open_bus(
-            draw_node_id("u"), zmq.Context.instance(), target.peers + target.trackers, insecure=True
+            draw_node_id("u"), target.state_dir, target.peers + target.trackers, insecure=True
         )
         self.node = DashboardNode(
             self._bus.me, time.time_ns(), target.peers, random.Random(), self._may_coordinate, browser_rates
         )
-        self._trackers = Trackers(target.trackers, PATIENCE_NS) if target.trackers else None
+        self._trackers = (
+            Trackers(target.trackers, PATIENCE_NS, state_dir=target.state_dir) if target.trackers else None
+        )
         self._tracker_thread = ThreadPoolExecutor(1)
         """`Trackers` takes one request at a time."""
         self._reachable: tuple[Endpoint, ...] = ()

@@ -30,6 +30,7 @@ Examples:
     "Where", "Gossip endpoint of any gateway; the others are discovered. Repeatable.", envvar=None
 )
 @shared.tracker_option("Where", "A tracker through which to discover gateways; repeatable.", envvar=None)
+@shared.keys_option("Where")
 @shared.common_options(
     "Output", quiet="Print only warnings and errors.", verbose="Log the reported load every second."
 )
@@ -63,7 +64,9 @@ def agent(
                 write(f"CPU {load.cpu:.0%}, memory {load.memory:.0%}, requests {requests}")
 
         stop.on_request(is_over.set)
-        run_agent(endpoints.join_address(*server), peer, tracker, say, show, is_over)
+        run_agent(
+            endpoints.join_address(*server), peer, tracker, shared.chosen_state_dir(), say, show, is_over
+        )
 
 
 def main() -> None:

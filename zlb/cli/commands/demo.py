@@ -149,6 +149,7 @@ class DemoGrid:
 
     def start(self) -> None:
         """Start all six, and a client of the trackers."""
+        from zlb.drivers.state_dir import default_state_dir
         from zlb.tracker.tracker_client import Trackers
 
         for variable in [name for name in os.environ if name.startswith("ZLB_")]:
@@ -162,7 +163,7 @@ class DemoGrid:
         os.environ["ZLB_TRACKERS"] = ",".join(at[name] for name in TRACKERS)
         for name in PEERS:
             self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], "--slots", "1")
-        self._trackers = Trackers(tuple(at[name] for name in TRACKERS))
+        self._trackers = Trackers(tuple(at[name] for name in TRACKERS), state_dir=default_state_dir())
         self._trackers.unwanted = lambda: not self._left.empty()
 
     @property

@@ -66,7 +66,9 @@ def _place_options(
     """What publishers and followers have in common."""
     peer = shared.peer_option(WHERE, peer_help, envvar="ZLB_FEED_PEERS")
     listen = shared.listen_options(WHERE, listen_help, show_default=listen_default)
-    state = shared.state_dir_option(WHERE, "Where publishers of this machine leave their endpoints.")
+    state = shared.state_dir_option(
+        WHERE, "Directory with this machine's keys and the endpoints of its publishers."
+    )
     return lambda function: peer(listen(state(function)))
 
 

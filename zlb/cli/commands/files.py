@@ -63,6 +63,7 @@ def files() -> None:
     help="With --writable: maximum total size of all files, such as 10G.",
 )
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
+@shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
@@ -75,12 +76,15 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
         raise click.UsageError("--quota needs --writable: without, nobody writes")
     may = "read and write" if writable else "read"
     with _show_serving(f"{directory} is {{}}, to {may}", quiet) as (on_event, stop):
-        serve_directory(directory, given["listen"], writable, quota, on_event, stop)
+        serve_directory(
+            directory, given["listen"], writable, quota, shared.chosen_state_dir(), on_event, stop
+        )
 
 
 @files.command("serve-blocks")
 @click.argument("directory", type=types.EXISTING_DIRECTORY, metavar="DIR")
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_BLOCKS)
+@shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
     """Serve files that have numbers and no names, kept in DIR, until Ctrl-C.
@@ -90,12 +94,13 @@ def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
     from zlb.files.serving import serve_numbered_files
 
     with _show_serving(f"{directory} has the numbered files of {{}}", quiet) as (on_event, stop):
-        serve_numbered_files(directory, given["listen"], on_event, stop)
+        serve_numbered_files(directory, given["listen"], shared.chosen_state_dir(), on_event, stop)
 
 
 @files.command("serve-names")
 @click.argument("address", metavar="ZLB://HOST:PORT")
 @shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
+@shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_names(address: str, quiet: bool, **given: Any) -> None:
     """Serve directories whose content is at ZLB://HOST:PORT, a `zlb files serve-blocks`, until Ctrl-C.
@@ -107,7 +112,7 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 
     endpoint, _ = parse_address(address)
     with _show_serving("the directories are {}", quiet) as (on_event, stop):
-        serve_names(endpoint, given["listen"], on_event, stop)
+        serve_names(endpoint, given["listen"], shared.chosen_state_dir(), on_event, stop)
 
 
 @files.command("ls")
@@ -115,6 +120,7 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 @option(
     "-l", "--long", heading="Output", is_flag=True, help="Also show permissions, size and modification time."
 )
+@shared.keys_option("Network")
 def list_files(address: str, long: bool) -> None:
     """List a directory, or one file."""
     with _remote(address) as (client, path):
@@ -128,6 +134,7 @@ def list_files(address: str, long: bool) -> None:
 
 @files.command("tree")
 @click.argument("address", metavar="ZLB://HOST/PATH")
+@shared.keys_option("Network")
 def tree(address: str) -> None:
     """List a directory recursively, as a tree."""
     with _remote(address) as (client, path):
@@ -137,6 +144,7 @@ def tree(address: str) -> None:
 
 @files.command("cat")
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
+@shared.keys_option("Network")
 def cat(addresses: tuple[str, ...]) -> None:
     """Write files to stdout."""
     for address in addresses:
@@ -150,6 +158,7 @@ def cat(addresses: tuple[str, ...]) -> None:
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
 @click.argument("target", type=click.Path(path_type=Path))
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Show no progress.")
+@shared.keys_option("Network")
 def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
     """Copy files, or whole directories, from a server to TARGET.
 
@@ -172,6 +181,7 @@ def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
 @click.argument("sources", type=click.Path(exists=True, path_type=Path), nargs=-1, required=True)
 @click.argument("address", metavar="ZLB://HOST/PATH")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Show no progress.")
+@shared.keys_option("Network")
 def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
     """Copy files, or whole directories, to a server.
 
@@ -190,6 +200,7 @@ def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
 
 @files.command("mkdir")
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
+@shared.keys_option("Network")
 def mkdir(addresses: tuple[str, ...]) -> None:
     """Create directories."""
     for address in addresses:
@@ -200,6 +211,7 @@ def mkdir(addresses: tuple[str, ...]) -> None:
 @files.command("rm")
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
 @option("-r", "--recursive", heading="Files", is_flag=True, help="Remove directories and their contents.")
+@shared.keys_option("Network")
 def remove(addresses: tuple[str, ...], recursive: bool) -> None:
     """Remove files."""
     for address in addresses:
@@ -215,6 +227,7 @@ def remove(addresses: tuple[str, ...], recursive: bool) -> None:
 @files.command("mv")
 @click.argument("address", metavar="ZLB://HOST/PATH")
 @click.argument("to", metavar="ZLB://HOST/PATH")
+@shared.keys_option("Network")
 def move(address: str, to: str) -> None:
     """Rename a file or directory, or move it into another directory of the same server."""
     from zlb.files.address import parse_address
@@ -266,7 +279,7 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
 
     endpoint, path = parse_address(address)
     keep_freed_memory()
-    with FileClient(address) as client:
+    with FileClient(address, state_dir=shared.chosen_state_dir()) as client:
         try:
             yield client, path
         except NoFileServer as error:

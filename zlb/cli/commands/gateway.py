@@ -78,6 +78,7 @@ Examples:
     "with agents get the requests.",
     envvar=None,
 )
+@shared.keys_option(WHERE)
 @option(
     "--gossip",
     type=types.EndpointType(listening=True),
@@ -200,6 +201,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         gossip=given["gossip"],
         peers=given["peer"],
         trackers=given["tracker"],
+        state_dir=shared.chosen_state_dir(),
         requests_max=given["max_requests"],
         policy=given["policy"],
         accept_agents=given["accept_agents"] or not any(given[name] for name in SOURCES),

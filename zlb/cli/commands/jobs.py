@@ -62,7 +62,8 @@ def peers(tracker: Endpoints, json: bool) -> None:
 
     with open_trackers(tracker) as trackers:
         lines = trackers.list_peers()
-    seen = {peer.node: peer for peer in survey(Endpoint(line.endpoint) for line in lines if line.endpoint)}
+    listening = [Endpoint(line.endpoint) for line in lines if line.endpoint]
+    seen = {peer.node: peer for peer in survey(listening, trackers.state_dir)}
     if json:
         _echo([tables.peer_json(line, seen.get(NodeId(line.node))) for line in lines])
     elif lines:
@@ -137,7 +138,6 @@ def wait(
     help="Write the coverage certificate of a job that was submitted with --certificate.",
 )
 @shared.tracker_question_options(AT, AS_SUBMIT)
-@shared.state_dir_option(OUTPUT, "The key of this machine, for --certificate.")
 @shared.common_options(OUTPUT, quiet="No summary.", verbose="Log events to stderr.")
 @click.pass_context
 def result(
@@ -146,7 +146,6 @@ def result(
     certificate: Path | None,
     tracker: Endpoints,
     json: bool,
-    state_dir: Path,
     quiet: bool,
     verbose: bool,
 ) -> None:
@@ -159,9 +158,7 @@ def result(
 
     output = OutputOptions(json, "none", quiet, verbose)
     with open_trackers(tracker) as trackers:
-        request = fetch_request(trackers, job or _find_job(trackers), state_dir)._replace(
-            certificate=certificate
-        )
+        request = fetch_request(trackers, job or _find_job(trackers))._replace(certificate=certificate)
         code = tracked_job.show_result(TrackedSearch(request, trackers), output)
     ctx.exit(code)
 
@@ -210,11 +207,8 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     help="Split this many units (cents, satoshis) in proportion to credit.",
 )
 @option("--mining", is_flag=True, help="Show only mining credit, and ask no tracker.")
-@shared.state_dir_option("What", "The state directory of zlb mine.")
 @shared.tracker_question_options(AT, "One JSON object per peer, or with --mining per address.")
-def credit(
-    jobs: tuple[JobId, ...], reward: int | None, mining: bool, state_dir: Path, tracker: Endpoints, json: bool
-) -> None:
+def credit(jobs: tuple[JobId, ...], reward: int | None, mining: bool, tracker: Endpoints, json: bool) -> None:
     """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid."""
     from zlb.cli.output import tables
     from zlb.cli.output.mining_credit import mining_credit_lines
@@ -223,7 +217,7 @@ def credit(
 
     if mining and jobs:
         raise click.UsageError("--mining takes no JOB")
-    reports = [] if jobs else read_reports(state_dir)
+    reports = [] if jobs else read_reports(shared.chosen_state_dir())
     mined, searched = mining_credit_lines(reports, reward, json), []
     if not mining:
         try:

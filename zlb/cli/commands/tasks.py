@@ -94,7 +94,7 @@ def tasks(
 
     with record_run(record, wanted) as write_down:
         with stop_on_signals() as stop:
-            left = run_tasks(wanted, peer, tell, stop)
+            left = run_tasks(wanted, peer, tell, stop, state_dir=shared.chosen_state_dir())
         if not quiet:
             took = humanize.seconds(time.perf_counter() - began)
             shares = ": " * bool(done_by) + ", ".join(

@@ -55,7 +55,7 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
     with ExitStack() as stack:
         peer = find_endpoints(peer, tracker)
         jobs: Jobs = _ask_for_jobs(stack, tracker) if tracker else list
-        watch = stack.enter_context(watch_grid(peer))
+        watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir()))
         stop = stack.enter_context(stop_on_signals())
         is_over = threading.Event()
         stop.on_request(is_over.set)
@@ -72,7 +72,7 @@ def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...]) -> Jobs:
     from zlb.protocols.tracker.commands import OPEN
     from zlb.tracker.tracker_client import Trackers
 
-    trackers = stack.enter_context(Trackers(tracker))
+    trackers = stack.enter_context(Trackers(tracker, state_dir=shared.chosen_state_dir()))
     return lambda: [line for line in trackers.list_jobs() if line.status in OPEN]
 
 

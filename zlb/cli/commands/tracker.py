@@ -48,6 +48,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @shared.listen_options(
     WHERE, "Where peers, clients and the other trackers reach it.", default=types.DEFAULT_TRACKER
 )
+@shared.state_dir_option(WHERE, "Directory with this machine's keys and grid membership.")
 @insecure_option
 @option(
     "--cluster",
@@ -112,7 +113,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
     from zlb.tracker.run_tracker import TrackerOptions, run_tracker
 
     if given["insecure"]:
-        require_no_grid()
+        require_no_grid(given["state_dir"])
     founders, endpoints = _choose_founders(given)
     options = TrackerOptions(
         me=_choose_id(given),
@@ -124,6 +125,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         listen=given["listen"],
         advertise=given["advertise"],
         election_ns=given["election_timeout"],
+        state_dir=given["state_dir"],
         survivor=given["new_cluster_from"],
         insecure=given["insecure"],
     )
@@ -165,7 +167,7 @@ def _find_machine_name() -> NodeId:
     """Return what this machine is called in its grid: there, a tracker has its machine's name."""
     from zlb.membership.grid_membership import find_grid
 
-    grid = find_grid()
+    grid = find_grid(shared.chosen_state_dir())
     return NodeId(grid.record.name) if grid is not None else DEFAULT_ID
 
 

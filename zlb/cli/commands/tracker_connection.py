@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zlb.cli.options.command import chosen_state_dir
 from zlb.core.ids import Endpoint
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ def open_trackers(endpoints: tuple[Endpoint, ...]) -> Trackers:
     """Return a client that reports delays on stderr."""
     from zlb.tracker.tracker_client import Trackers
 
-    trackers = Trackers(endpoints)
+    trackers = Trackers(endpoints, state_dir=chosen_state_dir())
     report_delays(trackers, lambda line: click.echo(line, err=True))
     return trackers
 

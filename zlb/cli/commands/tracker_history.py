@@ -20,6 +20,7 @@ from zlb.drivers.input_files import read_chunks
 
 @shared.command("record")
 @shared.tracker_option("Where", "A tracker of the cluster; repeatable.")
+@shared.keys_option("Where")
 @option("--clients", heading="What to do", type=types.CountType(), metavar="N", default=4, help="At once.")
 @option(
     "--duration",
@@ -50,7 +51,9 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
     except OSError as error:
         raise ZlbError(f"file {history}: {error.strerror}", ExitCode.USAGE) from None
     with file:
-        found = HistoryClients(tracker or (Endpoint(types.DEFAULT_TRACKER),), clients, duration).run()
+        found = HistoryClients(
+            tracker or (Endpoint(types.DEFAULT_TRACKER),), shared.chosen_state_dir(), clients, duration
+        ).run()
         if history.is_file():
             file.truncate(0)
         file.writelines(dump(found))

@@ -106,14 +106,13 @@ def _reach_grid(
     peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...], stop: StopToken
 ) -> Iterator[tuple[GridTarget, Endpoint | None]]:
     """Yield the grid, and the endpoint of the peer that had to be started, if any."""
-    from zlb.drivers.state_dir import default_state_dir
     from zlb.membership.grid_target import GridTarget
     from zlb.membership.peer_status import survey
 
-    target = GridTarget(default_state_dir(), 0, peers, trackers, is_named=True)
+    target = GridTarget(shared.chosen_state_dir(), 0, peers, trackers, is_named=True)
     if not (peers or trackers):
         peers = find_endpoints((), ())
-        found = survey((*peers, Endpoint(types.DEFAULT_TRACKER)), only_who=True)
+        found = survey((*peers, Endpoint(types.DEFAULT_TRACKER)), target.state_dir, only_who=True)
         target = target._replace(
             peers=peers, trackers=tuple(node.endpoint for node in found if node.is_tracker)
         )
@@ -137,7 +136,7 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
     from zlb.membership.grid_membership import find_grid
     from zlb.peer.run_peer import PeerOptions, PeerStarted, run_peer
 
-    grid, stop_peer = find_grid(), StopToken()
+    grid, stop_peer = find_grid(target.state_dir), StopToken()
     options = PeerOptions(Endpoint((grid.record.listen if grid else "") or types.DEFAULT_PEER), grid=grid)
     started: SimpleQueue[Endpoint | None] = SimpleQueue()
 

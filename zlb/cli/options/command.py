@@ -33,6 +33,9 @@ PIPE_CLOSED = 141
 RAW_VALUES = "zlb.raw_values"
 """The key in `click.Context.meta` of the unparsed option values, by name."""
 
+STATE_DIR = "zlb.state_dir"
+"""The key in `click.Context.meta` of the value of `--state-dir`."""
+
 SEED_MAX = (1 << 32) - 1
 SENTENCE_MAX = 200
 """Characters of a command's first sentence; click would end it with "..." at the edge of the terminal."""
@@ -257,13 +260,13 @@ def tracker_option(
 
 
 def tracker_question_options(heading: str, json_help: str) -> Callable[[Function], Function]:
-    """`--tracker` and `--json` of a command that asks the trackers one thing; one on this machine unless told."""
+    """`--tracker`, `--state-dir` and `--json` of a command that asks the trackers; by default one on this machine."""
     where = tracker_option(heading, "Any of the trackers; repeatable.", default=(types.DEFAULT_TRACKER,))
     as_json = option("--json", heading=heading, is_flag=True, help=json_help)
-    return lambda function: where(as_json(function))
+    return lambda function: where(keys_option(heading)(as_json(function)))
 
 
-def state_dir_option(heading: str, help_text: str) -> Callable[[Function], Function]:
+def state_dir_option(heading: str, help_text: str, **attrs: Any) -> Callable[[Function], Function]:
     """`--state-dir`, of what needs something that this machine remembers. Commands always get a directory."""
     return option(
         "--state-dir",
@@ -274,7 +277,20 @@ def state_dir_option(heading: str, help_text: str) -> Callable[[Function], Funct
         show_envvar=True,
         show_default="~/.local/state/zlb",
         help=help_text,
+        **attrs,
     )
+
+
+def keys_option(heading: str) -> Callable[[Function], Function]:
+    """`--state-dir`, of a command that connects to other nodes. Its helpers read it with `chosen_state_dir`."""
+    text = "Directory with this machine's keys and grid membership."
+    return state_dir_option(heading, text, envvar="ZLB_STATE_DIR", expose_value=False)
+
+
+def chosen_state_dir() -> Path:
+    """Return the state directory of the running command."""
+    chosen: Path = click.get_current_context().meta[STATE_DIR]
+    return chosen
 
 
 def seed_option(heading: str) -> Callable[[Function], Function]:
@@ -300,7 +316,7 @@ def complain(ctx: click.Context, text: str) -> None:
 
 def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
     """Return the variable that the endpoints in an error come from, or the command that starts what is missing."""
-    if error.exit_code is ExitCode.UNREACHABLE and _is_revoked(ctx.params.get("state_dir")):
+    if error.exit_code is ExitCode.UNREACHABLE and _is_revoked(ctx.meta.get(STATE_DIR)):
         return f"; this machine was removed from the grid, see {suggest('doctor')}"
     for name, variable in (("tracker", "ZLB_TRACKERS"), ("peer", "ZLB_PEERS")):
         if not any(endpoint in str(error) for endpoint in ctx.params.get(name) or ()):
@@ -320,7 +336,7 @@ def _is_revoked(state_dir: Path | None) -> bool:
     from zlb.membership.grid_membership import find_grid
 
     try:
-        grid = find_grid(state_dir)
+        grid = find_grid(state_dir) if state_dir else None
     except ZlbError:  # damaged grid files must not hide the error that is being reported
         return False
     return grid is not None and grid.make_keys().rules.is_revoked(grid.curve.public)
@@ -374,10 +390,11 @@ def _open_standard_streams() -> None:
             setattr(sys, name, open(number, "r" if number == 0 else "w", closefd=False))  # noqa: SIM115
 
 
-def _choose_state_dir(_ctx: click.Context, _param: click.Parameter, given: Path | None) -> Path:
+def _choose_state_dir(ctx: click.Context, _param: click.Parameter, given: Path | None) -> Path:
     from zlb.drivers.state_dir import default_state_dir
 
-    return given or default_state_dir()
+    chosen = ctx.meta[STATE_DIR] = given or default_state_dir()
+    return chosen
 
 
 def _drop_repeated(_ctx: click.Context, _param: click.Parameter, given: tuple[Any, ...]) -> tuple[Any, ...]:

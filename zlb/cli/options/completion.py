@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import click
 from click.shell_completion import CompletionItem
 
 from zlb.cli.options import types
+from zlb.cli.options.command import STATE_DIR
 from zlb.core.ids import Endpoint, JobId
 from zlb.core.limits import MS
 from zlb.drivers.random_names import ALPHABET
+
+if TYPE_CHECKING:
+    from zlb.tracker.tracker_client import Trackers
 
 COMPLETION_NS = 500 * MS
 """So long a shell waits for trackers; without an answer it offers nothing."""
@@ -38,13 +43,11 @@ class JobType(types.TextType[JobId]):
     ) -> list[CompletionItem]:
         """The jobs there are; only open ones for a command that can do nothing with others."""
 
-        def ask(endpoints: tuple[Endpoint, ...]) -> list[CompletionItem]:
+        def ask(trackers: Trackers) -> list[CompletionItem]:
             from zlb.core import humanize
             from zlb.protocols.tracker.commands import OPEN
-            from zlb.tracker import tracker_client
 
-            with tracker_client.Trackers(endpoints, COMPLETION_NS) as trackers:
-                lines = trackers.list_jobs()
+            lines = trackers.list_jobs()
             wanted = [line for line in lines if not self.open_only or line.status in OPEN]
             return [
                 CompletionItem(line.job, help=humanize.text(f"{line.status.value} {line.name}".rstrip()))
@@ -62,13 +65,8 @@ class MemberType(types.NodeNameType):
     ) -> list[CompletionItem]:
         """The members of the cluster."""
 
-        def ask(endpoints: tuple[Endpoint, ...]) -> list[CompletionItem]:
-            from zlb.tracker import tracker_client
-
-            with tracker_client.Trackers(endpoints, COMPLETION_NS) as trackers:
-                return [
-                    CompletionItem(member.node, help=member.endpoint) for member in trackers.state().members
-                ]
+        def ask(trackers: Trackers) -> list[CompletionItem]:
+            return [CompletionItem(member.node, help=member.endpoint) for member in trackers.state().members]
 
         return _offer(ctx, incomplete, ask)
 
@@ -86,13 +84,15 @@ def add_noglob_alias() -> None:
 
 
 def _offer(
-    ctx: click.Context, incomplete: str, ask: Callable[[tuple[Endpoint, ...]], list[CompletionItem]]
+    ctx: click.Context, incomplete: str, ask: Callable[[Trackers], list[CompletionItem]]
 ) -> list[CompletionItem]:
     """What the trackers of the command line so far say; a shell is no place for what went wrong."""
     from zlb.core.errors import ZlbError
+    from zlb.tracker.tracker_client import Trackers
 
     endpoints = tuple(ctx.params.get("tracker") or (Endpoint(types.DEFAULT_TRACKER),))
     try:
-        return [item for item in ask(endpoints) if item.value.startswith(incomplete)]
+        with Trackers(endpoints, COMPLETION_NS, state_dir=ctx.meta[STATE_DIR]) as trackers:
+            return [item for item in ask(trackers) if item.value.startswith(incomplete)]
     except ZlbError:
         return []

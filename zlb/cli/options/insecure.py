@@ -15,7 +15,7 @@ insecure_option = option(
 )
 
 
-def require_no_grid(state_dir: Path | None = None) -> None:
+def require_no_grid(state_dir: Path) -> None:
     """Raise `click.UsageError` on a member of a grid: its links with other machines always have keys."""
     from zlb.membership.grid_membership import find_grid
 

@@ -13,14 +13,14 @@ Function = Callable[..., Any]
 
 
 def reaching_peers(heading: str) -> Callable[[Function], Function]:
-    """Give a command the options `--peer` and `--tracker`, for `find_endpoints`."""
+    """Give a command the options `--peer`, `--tracker` and `--state-dir`, for `find_endpoints`."""
     peer = shared.peer_option(
         heading,
         "A running peer; repeatable. One is enough: it knows others.",
         show_default="this machine's grid, or its usual peer",
     )
     tracker = shared.tracker_option(heading, "A tracker, which knows the peers; repeatable.")
-    return lambda function: peer(tracker(function))
+    return lambda function: peer(tracker(shared.keys_option(heading)(function)))
 
 
 def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
@@ -32,7 +32,7 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         from zlb.core.errors import ExitCode, ZlbError
         from zlb.tracker.tracker_client import find_peers
 
-        found = peers + find_peers(trackers)
+        found = peers + find_peers(trackers, shared.chosen_state_dir())
         if not found:
             raise ZlbError(
                 "the trackers know no peer: start one with zlb-peer --tracker", ExitCode.UNREACHABLE
@@ -42,5 +42,5 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         return peers
     from zlb.membership.grid_membership import find_grid
 
-    grid = find_grid()
+    grid = find_grid(shared.chosen_state_dir())
     return (grid.job_peers if grid is not None else ()) or (Endpoint(types.DEFAULT_PEER),)

@@ -76,12 +76,14 @@ def find_resources(request: SearchRequest, warn: Callable[[str], None]) -> Resou
     state, peers = State(target.state_dir, target.trackers), target.peers
     if target.trackers:
         try:
-            peers = find_peers(target.trackers)
+            peers = find_peers(target.trackers, target.state_dir)
         except ZlbError as error:
             warn(str(error))
             peers = state.find_peers()
     slots, rate = target.slots or count_cores(), state.rates().get(request.job.kernel)
-    return _with_speed(request, Resources(target.peers, slots, rate, target.trackers, tuple(survey(peers))))
+    return _with_speed(
+        request, Resources(target.peers, slots, rate, target.trackers, tuple(survey(peers, target.state_dir)))
+    )
 
 
 def grid_lines(request: SearchRequest, resources: Resources) -> list[str]:

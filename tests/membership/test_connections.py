@@ -1,0 +1,29 @@
+"""Every connection is opened with the keys of the state directory that the user chose."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+import zlb
+
+SOURCES = {path: ast.parse(path.read_bytes()) for path in Path(zlb.__file__).parent.rglob("*.py")}
+
+
+def find_calls(name):
+    for path, tree in SOURCES.items():
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == name:
+                yield path.name, ast.unparse(node).lower()
+
+
+def test_only_the_opener_creates_a_bus():
+    """The owner binds one to see whether a port is free, before there is a grid. It connects nowhere."""
+    assert {file for file, _ in find_calls("Bus")} == {"connections.py", "grid_owner.py"}
+
+
+@pytest.mark.parametrize("name", ["Trackers", "find_grid", "FeedOptions", "run_tasks"])
+def test_zlb_itself_never_relies_on_the_default_directory(name):
+    calls = list(find_calls(name))
+    assert calls
+    assert [(file, call) for file, call in calls if "state_dir" not in call] == []

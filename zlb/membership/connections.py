@@ -1,0 +1,86 @@
+"""Opens the bus of every node, with the keys of one state directory.
+
+A machine's identity and grid are files in its state directory. If each service looked them up by itself, one that
+forgot `--state-dir` would silently connect as another machine. So `open_bus` is the only place that creates a `Bus`,
+and the directory has no default here. Only commands and the public API choose one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import zmq
+
+from zlb.core import endpoints
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import SEND_QUEUE_MAX
+from zlb.drivers.bus import Bus
+from zlb.drivers.dns import resolve_now
+from zlb.drivers.link_guard import Keys
+from zlb.membership.grid_membership import find_grid
+
+
+def open_bus(
+    me: NodeId,
+    state_dir: Path,
+    dialled: Iterable[Endpoint] = (),
+    listen: Endpoint | None = None,
+    publish: Endpoint | None = None,
+    *,
+    context: zmq.Context[zmq.Socket[bytes]] | None = None,
+    queue_max: int = SEND_QUEUE_MAX,
+    insecure: bool = False,
+    is_tracker: bool = False,
+) -> Bus:
+    """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
+
+    In a grid the node is called `bus.me` instead of `me`, unless it `is_tracker`: Raft knows those by name.
+    A node that must flush its last messages passes a `context` of its own, which is terminated if opening fails.
+    With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
+    Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
+    """
+    try:
+        dialled = tuple(dialled)
+        uses_network = any(endpoint.startswith("tcp://") for endpoint in (*dialled, listen or ""))
+        if is_tracker and listen is not None:
+            uses_network = endpoints.needs_key(listen)
+        grid = find_grid(state_dir) if uses_network else None
+        keys = None if grid is None else grid.make_keys()
+        _require_keys(dialled, keys)
+        if grid is not None and not is_tracker:
+            me = grid.name_node(me)
+        return Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure)
+    except ZlbError:
+        if context is not None:
+            context.term()
+        raise
+
+
+def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
+    """Raise `ZlbError` (USAGE) for an endpoint that a bus with these keys could never dial."""
+    try:
+        remote = [endpoint for endpoint in dialled if endpoints.needs_key(endpoint)]
+    except ValueError as error:
+        raise ZlbError(str(error), ExitCode.USAGE) from None
+    for endpoint in remote:
+        parts = endpoints.parse(endpoint)
+        if keys is None and parts.key:
+            why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
+            raise ZlbError(why, ExitCode.USAGE)
+        if keys is not None and not _is_key_known(endpoint, keys.hosts):
+            why = (
+                f"the public key of {parts.host} is unknown: use the endpoint with a key, tcp://KEY@HOST:PORT, "
+                "that zlb doctor prints on that machine"
+            )
+            raise ZlbError(why, ExitCode.USAGE)
+
+
+def _is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:
+    """Return whether `Bus` can dial it. A host without an address may get one later."""
+    parts = endpoints.parse(endpoint)
+    if parts.key or parts.host in hosts:
+        return True
+    where = resolve_now(endpoint)
+    return where is None or endpoints.is_local(where) or endpoints.parse(where).host in hosts
