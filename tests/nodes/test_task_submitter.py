@@ -3,11 +3,12 @@
 import random
 
 from zlb.core.effects import Effect, Emit, Send
-from zlb.core.events import Stopped, TaskEnded
+from zlb.core.events import FalseResult, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.work import Oracle, SearchRange, Task
-from zlb.nodes.task_submitter import FALSE_RESULTS_MAX, TaskSubmitter
+from zlb.nodes.task_submitter import TaskSubmitter
+from zlb.protocols.balancing.task_queue import FALSE_RESULTS_MAX
 from zlb.wire.balancing_messages import TaskResult, TasksDone, TasksMove
 from zlb.wire.messages import LoadUpdate, Welcome
 
@@ -56,10 +57,21 @@ def test_tasks_go_only_to_peers_with_slots() -> None:
 def test_a_task_with_a_false_hit_is_done_again_until_that_is_hopeless() -> None:
     node = submitter()
     link(node)
-    for _ in range(FALSE_RESULTS_MAX - 1):
+    (warning,) = events(node.on_message(1, P, result((3, b"three"))))
+    assert warning == FalseResult(P, "p reported 3, which is not a hit")
+    for _ in range(FALSE_RESULTS_MAX - 2):
         assert events(node.on_message(1, P, result((3, b"three")))) == []
     (ended, stopped) = events(node.on_message(1, P, result((3, b"three"))))
     assert isinstance(ended, TaskEnded) and ended.hits == () and "3" in ended.error and stopped == Stopped()
+
+
+def test_a_peer_that_returned_a_false_hit_gets_no_new_tasks() -> None:
+    node, honest = submitter(), NodeId("q")
+    link(node)
+    node.queue.on_load(0, honest, 60 * SECOND)
+    node.on_message(1, P, result((3, b"three")))
+    node.queue.submit(2, [TASK._replace(id=str(number)) for number in range(5)])
+    assert node.queue.count_given() == {honest: 6}
 
 
 def test_it_gives_up_if_no_peer_answers() -> None:

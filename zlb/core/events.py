@@ -174,6 +174,13 @@ class LoadHeard(NamedTuple):
     load: Load
 
 
+class FalseResult(NamedTuple):
+    """The neighbour `node` returned a task result with a false hit. Emitted once while it stays distrusted."""
+
+    node: NodeId
+    why: str
+
+
 class TaskEnded(NamedTuple):
     """The result of a single task. Emitted once for each. `error` is empty, or says why it failed on `worker`.
 
@@ -334,6 +341,7 @@ Event = (
     | JobPolled
     | TrackerOutage
     | LoadHeard
+    | FalseResult
     | TaskEnded
     | FunctionsAnswered
     | DataFetched

@@ -153,7 +153,9 @@ class Peer(MonitoredNode):
         self.view = PartialView(listen, config.links, rng)
         self.worker.rates.update(rates)
         self.worker.ready = config.measure_kernel in rates or not config.measure_kernel
-        self.tasks = TaskQueue(me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng)
+        self.tasks = TaskQueue(
+            me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker
+        )
         self.data = TaskData(rng, self.neighbours.is_linked)
         self.calls = CallHost(me, slots, self.data, rng)
         self.inputs = FunctionInputs(self.data)

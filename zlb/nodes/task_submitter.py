@@ -13,16 +13,14 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import TASKS_PER_MESSAGE_MAX, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
-from zlb.core.work import Checker, Oracle, Task
+from zlb.core.work import Checker, Task
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.membership.links import Links
 from zlb.wire.messages import LoadUpdate
 
-POLICY = "two-choices"
-FALSE_RESULTS_MAX = 3
-"""A task fails after false results of this many peers: then the kernel is more likely at fault."""
+POLICY = "two-choices+trust"
 
 
 class TaskSubmitter(LinkedNode):
@@ -45,16 +43,14 @@ class TaskSubmitter(LinkedNode):
     ) -> None:
         super().__init__()
         self.neighbours = Links(me, incarnation, "", "", endpoints, QUIET_LINKS, rng, explore)
-        self.queue = TaskQueue(me, 0, find_policy(POLICY), BalancingConfig(), iter(()), rng)
+        self.queue = TaskQueue(me, 0, find_policy(POLICY), BalancingConfig(), iter(()), rng, checker)
         self.parts = (self.queue,)
         self._tasks = {task.id: task for task in tasks}
         """Tasks without a result, including the backlog."""
         self._backlog = deque(self._tasks.values())
         """Tasks that are not in the queue yet."""
         self._slots: Counter[NodeId] = Counter()
-        self._checker, self._connect_ns = checker, connect_ns
-        self._oracles: dict[tuple[str, bytes], Oracle | str] = {}
-        self._false_results: Counter[str] = Counter()
+        self._connect_ns = connect_ns
         self._give_up_at = NEVER
         self._stopped = False
 
@@ -108,41 +104,9 @@ class TaskSubmitter(LinkedNode):
             self._absorb(now, self.neighbours.on_stop(now))
             self._emit(Stopped())
 
-    def _intercept(self, now: int, event: Event) -> bool:
-        if isinstance(event, TaskEnded):
-            self._on_ended(now, event)
-        return isinstance(event, TaskEnded)
-
     def _on_event(self, now: int, event: Event) -> None:
-        if isinstance(event, NeighbourLost):
+        if isinstance(event, TaskEnded):
+            self._tasks.pop(event.task, None)
+        elif isinstance(event, NeighbourLost):
             del self._slots[event.node]
             self._absorb(now, self.queue.on_lost(now, event.node))
-
-    def _on_ended(self, now: int, event: TaskEnded) -> None:
-        """Report a result once. Repeat the task if the result is false."""
-        task = self._tasks.get(event.task)
-        if task is None:
-            return
-        why = self._find_falsehood(task, event)
-        if why and self._false_results[task.id] < FALSE_RESULTS_MAX - 1:
-            self._false_results[task.id] += 1
-            self._absorb(now, self.queue.submit(now, [task]))
-            return
-        del self._tasks[task.id]
-        self._emit(event._replace(hits=(), error=why) if why else event)
-
-    def _find_falsehood(self, task: Task, event: TaskEnded) -> str:
-        """Return why a result cannot be true; empty if all its hits are right."""
-        if not event.hits:
-            return ""
-        search = task.search
-        key = search.kernel, search.params
-        if key not in self._oracles:
-            self._oracles[key] = self._checker(search.kernel, search.params, None)
-        oracle = self._oracles[key]
-        if isinstance(oracle, str):
-            return oracle
-        for n, digest in event.hits:
-            if not search.start <= n < search.stop or not (oracle.by_vote or oracle.check(n) == digest):
-                return f"{event.worker} reported {n}, which is no hit"
-        return ""

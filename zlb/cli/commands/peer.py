@@ -19,7 +19,7 @@ from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
-from zlb.core.events import DataFetched, Event, WorkerAccused
+from zlb.core.events import DataFetched, Event, FalseResult, Notice, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 
@@ -265,6 +265,8 @@ class PeerJournal(Journal):
             case WorkerAccused(job, node, why, again):  # of a job that it coordinates
                 line = humanize.accusation(node, why, f"job {job}", again)
                 self.write("accused", line, job=job, peer=node, why=why, again=str(again))
+            case FalseResult(node, why):
+                super().on_event(Notice(f"{node} returned a false task result: {why}"))
             case WorkBegan(job, coordinator):
                 self.write("working", f"working on {job} for {coordinator}", job=job, coordinator=coordinator)
             case DataFetched(_, True, size, from_peers) if size >= FETCH_TOLD_BYTES:

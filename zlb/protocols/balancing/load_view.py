@@ -8,12 +8,16 @@ from dataclasses import dataclass
 from typing import overload
 
 from zlb.core.ids import NodeId
-from zlb.protocols.balancing.policy import Candidate
+from zlb.core.limits import SECOND
+from zlb.protocols.balancing.policy import TRUST_MIN, Candidate
 from zlb.wire.messages import Hearsay
 
 CLAIM_MAX = 2
 """An average of loads above this many medians says little but what a single peer claims. One that claims a year would
 keep all others from giving tasks away."""
+DISTRUST_NS = 600 * SECOND
+"""How long one false result counts against a neighbour. It expires because a distrusted peer gets no tasks with which
+to prove itself, and a faulty kernel makes honest peers fail too."""
 
 
 @dataclass(slots=True)
@@ -50,6 +54,8 @@ class LoadView:
         self._me, self._estimate_wait_ns = me, estimate_wait_ns
         self.doubted: set[NodeId] = set()
         """Candidates that are not fully trusted."""
+        self._caught_at: dict[NodeId, int] = {}
+        """When each neighbour last returned a false result. It outlasts the report, so reconnecting does not help."""
         self._reports: dict[NodeId, _Report] = {}
         self._others_ns = 0
         """Sum of what others reported, and of what we sent them since. An old report does not make a peer idle."""
@@ -84,6 +90,7 @@ class LoadView:
         if node not in self._reports:
             self._reports[node] = _Report()
             insort(self.names, node)
+            self.note_trust(node, 1.0)
 
     def forget(self, node: NodeId) -> None:
         """Remove a candidate."""
@@ -103,6 +110,9 @@ class LoadView:
                 self._others_ns += load_ns - report.load_ns
                 report.load_ns = load_ns
             report.heard_at = now
+            if node in self._caught_at and now - self._caught_at[node] >= DISTRUST_NS:
+                del self._caught_at[node]
+                self.note_trust(node, 1.0)
 
     def note_hearsay(self, teller: NodeId, hearsay: Sequence[Hearsay]) -> None:
         """Note the loads that `teller` reports of others. What candidates report themselves counts more."""
@@ -118,10 +128,25 @@ class LoadView:
         self._distant = [one for told in self._told.values() for one in told]
 
     def note_trust(self, node: NodeId, trust: float) -> None:
-        """Note that at least this share of the results of `node` is correct."""
+        """Note that at least this share of the results of `node` is correct, unless a recent one was false."""
         if node in self._reports:
-            self._reports[node].trust = trust
+            self._reports[node].trust = trust = 0.0 if node in self._caught_at else trust
             (self.doubted.add if trust < 1 else self.doubted.discard)(node)
+
+    def note_false_result(self, now: int, node: NodeId) -> bool:
+        """Distrust `node` for `DISTRUST_NS`. Return whether this is its first false result in that time."""
+        is_first = node not in self._caught_at
+        if is_first:  # prune those that have left; `note_load` pardons the others
+            self._caught_at = {
+                name: at for name, at in self._caught_at.items() if name in self or now - at < DISTRUST_NS
+            }
+        self._caught_at[node] = now
+        self.note_trust(node, 0.0)
+        return is_first
+
+    def is_distrusted(self, node: NodeId) -> bool:
+        """Return whether policies with `+trust` avoid this candidate."""
+        return self._reports[node].trust < TRUST_MIN
 
     def count_sent(self, node: NodeId, cost_ns: int) -> None:
         """Add the cost of work sent to `node`; negative: it has arrived, or comes back."""

@@ -6,6 +6,9 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+TRUST_MIN = 0.8
+"""Below this share of good results work costs more than it yields: every fifth task is done again."""
+
 
 class Candidate(NamedTuple):
     """The load of one node, as far as it is known. Times in ns."""
@@ -81,6 +84,8 @@ class Policy(NamedTuple):
     """None: new tasks stay where they were submitted."""
     move: Move | None = None
     """None: a task waits where it was routed."""
+    avoids_distrusted: bool = False
+    """Whether waiting tasks are kept from peers below `TRUST_MIN` too, such as those that ask to steal them."""
 
 
 def route_once(choose: Choose) -> Route:

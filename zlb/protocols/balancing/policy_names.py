@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from zlb.protocols.balancing import moving_policies as moving
 from zlb.protocols.balancing import routing_policies as routing
-from zlb.protocols.balancing.policy import Policy, Position, route_once
+from zlb.protocols.balancing.policy import TRUST_MIN, Policy, Position, route_once
 
 POLICIES: dict[str, Policy] = {
     "random": Policy(route_once(routing.choose_at_random)),
@@ -27,8 +27,6 @@ POLICIES: dict[str, Policy] = {
     "diffusion": Policy(move=moving.DIFFUSION),
 }
 TRUST = "trust"
-TRUST_MIN = 0.8
-"""Below this share of good results work costs more than it yields: every fifth task is done again."""
 
 
 def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
@@ -56,7 +54,11 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
 
 
 def _avoid_distrusted(policy: Policy) -> Policy:
-    """Return `policy`, limited to trusted peers. The peer that decides trusts itself."""
+    """Return `policy`, limited to trusted peers. The peer that decides trusts itself.
+
+    A submitter has no slots of its own. If it trusts nobody, it chooses among all.
+    """
+    policy = policy._replace(avoids_distrusted=True)
     if (choose := policy.route) is None:
         return policy
 
@@ -68,9 +70,10 @@ def _avoid_distrusted(policy: Policy) -> Policy:
             for index, candidate in enumerate(position.candidates)
             if index == position.me or candidate.trust >= TRUST_MIN
         ]
-        seen = position._replace(
-            candidates=[position.candidates[index] for index in kept], me=kept.index(position.me)
-        )
+        if not kept:
+            return choose(position, cost_ns, rng)
+        me = kept.index(position.me) if position.me >= 0 else -1
+        seen = position._replace(candidates=[position.candidates[index] for index in kept], me=me)
         return kept[choose(seen, cost_ns, rng)]
 
     return policy._replace(route=route)

@@ -9,6 +9,7 @@
 
 A node answers for what it gave away until the result has come back the same way. If a neighbour is lost, its tasks go
 to others. So no task is lost while its owner lives; a task may run twice, and its first result counts.
+A result with a false hit does not count: the task runs again, and the neighbour that sent it is distrusted.
 """
 
 from __future__ import annotations
@@ -17,19 +18,22 @@ import random
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from zlb.core import limits
 from zlb.core.config import BalancingConfig
 from zlb.core.effects import Effect
-from zlb.core.events import TaskEnded
+from zlb.core.events import FalseResult, TaskEnded
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import Hit, Outcome, SearchRange, Task
+from zlb.core.work import Checker, Hit, Outcome, SearchRange, Task
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.protocols.balancing.policy import Move, Policy, Position, Queue
+from zlb.protocols.balancing.result_checks import ResultChecks, Unverifiable
 from zlb.protocols.balancing.task_table import HeldTask, TaskRuns, TaskTable
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.balancing_messages import (
@@ -52,12 +56,15 @@ CANCELLED = "cancelled"
 NEAR_NS_MAX = SECOND
 """If new work waits longer than that among neighbours, distant peers are candidates, too. What is known of them is up
 to two reports old; below that, choosing by it does more harm than good (docs/guides/tasks.md)."""
+FALSE_RESULTS_MAX = 3
+"""A task fails after this many false results, once no trusted peer is left: the kernel is then the likely cause."""
 
 
 class TaskQueue(Core):
     """The tasks of the node `me`, which runs `slots` at once. With 0 slots it only gives tasks to others.
 
-    `run_ids` numbers runs. Slots are shared with work of other kinds, which does not count here.
+    `run_ids` numbers runs. Slots are shared with work of other kinds, which does not count here. With a
+    `checker`, the hits in results from neighbours are verified.
     """
 
     def __init__(
@@ -68,12 +75,14 @@ class TaskQueue(Core):
         config: BalancingConfig,
         run_ids: Iterator[int],
         rng: random.Random,
+        checker: Checker | None = None,
     ) -> None:
         super().__init__()
         self.me, self.slots, self.policy, self.config = me, slots, policy, config
         self.finished = self.refused = 0
         """Results of our own slots, and tasks that others refused."""
         self._rng = rng
+        self._checks = None if checker is None else ResultChecks(checker)
         self._runs = TaskRuns(me, slots, run_ids)
         self._results: Outbox[TaskResult] = Outbox()
         self._cancels: Outbox[str] = Outbox()
@@ -231,7 +240,7 @@ class TaskQueue(Core):
                     self._cancels.acknowledge(src, result.task)
                     held = self._tasks.held.get(result.task)
                     if held is not None:  # the first result counts, also of a task that was taken back
-                        self._finish(held, result)
+                        self._on_result(now, src, held, result)
                 self._view.note_load(now, src, load_ns)
             case TransferProgress():
                 self.on_progress(now, src, message)
@@ -286,7 +295,11 @@ class TaskQueue(Core):
                     sent.kernel, sent.params, sent.start, sent.start + sent.count, sent.hits_max
                 )
                 held = self._tasks.hold(Task(sent.task, search, sent.cost_ns), src, sent.hops)
-                if sent.to != self.me and NodeId(sent.to) in self._view and sent.hops < limits.TASK_HOPS_MAX:
+                if (
+                    sent.to != self.me
+                    and self._may_give(NodeId(sent.to))
+                    and sent.hops < limits.TASK_HOPS_MAX
+                ):
                     self._tasks.give(now, held, NodeId(sent.to))
                 else:
                     self._route(now, held)
@@ -315,6 +328,10 @@ class TaskQueue(Core):
         self._view.note_load(now, src, message.load_ns)
 
     # -- where tasks go
+
+    def _may_give(self, node: NodeId) -> bool:
+        """Return whether `node` is a candidate that the policy lets have tasks."""
+        return node in self._view and not (self.policy.avoids_distrusted and self._view.is_distrusted(node))
 
     def _route(self, now: int, held: HeldTask) -> None:
         """Let the policy choose who gets a new task."""
@@ -368,6 +385,8 @@ class TaskQueue(Core):
 
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         """Give waiting tasks to `to`, as the policy says. Those that have moved too often stay."""
+        if not self._may_give(to):
+            return
         theirs_ns = self._view.see(now, to).wait_ns
         waiting = [held for held in self._tasks.waiting.values() if held.hops < limits.TASK_HOPS_MAX]
         wait_ns, costs = self.estimate_wait_ns(now), [held.task.cost_ns for held in waiting]
@@ -382,6 +401,50 @@ class TaskQueue(Core):
         return Queue(wait_ns, costs, self._view.average(wait_ns))
 
     # -- results and cancellation
+
+    def _on_result(self, now: int, src: NodeId, held: HeldTask, result: TaskResult) -> None:
+        """Accept a neighbour's result, unless it has a false hit."""
+        try:
+            why = self._checks.find_falsehood(held.task.search, result) if self._checks else ""
+        except Unverifiable as error:  # a peer leaves the check to the task's owner
+            self._finish(held, result if held.source is not None else _fail(result, str(error)))
+            return
+        if not why:
+            self._finish(held, result)
+            return
+        if self._view.note_false_result(now, src):
+            self._emit(FalseResult(src, why))
+        if held.to == src:  # else the task has moved on already
+            held.false_from += (src,)
+            self._tasks.take_back(held)
+            self._repeat(now, held, _fail(result, why))
+
+    def _repeat(self, now: int, held: HeldTask, failure: TaskResult) -> None:
+        """Run a task again after a false result, or end it with `failure` if that is hopeless.
+
+        A peer runs it itself. A submitter picks the peer, which must not pass the task on: it might not check results.
+        """
+        if self.slots:
+            held.hops = limits.TASK_HOPS_MAX
+            self._tasks.wait(held)
+            if self._rests:
+                self._give_back(now)
+            return
+        others, failed_last = self._view.others, {node: turn for turn, node in enumerate(held.false_from)}
+        trusted = [node for node in others if not self._view.is_distrusted(node)]
+        if not trusted and len(held.false_from) >= FALSE_RESULTS_MAX:
+            self._finish(held, failure)
+            return
+        held.task = held.task._replace(stays=True)
+        to = min(
+            trusted or others,
+            key=lambda node: (failed_last.get(node, -1), self._view.see(now, node).wait_ns),
+            default=None,
+        )
+        if to is None:
+            self._tasks.wait(held)
+        else:
+            self._tasks.give(now, held, to)
 
     def _finish(self, held: HeldTask, result: TaskResult) -> None:
         """Send the result to the node that the task came from."""
@@ -428,3 +491,7 @@ class TaskQueue(Core):
         )
         if self._move_at == NEVER and may_move:
             self._move_at = now + int(self.config.period_ns * self._rng.uniform(1 - JITTER, 1 + JITTER))
+
+
+def _fail(result: TaskResult, error: str) -> TaskResult:
+    return replace(result, hits=(), error=error)

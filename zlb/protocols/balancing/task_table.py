@@ -37,6 +37,8 @@ class HeldTask:
     """When it began to run, or was last given away."""
     returns: bool = False
     """Whether its run was stopped so that it can move: it waits again then, unless it was done already."""
+    false_from: tuple[NodeId, ...] = ()
+    """The neighbours that returned a false result for it, in order."""
 
     def pack(self, is_move: bool, offer: int = 0, final: str = "") -> SentTask:
         """Return the task as it is sent. `final` is the node that gets it in the end.
