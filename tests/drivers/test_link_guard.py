@@ -23,7 +23,8 @@ from zlb.drivers.link_guard import Keys
 from zlb.membership import keyed_call
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.signing_key import Key, is_signed
-from zlb.protocols.membership.admission import NEEDS, Admission, GridRole, name_node, sign_payload
+from zlb.protocols.membership.admission import Admission, GridRole, name_node, sign_payload
+from zlb.protocols.membership.permissions import explain_refusal
 from zlb.wire.file_messages import FileReply, FileRequest
 from zlb.wire.function_messages import DataPiece
 from zlb.wire.membership_messages import (
@@ -176,7 +177,7 @@ def test_who_lacks_the_role_is_refused_and_counted(
 def test_no_message_gets_through_that_the_role_may_not_say(
     grid: Grid, role: GridRole | None, caplog: pytest.LogCaptureFixture
 ) -> None:
-    forbidden = {type(one): one for one in SAMPLES if NEEDS[type(one)] > (role or GridRole.STRANGER)}
+    forbidden = {type(one): one for one in SAMPLES if explain_refusal(role or GridRole.STRANGER, one)}
     with (
         closing(grid.machine("otter", GridRole.OWNER, listens=True)) as listener,
         closing(grid.machine("heron", role)) as dialler,

@@ -436,3 +436,18 @@ def test_what_was_sent_to_a_distant_peer_counts_until_there_is_news_of_it() -> N
     me.on_load(0, A, 2 * NEAR_NS_MAX)
     me.on_hearsay(A, (idle("far"), idle("further")))
     assert {task.to for task in move(me.submit(0, tasks(2))).tasks} == {"far", "further"}
+
+
+@pytest.mark.parametrize(
+    ("kernel", "src", "counts"),
+    [("sleep", A, True), ("sleep", B, False), ("python", A, False), ("python", B, False)],
+)
+def test_only_a_node_that_had_a_task_supplies_its_result_and_a_pickle_only_while_it_has_it(
+    kernel: str, src: NodeId, counts: bool
+) -> None:
+    node = queue(slots=0)
+    node.on_load(0, A, 0)
+    move(node.submit(0, [Task("t1", SearchRange(kernel, b"", 0, 5, 4), COST)]))
+    node.on_message(1, A, TasksMoved((), ("t1",), 0))
+    effects = node.on_message(2, src, TasksDone((TaskResult("t1", (), 1, "", src),), 0))
+    assert ended(effects) == ["t1"] * counts

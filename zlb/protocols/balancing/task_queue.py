@@ -46,6 +46,7 @@ from zlb.wire.balancing_messages import (
     TasksMoved,
     TasksWanted,
 )
+from zlb.wire.function_messages import KERNEL
 from zlb.wire.messages import Hearsay
 from zlb.wire.transport_messages import TransferProgress
 
@@ -239,7 +240,7 @@ class TaskQueue(Core):
                 for result in results:
                     self._cancels.acknowledge(src, result.task)
                     held = self._tasks.held.get(result.task)
-                    if held is not None:  # the first result counts, also of a task that was taken back
+                    if held is not None and _accepts_result(held, src):
                         self._on_result(now, src, held, result)
                 self._view.note_load(now, src, load_ns)
             case TransferProgress():
@@ -495,3 +496,12 @@ class TaskQueue(Core):
 
 def _fail(result: TaskResult, error: str) -> TaskResult:
     return replace(result, hits=(), error=error)
+
+
+def _accepts_result(held: HeldTask, src: NodeId) -> bool:
+    """Return whether `src` may supply the result of a task. Task ids are easy to guess.
+
+    The first result counts, also from a node that the task was taken back from. That of a Python call is unpickled in
+    the end, so it counts only from the node that has the task now.
+    """
+    return src == held.to if held.task.search.kernel == KERNEL else src in held.given_to

@@ -32,6 +32,8 @@ class HeldTask:
     hops: int
     to: NodeId | None = None
     """The node that has it, if it was given away."""
+    given_to: tuple[NodeId, ...] = ()
+    """All nodes that have had it from us."""
     run_id: RunId | None = None
     since: int = 0
     """When it began to run, or was last given away."""
@@ -173,6 +175,8 @@ class TaskTable(Subcore):
 
     def give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
         held.to, held.since = to, now
+        if to not in held.given_to:
+            held.given_to += (to,)
         self.given[held.task.id] = held
         self._view.count_sent(to, held.task.cost_ns)
         self.moves.put(to, held.task.id, held.pack(self._has_slots, offer, final))

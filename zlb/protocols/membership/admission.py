@@ -1,10 +1,6 @@
-"""Decides which messages a machine may send over links with keys, by its role in the grid. `NEEDS` lists the roles.
+"""Finds the role of a key in a grid, from certificates and the revocation list. `permissions` says what roles may do.
 
-```
- key of the connection ──certificate, signed by the grid──► role ──NEEDS──► which messages are taken from it
-```
-
-In an open grid a stranger is a guest: it may search for jobs, and is checked like all others.
+Both are signed with the grid's key, so any node can check them without asking the owner.
 """
 
 from __future__ import annotations
@@ -12,7 +8,6 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable
-from enum import IntEnum
 from typing import TypeVar
 
 import msgspec
@@ -20,105 +15,19 @@ import msgspec
 from zlb.core.ids import NodeId
 from zlb.core.limits import CERTIFICATES_KNOWN_MAX
 from zlb.core.message import Message
-from zlb.wire import balancing_messages as b
-from zlb.wire import feed_messages as feed
-from zlb.wire import file_messages as f
-from zlb.wire import function_messages as p
+from zlb.protocols.membership.permissions import OPERATION_OF, UNRESTRICTED, explain_refusal, read_role
+from zlb.protocols.membership.permissions import GridRole as GridRole
 from zlb.wire import messages as m
-from zlb.wire import raft_messages as r
-from zlb.wire import tracker_messages as t
-from zlb.wire.call_messages import CALL_MESSAGES
-from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
-from zlb.wire.membership_messages import (
-    Credential,
-    Invitation,
-    JoinReply,
-    JoinRequest,
-    Membership,
-    ReachReply,
-    ReachRequest,
-    Revocation,
-    Revoked,
-    SignedByGrid,
-)
-from zlb.wire.mining_messages import PayoutClaim
-from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
-from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitOpen, Fragment, FragmentAck
+from zlb.wire.membership_messages import Invitation, Membership, Revocation, SignedByGrid
 
 Verify = Callable[[bytes, bytes, bytes], bool]
 """Whether the owner of a public key has made this signature of this data."""
 Sign = Callable[[bytes], bytes]
 Payload = TypeVar("Payload", Invitation, Membership, Revocation)
 
+NEEDS = OPERATION_OF
 FINGERPRINT_BYTES = 10
 """80 bits: nobody finds a second key for them."""
-
-
-class GridRole(IntEnum):
-    """What a machine may do. Each role includes those before it."""
-
-    STRANGER = 0
-    """Ask to be let in."""
-    GUEST = 1
-    """Anyone, in an open grid: search for jobs, whose results are checked."""
-    WORKER = 2
-    """Compute whatever members ask for, and read files and feeds."""
-    SUBMITTER = 3
-    """Submit jobs, coordinate them and pass leases on; so its peers can coordinate for a tracker, too."""
-    TRACKER = 4
-    """Replicate the log, vote, administer."""
-    OWNER = 5
-    """Has the grid's key."""
-
-
-NEEDS: dict[type[Message], GridRole] = {
-    **dict.fromkeys((JoinRequest, JoinReply, Credential, Revoked, m.ErrorReply), GridRole.STRANGER),
-    **dict.fromkeys(
-        (
-            *(m.Hello, m.Welcome, m.Goodbye, m.LoadUpdate, t.Heartbeat, m.TaskRequest, m.TaskReport),
-            *(ReachRequest, ReachReply),
-            NodeStatus,
-            PayoutClaim,
-            *(Fragment, FragmentAck),  # The reassembled message is checked again.
-        ),
-        GridRole.GUEST,
-    ),
-    **dict.fromkeys(
-        (
-            *(f.FileRequest, f.FileReply),
-            *(CircuitOpen, CircuitData, CircuitAck),
-            *(b.TasksMoved, b.TasksWanted, b.TasksDone, b.TasksDoneAck),
-            *(feed.FeedFind, feed.FeedPoll, feed.FeedSubscribe),
-            *(p.DataRequest, p.DataPiece, p.DataAsk, p.DataHeld),
-        ),
-        GridRole.WORKER,
-    ),
-    **dict.fromkeys(
-        (
-            *(m.JobAdvert, m.TaskTransfer, m.TaskAck, m.TaskCancel, m.TaskShrink, m.JobClosed),
-            *(StatusRequest, JobStatus, Forwarded),
-            # Who serves a feed could forge its values.
-            *(feed.FeedServer, feed.FeedValue, feed.FeedUnchanged, feed.FeedReferral),
-            *(feed.FeedSubscribed, feed.FeedPush, feed.FeedTable, GatewayLoad, ServerLoad),
-            *(t.TrackerRequest, b.TasksMove, b.TasksCancel, p.FunctionsAsk),
-            # Who runs functions sends pickles back, which can run any code where they are read.
-            *(p.FunctionsAnswer, *CALL_MESSAGES),
-        ),
-        GridRole.SUBMITTER,
-    ),
-    **dict.fromkeys(
-        (
-            *(t.TrackerReply, t.HeartbeatAck, t.Heartbeats, t.Roster),
-            *(r.RequestVote, r.RequestVoteReply, r.AppendEntries, r.AppendEntriesReply),
-            *(r.InstallSnapshot, r.InstallSnapshotReply, r.TimeoutNow, r.ReadIndex, r.ReadIndexReply),
-        ),
-        GridRole.TRACKER,
-    ),
-}
-"""The least role whose messages of that kind are taken: a line for each kind there is."""
-
-SAID_BY = {role: frozenset(kind for kind, needed in NEEDS.items() if role >= needed) for role in GridRole}
-"""The kinds of messages that are taken from each role."""
 
 
 def fingerprint_of(key: bytes) -> str:
@@ -191,7 +100,7 @@ class Admission:
             return GridRole.STRANGER
         _, member = self._members.get(key, (None, None))
         if member is not None and now_s < member.expires_s:
-            return GridRole(min(member.role, GridRole.OWNER))
+            return read_role(member.role)
         return GridRole.GUEST if self.is_open else GridRole.STRANGER
 
     def find_node_role(self, node: str, now_s: int) -> GridRole:
@@ -223,20 +132,15 @@ class Admission:
 
     def list_allowed(self, key: bytes, now_s: int) -> frozenset[type[Message]]:
         """Return the kinds of messages that the machine with that CURVE key may send."""
-        return SAID_BY[self.find_role(key, now_s)]
+        return UNRESTRICTED[self.find_role(key, now_s)]
 
     def explain_denial(self, key: bytes, now_s: int, message: Message) -> str:
         """Return why the machine with that CURVE key may not send `message`; empty if it may."""
-        role, needed = self.find_role(key, now_s), NEEDS[type(message)]
+        role = self.find_role(key, now_s)
         if isinstance(message, m.Hello | m.Welcome) and role and not self._is_named_right(key, message.node):
             return f"{message.node} is the name of another machine"
-        if role >= needed:
-            return ""
-        if self.is_revoked(key):
-            return "this machine was removed from the grid"
-        if role is GridRole.STRANGER:
-            return "this machine is not a member of the grid, or its membership has expired: ask for an invitation"
-        return f"a {role.name.lower()} may not do that: it needs an invitation as {needed.name.lower()}"
+        why = explain_refusal(role, message)
+        return "this machine was removed from the grid" if why and self.is_revoked(key) else why
 
     def _is_named_right(self, key: bytes, node: str) -> bool:
         """Return whether the machine may use that node id. Trackers have the names that the grid gave them."""

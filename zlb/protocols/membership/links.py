@@ -12,7 +12,7 @@ nodes have one link, however many names an endpoint has: of two connections the 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from msgspec import Struct
 
@@ -36,6 +36,7 @@ from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentit
 from zlb.protocols.membership.dialler import HELLO_NS_MIN, Dialler, DialState, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.protocols.membership.permissions import LocalRole, Operation, Role, permits
 from zlb.wire.capabilities import (
     CURRENT,
     FIRST_RELEASE,
@@ -92,6 +93,8 @@ class Links(Core):
         self.me, self.incarnation, self.config = me, incarnation, config
         self.listen, self.publish, self.explore, self.cluster = listen, publish, explore, cluster
         self._rng = rng
+        self.role_of: Callable[[NodeId], Role] = lambda node: LocalRole.SELF
+        """The role of a neighbour, as its connection has proved it. A driver with real sockets replaces this."""
         self.accepts_circuits = False
         """Whether others may reach us through the nodes that we dial."""
         self.sought: frozenset[str] = frozenset()
@@ -141,6 +144,10 @@ class Links(Core):
     def supports(self, node: NodeId, capability: Capability) -> bool:
         """Return whether `node` is linked and has announced the capability."""
         return capability in self.software_of(node).capabilities
+
+    def permits(self, node: NodeId, operation: Operation | None) -> bool:
+        """Return whether the role of a neighbour allows `operation`."""
+        return permits(self.role_of(node), operation)
 
     def cluster_of(self, node: NodeId) -> str:
         """Return the name of the cluster of a linked tracker; empty for other nodes."""
