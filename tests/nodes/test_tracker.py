@@ -273,6 +273,7 @@ def test_command_while_leadership_is_handed_over_is_busy() -> None:
 
 def test_cut_makes_a_snapshot() -> None:
     room, leader, _ = led()
+    room.command(leader, submit())
     before = room.tell(leader)
     room.steer(leader, admin.Cut())
     after = room.tell(leader)

@@ -97,3 +97,30 @@ def test_a_correction_keeps_the_vote_and_never_drops_a_job() -> None:
 def test_endpoints_are_compared(address: str, is_reported: bool, is_conflict: bool) -> None:
     difference = compare_lists("a", {"c": "tcp://127.0.0.1:7101"}, "b", {"c": f"tcp://{address}"})
     assert (address in difference.text, difference.is_conflict) == (is_reported, is_conflict)
+
+
+@pytest.mark.parametrize("restarted_with", ["", "abc", "abx"])
+def test_refused_founders_form_no_cluster_while_the_running_one_is_silent(restarted_with: str) -> None:
+    room = start(start(Room(""), c="abcde", d="abcde", e="abcde"), a="abc", b="abc")
+    room.command(room.leader, submit())
+    for name in "cde":
+        del room.nodes[name]
+    room.run(20 * SECOND)
+    if restarted_with:
+        start(room, a=restarted_with, b=restarted_with)
+    assert not room.leader
+    assert b"if that cluster is gone" in room.ask("a", AskKind.COMMAND, repeatable(pack(submit()))).payload
+    start(room, a="abcde", b="abcde", c="abcde")  # the corrected two complete the majority
+    assert room.jobs("a") == ["j"]
+
+
+def test_removed_founders_that_lost_their_logs_form_no_second_cluster() -> None:
+    room = start(Room(""), a="abc", b="abc", c="abc")
+    room.steer(room.leader, admin.Transfer("c"))
+    for name in "ab":
+        room.run(2 * SECOND)
+        room.steer("c", admin.Remove(name))
+    room.run(2 * SECOND)
+    del room.saved["a"], room.saved["b"]
+    start(start(room, a="abc"), b="abc")
+    assert [name for name, node in room.nodes.items() if node.registry.history] == ["c"]

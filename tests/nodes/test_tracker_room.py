@@ -19,6 +19,7 @@ from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import admin, queries
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker.cluster_start import list_founders, make_first_snapshot
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import Hello
 from zlb.wire.tracker_messages import Ask, AskKind, AskOutcome, Heartbeat, Reply, TrackerReply, TrackerRequest
@@ -158,7 +159,7 @@ class Room:
 
     def link(self, src: str, *to: str, cluster: str = "", history: str = "") -> None:
         for tracker in to:
-            self.hear(tracker, src, Hello(src, 1, at(tracker), "", "", cluster, history))
+            self.hear(tracker, src, Hello(src, 1, at(tracker), "", "", cluster, history, CURRENT))
         self.deliver()
         self.take(src, Message)
 

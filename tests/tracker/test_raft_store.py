@@ -22,6 +22,7 @@ from zlb.core.replica import (
     Configuration,
     Entry,
     EntryKind,
+    Refused,
     ReplicaRecord,
     Saved,
     Snapshot,
@@ -499,3 +500,11 @@ def test_closed_is_closed(data: Path, opened: Open) -> None:
     store.close()
     with pytest.raises(StoreFailed, match="closed"):
         store.load()
+
+
+def test_the_last_refusal_is_kept(data: Path, opened: Open) -> None:
+    refused = Refused(((NodeId("a"), "tcp://127.0.0.1:1"),), "the lists differ")
+    store = opened(data)
+    store.save([Refused((), "earlier"), refused])
+    store.close()
+    assert opened(data).load() == Saved(refused=refused)

@@ -114,6 +114,8 @@ OPEN_JOBS_MAX = 1_024
 """Jobs of a tracker that have not ended; one more is refused. All of them are in each roster, some 100 KiB then."""
 ENDED_JOBS_MAX = 1_024
 """Ended jobs a worker remembers, so that a late advert does not wake them, and a tracker, so that people find them."""
+EVICTED_JOBS_MAX = 65_536
+"""Ids of evicted jobs that a tracker remembers, to tell them from mistyped ones: 600 KB in each snapshot."""
 
 # Single tasks that move between peers.
 TASK_HOPS_MAX = 4

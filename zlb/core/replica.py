@@ -85,6 +85,13 @@ class Snapshot(NamedTuple):
     replaces_log: bool
 
 
+class Refused(NamedTuple):
+    """Record: a running cluster has refused us as a founder with this list of names and endpoints."""
+
+    founders: tuple[tuple[NodeId, str], ...]
+    why: str
+
+
 class Saved(NamedTuple):
     """The state that all records together describe. The log's first entry has index `first`."""
 
@@ -92,9 +99,10 @@ class Saved(NamedTuple):
     snapshot: Snapshot | None = None
     first: Index = 1
     entries: tuple[Entry, ...] = ()
+    refused: Refused | None = None
 
 
-ReplicaRecord = Vote | Append | Snapshot
+ReplicaRecord = Vote | Append | Snapshot | Refused
 
 
 def fold(saved: Saved, record: ReplicaRecord) -> Saved:
@@ -102,6 +110,8 @@ def fold(saved: Saved, record: ReplicaRecord) -> Saved:
     match record:
         case Vote():
             return saved._replace(vote=record)
+        case Refused():
+            return saved._replace(refused=record)
         case Append(first, entries):
             kept = saved.entries[: first - saved.first]
             assert first >= saved.first and len(kept) == first - saved.first, "a gap in the log"

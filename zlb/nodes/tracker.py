@@ -45,6 +45,7 @@ from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import RosterService
+from zlb.protocols.tracker.upgrade import Upgrade
 from zlb.wire.messages import ErrorReply, Hello, LoadUpdate, Welcome
 from zlb.wire.raft_messages import RaftMessage
 from zlb.wire.tracker_messages import (
@@ -88,9 +89,12 @@ class Tracker(LinkedNode):
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity)
-        self._founding = Founding(founders or {}, self.neighbours, self.replica, self.registry)
+        self._founding = Founding(founders or {}, saved.refused, self.neighbours, self.replica, self.registry)
+        self._upgrade = Upgrade(self.neighbours, self.replica, self.registry)
         self._rng = rng
-        self._admin = ClusterAdmin(self.neighbours, self.replica, self.registry, self._founding)
+        self._admin = ClusterAdmin(
+            self.neighbours, self.replica, self.registry, self._founding, self._upgrade
+        )
         self._roster = RosterService(self, self.neighbours, self.replica, self.registry, self.timers)
         self.gossip = Gossip(me, incarnation, GossipConfig(hearsay=0))
         """The loads of peers. A tracker publishes none."""
@@ -114,6 +118,7 @@ class Tracker(LinkedNode):
     def on_start(self, now: int) -> list[Effect]:
         """Call the other members. Follow until somebody leads."""
         self._absorb(now, self.neighbours.on_start(now))
+        self._absorb(now, self._founding.on_start())
         self._call_trackers(now)
         self._absorb(now, self.replica.on_start(now))
         self._settle(now)
@@ -173,7 +178,7 @@ class Tracker(LinkedNode):
                         self.duties.on_beat(now, beat)
             case TransferProgress():
                 self.replica.on_progress(now, src, message)
-            case RaftMessage():
+            case RaftMessage() if not self._is_too_old(src):
                 self._absorb(now, self.replica.on_message(now, src, message))
 
     def _shares_our_log(self, src: NodeId) -> bool:
@@ -188,6 +193,11 @@ class Tracker(LinkedNode):
             return True  # one of us does not know the cluster's id yet
         blank = not ours.history and (not voters or not self.replica.log.last)
         return blank and theirs.history != ""  # any log may become ours
+
+    def _is_too_old(self, node: NodeId) -> bool:
+        if why := self._upgrade.explain_exclusion(node):
+            self._emit_once(why)
+        return bool(why)
 
     def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
         if message.code == ErrorCode.WRONG_FOUNDERS:
@@ -204,7 +214,9 @@ class Tracker(LinkedNode):
             self._end(now)
         elif not ours.history and src in known:  # we were removed, and have lost our log since
             how = f"'zlb tracker add {self.me}={self.listen}' makes it a member"
-            self._emit_once(f"the other trackers are a cluster without {self.me}: {how}")
+            why = f"the other trackers are a cluster without {self.me}: {how}"
+            self._absorb(now, self._founding.remember_refusal(NodeId(src), why))
+            self._emit_once(why)
 
     def _emit_once(self, text: str, about: str = "") -> None:
         """Emit a notice that begins with `about`. The same `text` is emitted once only."""
@@ -232,6 +244,7 @@ class Tracker(LinkedNode):
         self.duties.on_members(listens | {self.me: self.listen})
         for learner in configuration.learners:
             replica.add(now, learner)  # to vote, if it has the log by now
+        self._upgrade.propose_if_ready(now)
         if at <= replica.committed and self.registry.history:
             for node in self.neighbours.linked:
                 if self.neighbours.cluster_of(node) and node not in members(configuration):
@@ -245,6 +258,7 @@ class Tracker(LinkedNode):
             self.timers.set("duties", self.duties.deadline())
         if self.neighbours.cluster.history != self.registry.history:
             self._announce_cluster(now)
+        self._absorb(now, self._upgrade.save_once())
         if self._roster_version != self.registry.version:
             self._roster_version = self.registry.version
             self._roster.schedule_broadcast(now)
@@ -289,7 +303,8 @@ class Tracker(LinkedNode):
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
-                self._out += self._founding.filter(effect)
+                if not (isinstance(effect.message, RaftMessage) and self._is_too_old(NodeId(effect.to))):
+                    self._out += self._founding.filter(effect)
                 continue
             if not isinstance(effect, Emit):
                 self._out.append(effect)

@@ -20,6 +20,7 @@ from zlb.core.replica import (
     Entry,
     EntryKind,
     Index,
+    Refused,
     ReplicaRecord,
     Saved,
     Snapshot,
@@ -37,6 +38,7 @@ CREATE TABLE entry (idx INTEGER PRIMARY KEY, term INTEGER, kind INTEGER, time_ns
 """
 # Not a column of `owner`, which zlb 0.1 could then no longer read. A row counts while `directory` is the owner's.
 CREATE_BIRTH = "CREATE TABLE IF NOT EXISTS birth (directory TEXT, time_ns INTEGER)"
+CREATE_REFUSED = "CREATE TABLE IF NOT EXISTS refused (founders TEXT, why TEXT, sum INTEGER)"
 INSERT_ENTRY = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?)"
 INSERT_SNAPSHOT = "INSERT INTO snapshot VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 INSERT_OWNER = "INSERT INTO owner (cluster, node) VALUES (?, ?)"
@@ -72,7 +74,7 @@ def read_saved(db: sqlite3.Connection) -> Saved:
     state = read_state(db)
     snapshot = _read_snapshot(db, state)
     entries = tuple(_read_entries(db, state))
-    return Saved(Vote(state.term, state.voted_for), snapshot, state.first, entries)
+    return Saved(Vote(state.term, state.voted_for), snapshot, state.first, entries, _read_refused(db))
 
 
 def read_state(db: sqlite3.Connection) -> StoredState:
@@ -95,6 +97,20 @@ def _read_snapshot(db: sqlite3.Connection, state: StoredState) -> Snapshot | Non
     voters, learners = json.loads(text)
     configuration = Configuration(tuple(voters), tuple(learners))
     return Snapshot(index, term, time_ns, configuration, data, trimmed, bool(replaces_log))
+
+
+def _read_refused(db: sqlite3.Connection) -> Refused | None:
+    if not _has_table(db, "refused"):
+        return None
+    rows = db.execute("SELECT * FROM refused").fetchall()
+    if len(rows) != 1 or _sum(rows[0][:-1]) != rows[0][-1]:
+        raise ValueError("its refusal fails its checksum")
+    founders, why, _ = rows[0]
+    return Refused(tuple(map(tuple, json.loads(founders))), why)
+
+
+def _has_table(db: sqlite3.Connection, name: str) -> bool:
+    return db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (name,)).fetchone() is not None
 
 
 def _read_entries(db: sqlite3.Connection, state: StoredState) -> Iterator[Entry]:
@@ -135,6 +151,11 @@ def write_records(
             case Snapshot():
                 _flush(db, rows)
                 state = _put_snapshot(db, state, record)
+            case Refused(founders, why):
+                row = json.dumps(founders), why
+                db.execute(CREATE_REFUSED)
+                db.execute("DELETE FROM refused")
+                db.execute("INSERT INTO refused VALUES (?, ?, ?)", (*row, _sum(row)))
     _flush(db, rows)
     db.execute(UPDATE_STATE, (*state, _sum(state)))
     return state
@@ -193,7 +214,7 @@ def _flush(db: sqlite3.Connection, rows: list[Row]) -> None:
 
 
 def read_birth_ns(db: sqlite3.Connection, directory: str) -> int:
-    if not query_value(db, "SELECT count(*) FROM sqlite_master WHERE name = 'birth'"):
+    if not _has_table(db, "birth"):
         return 0
     row = db.execute("SELECT time_ns FROM birth WHERE directory = ?", (directory,)).fetchone()
     return row[0] if row else 0

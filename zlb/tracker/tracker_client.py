@@ -56,7 +56,7 @@ class TrackersRefuse(JobFailed):
 
     def __init__(self, why: Denied, subject: str) -> None:
         super().__init__(f"{why.value}: {subject}")
-        self.why = why
+        self.why = Denied.NO_SUCH_JOB if why is Denied.EVICTED else why
 
 
 class Trackers:
@@ -105,13 +105,13 @@ class Trackers:
         """Put a command into the log, and return its value. `once`: it would do harm if it took effect twice."""
         ok, value = commands.unpack_result(self._ask(AskKind.COMMAND, commands.pack(command), once=once))
         if not ok:
-            raise TrackersRefuse(value, name_subject(command))
+            raise self._explain(value, command)
         return value
 
     def ask(self, query: queries.Query[T], kind: type[T] | None = None) -> T:
         answer = query.read(self._ask(AskKind.QUERY, commands.pack(query)), kind)
         if isinstance(answer, Denied):
-            raise TrackersRefuse(answer, name_subject(query))
+            raise self._explain(answer, query)
         return answer
 
     def cancel(self, job: str) -> None:
@@ -150,6 +150,15 @@ class Trackers:
         return state
 
     # -- helpers
+
+    def _explain(self, why: Denied, asked: commands.TrackerCall) -> TrackersRefuse:
+        """Return the error for a denial. For a missing job, ask whether it was evicted."""
+        if why is Denied.NO_SUCH_JOB:
+            for job in _list_jobs(asked):
+                query = queries.DescribeJob(job, reports_eviction=True)
+                if query.read(self._ask(AskKind.QUERY, commands.pack(query))) is Denied.EVICTED:
+                    return TrackersRefuse(Denied.EVICTED, job)
+        return TrackersRefuse(why, name_subject(asked))
 
     def _ask(self, kind: AskKind, payload: bytes, once: bool = False) -> bytes:
         by = time.monotonic_ns() + self.patience_ns
@@ -234,7 +243,11 @@ def require_fit(command: commands.Command) -> None:
 
 def name_subject(asked: commands.TrackerCall) -> str:
     """Return which job or jobs a question is about."""
-    return getattr(asked, "job", "") or " or ".join(getattr(asked, "jobs", ()))
+    return " or ".join(_list_jobs(asked))
+
+
+def _list_jobs(asked: commands.TrackerCall) -> tuple[str, ...]:
+    return (job,) if (job := getattr(asked, "job", "")) else getattr(asked, "jobs", ())
 
 
 def _unwrap(answered: Answered) -> bytes:

@@ -26,6 +26,7 @@ class Capability(StrEnum):
 
     BULK_LANE = "bulk-lane"
     CALLS = "calls"
+    EVICT_BY_END = "evict-by-end"
 
 
 class Software(Struct, array_like=True, frozen=True, gc=False):

@@ -258,6 +258,46 @@ def test_the_history_has_an_end() -> None:
     assert "j-10" in registry.jobs
 
 
+def finish(registry: Registry, *jobs: str, time_ns: int = 5) -> None:
+    for job in jobs:
+        told(registry, submit(job), time_ns)
+        told(registry, r.Steer(job, Status.CANCELLED), time_ns)
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_the_job_that_ended_first_is_evicted_first(monkeypatch: pytest.MonkeyPatch, restores: bool) -> None:
+    monkeypatch.setattr(module.limits, "ENDED_JOBS_MAX", 2)
+    monkeypatch.setattr(module.limits, "EVICTED_JOBS_MAX", 2)
+    registry = Registry()
+    for job in ("longest", "long"):
+        told(registry, submit(job))
+    finish(registry, "a")
+    finish(registry, "long", time_ns=6)
+    kept = []
+    for job in ("b", "c", "longest"):  # they all end at the same log time
+        told(registry, r.EvictByEnd(), 7)
+        if restores:
+            data, registry = registry.snapshot(), Registry()
+            registry.restore(data)
+        finish(registry, job, time_ns=7)
+        kept.append(" ".join(registry.jobs))
+    assert kept == ["longest long b", "longest b c", "longest c"]
+    assert list(registry.evicted) == ["long", "b"]
+
+
+@pytest.mark.parametrize(("switches", "kept"), [(False, "short new"), (True, "long new")])
+def test_evidence_of_finished_jobs_is_dropped_first(monkeypatch, registry, switches, kept) -> None:
+    if switches:
+        told(registry, r.EvictByEnd())
+    for job in ("long", "short", "new"):
+        told(registry, submit(job, certified=True))
+        told(registry, r.Assign(job, "p-1", 1))
+        told(registry, r.Checkpoint(job, 1, ((0, 9),), (), 9, 0, rows=(r.WireRow(0, 9, "p-2", None, ()),)))
+        monkeypatch.setattr(module.limits, "ROWS_BYTES_PER_TRACKER_MAX", 2 * registry.evidence[job].size)
+        told(registry, r.Steer("short", Status.CANCELLED))
+    assert " ".join(registry.evidence) == kept
+
+
 @settings(max_examples=200)
 @given(st.binary(max_size=60))
 def test_whatever_the_log_holds_is_answered(command: bytes) -> None:

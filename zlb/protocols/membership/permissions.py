@@ -259,7 +259,7 @@ TRACKER_CALLS: dict[str, Operation] = {
     **dict.fromkeys(("Submit", "Steer", "Prioritise"), _Op.SUBMIT),
     **dict.fromkeys(("Checkpoint", "Finish", "Leave"), _Op.COORDINATE),
     "ShareFeed": _Op.PUBLISH_FEEDS,
-    **dict.fromkeys(("Join", "Listen", "Tick", "Establish", "Assign"), _Op.REPLICATE),
+    **dict.fromkeys(("Join", "Listen", "Tick", "Establish", "EvictByEnd", "Assign"), _Op.REPLICATE),
     **dict.fromkeys(("Add", "Remove", "Transfer", "Cut"), _Op.ADMINISTER),
 }
 """By the name that starts the encoding of a command (`tracker.commands`) or of a request (`tracker.admin`)."""

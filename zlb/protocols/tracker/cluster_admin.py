@@ -18,6 +18,7 @@ from zlb.protocols.tracker.commands import unpack
 from zlb.protocols.tracker.founding import Founding
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
+from zlb.protocols.tracker.upgrade import Upgrade
 from zlb.wire.tracker_messages import (
     Ask,
     AskOutcome,
@@ -35,11 +36,13 @@ class JoiningTracker(NamedTuple):
 
 
 class ClusterAdmin(Core):
-    def __init__(self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding) -> None:
+    def __init__(
+        self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding, upgrade: Upgrade
+    ) -> None:
         super().__init__()
         self.me, self.listen = neighbours.me, neighbours.listen
         self.neighbours, self.replica, self.registry = neighbours, replica, registry
-        self._founding = founding
+        self._founding, self._upgrade = founding, upgrade
         self._candidate: JoiningTracker | None = None
 
     def on_request(
@@ -75,13 +78,13 @@ class ClusterAdmin(Core):
             self._candidate = self._candidate._replace(why=why)
 
     def _why_not_added(self, now: int, node: str, endpoint: str) -> str:
-        """Return why a tracker cannot become a member now: it does not answer, or has the log of another cluster."""
+        """Return why a tracker cannot become a member now: it is silent, too old, or has another cluster's log."""
         if self.replica.leader is None or node in members(self.replica.configuration):
             return ""  # the replica has an answer
         if not self.registry.history:
             return Refusal.CHANGE_PENDING
         if self.neighbours.cluster_of(NodeId(node)):
-            return ""
+            return self._upgrade.explain_exclusion(NodeId(node))
         known, self._candidate = self._candidate, None
         if known is None or known[:2] != (node, endpoint) or now >= known.until:
             known = JoiningTracker(node, endpoint, 0)

@@ -47,6 +47,7 @@ class Denied(StrEnum):
     """Why a command has changed nothing, or a query has no answer."""
 
     NO_SUCH_JOB = "there is no such job"
+    EVICTED = "the job has ended and was evicted, because trackers keep only the last 1,024 finished jobs"
     JOB_EXISTS = "there is a job of that id already"
     ENDED = "the job has ended"
     STALE = "another coordinator has taken over"
@@ -97,6 +98,10 @@ class Establish(Command, frozen=True):
     """Set the id of the cluster (`cluster_identity`), unless it has one."""
 
     history: Name
+
+
+class EvictByEnd(Command, frozen=True):
+    """From now on evict finished jobs in the order in which they ended. Every replica must support this."""
 
 
 class Submit(Command, SearchOptions, frozen=True):
@@ -205,6 +210,7 @@ Commands = (
     | Finish
     | Establish
     | ShareFeed
+    | EvictByEnd
 )
 
 

@@ -6,6 +6,9 @@ cluster has formed, that is, until it knows the cluster id.
 
 * A founder takes no part in elections while it is linked with a founder whose list differs.
 * A formed cluster refuses such a founder and continues.
+* A refused founder saves the refusal. Otherwise several of them would form a second cluster as soon as the first fell
+  silent, and accept jobs that it never learns of. Even with a new list, which may be wrong again, such a founder only
+  joins a formed cluster that accepts it.
 """
 
 from __future__ import annotations
@@ -17,12 +20,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zlb.core import endpoints
-from zlb.core.effects import Effect, Send
+from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import Notice
 from zlb.core.ids import NodeId
 from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.node import Core
+from zlb.core.replica import Refused
 from zlb.protocols.membership.links import Links
 from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
@@ -34,6 +38,7 @@ Founders = Mapping[NodeId, str]
 """Endpoints by tracker name. An endpoint is empty if it is unknown."""
 
 ADVICE = "restart with the same --cluster everywhere, keeping --data"
+ADVICE_IF_GONE = "if that cluster is gone for good, start with an empty --data"
 
 
 class Difference(NamedTuple):
@@ -71,30 +76,42 @@ def _may_be_aliases(first: str, second: str) -> bool:
 class Founding(Core):
     """Decides with which trackers Raft messages must not be exchanged because their lists differ from `founders`."""
 
-    def __init__(self, founders: Founders, links: Links, replica: Replica, registry: Registry) -> None:
+    def __init__(
+        self, founders: Founders, refused: Refused | None, links: Links, replica: Replica, registry: Registry
+    ) -> None:
         super().__init__()
         self._founders, self._links, self._replica, self._registry = founders, links, replica, registry
         self._incarnations: dict[NodeId, int] = {}
         """Of linked trackers: a late handshake of a previous process may carry a list that was corrected since."""
         self._conflicts: dict[NodeId, str] = {}
         """Linked founders whose list differs, and how."""
-        self._refusals: dict[NodeId, str] = {}
-        """Linked members of a formed cluster that have refused our list, and why."""
+        self._refused = refused
+        """The last refusal by a formed cluster, perhaps from before a restart. It is void once we have a cluster id."""
         self._reported: dict[NodeId, str] = {}
 
     @property
     def obstacle(self) -> str:
         """Why this founder must not help to form a cluster; empty if it may."""
-        if self._registry.history or not (self._conflicts or self._refusals):
+        if self._registry.history or not (self._conflicts or self._refused):
             return ""
-        for node in self._replica.configuration.voters:
-            if self._has_formed(node) and node not in self._refusals:
-                return ""  # our cluster has formed, and may need us for its majority
-        return next(iter((self._refusals or self._conflicts).values()))
+        if self._refused and self._is_unchanged(self._refused):
+            return f"{self._refused.why}; {ADVICE_IF_GONE}"
+        if any(map(self._has_formed, self._replica.configuration.voters)):
+            return ""  # our cluster has formed, and may need us for its majority
+        if self._refused:
+            return (
+                f"waiting for the running cluster that refused the previous --cluster list; {ADVICE_IF_GONE}"
+            )
+        return next(iter(self._conflicts.values()))
+
+    def on_start(self) -> list[Effect]:
+        if obstacle := self.obstacle:
+            self._emit(Notice(f"{self._links.me} accepts no jobs yet: {obstacle}"))
+        return self.flush()
 
     def excludes(self, node: NodeId) -> bool:
         """Return whether Raft messages from and to `node` are dropped."""
-        if not (self._conflicts or self._refusals) or self._has_formed(node):
+        if not (self._conflicts or self._refused) or self._has_formed(node):
             return False  # a formed cluster makes the decision itself
         if node in self._replica.configuration.learners:
             return False  # `zlb tracker add` overrides its list
@@ -128,16 +145,24 @@ class Founding(Core):
         return self.flush()
 
     def on_refused(self, node: NodeId, detail: str) -> list[Effect]:
-        if not self._registry.history and self._links.cluster_of(node):
-            is_first = not self._refusals
-            self._refusals[node] = detail
-            if is_first:
-                self._emit(Notice(f"{self._links.me} is refused and accepts no jobs: {detail}"))
+        if effects := self.remember_refusal(node, detail):
+            effects.append(Emit(Notice(f"{self._links.me} is refused and accepts no jobs: {detail}")))
+        return effects
+
+    def remember_refusal(self, node: NodeId, why: str) -> list[Effect]:
+        """Save that the tracker `node` has refused our list. Return nothing if that is no news."""
+        is_known = self._refused is not None and self._is_unchanged(self._refused)
+        if not is_known and not self._registry.history and self._links.cluster_of(node):
+            self._refused = Refused(tuple(sorted(self._founders.items())), why)
+            self._persist(self._refused)
         return self.flush()
 
     def on_lost(self, node: NodeId) -> None:
-        for by_node in (self._incarnations, self._conflicts, self._refusals, self._reported):
+        for by_node in (self._incarnations, self._conflicts, self._reported):
             by_node.pop(node, None)
+
+    def _is_unchanged(self, refused: Refused) -> bool:
+        return not compare_lists("", self._founders, "", dict(refused.founders)).text
 
     def _has_formed(self, node: NodeId) -> bool:
         return bool(self._links.identity_of(node).history)

@@ -140,6 +140,8 @@ class DescribeJob(Query[Submit], frozen=True):
     """Return the `commands.Submit` of a job."""
 
     job: Name
+    reports_eviction: bool = False
+    """Whether the answer may be `Denied.EVICTED`, which clients before zlb 0.3 cannot decode."""
 
 
 class ResumeJob(Query[Resumption], frozen=True):
@@ -195,6 +197,8 @@ def _find_answer(registry: Registry, query: Queries, time_ns: int) -> object:
             return JobView(line, entry.spec.rule, entry.spec.hits_wanted, hits)
         case DescribeJob(job) if (entry := registry.jobs.get(JobId(job))) is not None:
             return entry.spec
+        case DescribeJob(job, reports_eviction=True) if JobId(job) in registry.evicted:
+            return Denied.EVICTED
         case ResumeJob(job, epoch) if (entry := registry.jobs.get(JobId(job))) is not None:
             return _resumption(entry) if epoch == entry.epoch else Denied.STALE
         case ReadEvidence(job, rows_from) if (entry := registry.jobs.get(JobId(job))) is not None:

@@ -3,6 +3,9 @@
 Everything here is decided by the order of commands in the log and by log time, so all replicas agree. What changes
 many times a second stays outside: heartbeats (`leader_duties`), and progress between two
 checkpoints of a job.
+
+During a rolling upgrade, replicas of two releases apply the same log. So the effect of a command never changes with the
+release: a new rule is switched on by a command of its own, once every member supports it (see `EvictByEnd`).
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from zlb.protocols.tracker.commands import (
     Commands,
     Denied,
     Establish,
+    EvictByEnd,
     Finish,
     Join,
     Leave,
@@ -49,9 +53,9 @@ from zlb.protocols.verification.coverage_rows import CoverageRows
 from zlb.protocols.verification.credit import add_changes
 from zlb.wire.feed_messages import Subscription
 
-SNAPSHOT_FORMAT = StoredFormat("tracker snapshot", 1)
-"""Version 1 is the array `_RegistryState`. It cannot grow: trackers of zlb 0.1, which receive our snapshots during a
-rolling upgrade, refuse a longer one. Later versions are maps with the field `format`."""
+SNAPSHOT_FORMAT = StoredFormat("tracker snapshot", 2)
+"""Version 1 is the array `_RegistryState`. It cannot grow: older trackers, which receive our snapshots during a rolling
+upgrade, refuse a longer one. Version 2 is the map `_StateWithEviction`, and is written only after `EvictByEnd`."""
 
 _DECODER = msgspec.msgpack.Decoder(Commands)
 """Made once: that costs as much as some dozen commands."""
@@ -108,6 +112,13 @@ class _RegistryState(NamedTuple):
     feeds: dict[str, dict[str, Subscription]] = {}  # noqa: RUF012 - it is copied
 
 
+class _StateWithEviction(Struct):
+    format: int
+    state: _RegistryState
+    ended: list[JobId]
+    evicted: list[JobId]
+
+
 class Registry:
     """Implements `StateMachine`; results are what `commands.unpack_result` reads."""
 
@@ -132,6 +143,12 @@ class Registry:
         """The server of each sink, by feed and sink; the latest change last."""
         self.open_jobs: dict[JobId, JobEntry] = {}
         """The jobs that have not ended."""
+        self.evicts_by_end = False
+        """Whether `EvictByEnd` was applied. Until then finished jobs are evicted in the order of submission."""
+        self._ended: dict[JobId, None] = {}
+        """If `evicts_by_end`: the finished jobs in `jobs`, in the order in which they ended."""
+        self.evicted: dict[JobId, None] = {}
+        """If `evicts_by_end`: the ids of the jobs that were evicted last."""
         self._handlers: dict[type, Callable[[Any], object]] = {
             Establish: self._on_establish,
             Tick: self._on_tick,
@@ -145,6 +162,7 @@ class Registry:
             Checkpoint: self._on_checkpoint,
             Finish: self._on_finish,
             ShareFeed: self._on_share_feed,
+            EvictByEnd: self._on_evict_by_end,
         }
 
     # -- StateMachine
@@ -160,13 +178,19 @@ class Registry:
         rest: list[Any] = [dict(self.trackers), dict(self.peers), dict(self.jobs), dict(self.keys)]
         rest += [{job: list(map(wire_row, kept.rows())) for job, kept in self.evidence.items()}, self.history]
         rest += [dict(self.credit), self.feeds]
-        return msgspec.msgpack.encode(_RegistryState(self.version, self.time_ns, *rest))
+        state = _RegistryState(self.version, self.time_ns, *rest)
+        if not self.evicts_by_end:
+            return msgspec.msgpack.encode(state)
+        return msgspec.msgpack.encode(_StateWithEviction(2, state, list(self._ended), list(self.evicted)))
 
     def restore(self, data: bytes) -> None:
         state = msgspec.msgpack.decode(data, type=_RegistryState | Versioned)
+        self.evicts_by_end, self._ended, self.evicted = False, {}, {}
         if isinstance(state, Versioned):
             SNAPSHOT_FORMAT.check(state.format, "the cluster's snapshot")
-            raise msgspec.ValidationError("a snapshot of version 1 must be an array")
+            whole = msgspec.msgpack.decode(data, type=_StateWithEviction)
+            state, self.evicts_by_end = whole.state, True
+            self._ended, self.evicted = dict.fromkeys(whole.ended), dict.fromkeys(whole.evicted)
         self.version, self.time_ns, self.history = state.version, state.time_ns, state.history
         self.trackers = {NodeId(node): Endpoint(endpoint) for node, endpoint in state.trackers.items()}
         self.peers = {NodeId(node): peer for node, peer in state.peers.items()}
@@ -337,7 +361,8 @@ class Registry:
         if kept.size > limits.ROWS_BYTES_PER_JOB_MAX:
             del self.evidence[JobId(checkpoint.job)]
         while sum(one.size for one in self.evidence.values()) > limits.ROWS_BYTES_PER_TRACKER_MAX:
-            del self.evidence[next(iter(self.evidence))]
+            finished = (job for job in self._ended if job in self.evidence)
+            del self.evidence[next(finished, next(iter(self.evidence)))]
 
     def _on_finish(self, finish: Finish) -> object:
         entry = self.jobs.get(JobId(finish.job))
@@ -360,6 +385,15 @@ class Registry:
             del self.feeds[next(iter(self.feeds))]
         return [table[row.sink] for row in shared.rows if row.sink in table]
 
+    # -- the end of jobs
+
+    def _on_evict_by_end(self, _evict: EvictByEnd) -> object:
+        if not self.evicts_by_end:
+            self.evicts_by_end = True
+            ended = (job for job, entry in self.jobs.items() if not entry.open)
+            self._ended = dict.fromkeys(sorted(ended, key=lambda job: self.jobs[job].ended_at))
+        return None
+
     def _expire(self) -> None:
         """Fail jobs whose deadline has passed."""
         for job, entry in list(self.open_jobs.items()):
@@ -370,11 +404,22 @@ class Registry:
         entry.status, entry.detail, entry.ended_at = status, detail, self.time_ns
         del self.open_jobs[job]
         self.version += 1
-        surplus = len(self.jobs) - len(self.open_jobs) - limits.ENDED_JOBS_MAX  # the history has an end
-        if surplus > 0:
-            for old in [old for old, other in self.jobs.items() if not other.open][:surplus]:
-                self.keys.pop(self.jobs.pop(old).spec.key, None)
-                self.evidence.pop(old, None)
+        if self.evicts_by_end:
+            self._ended[job] = None
+        while len(self.jobs) - len(self.open_jobs) > limits.ENDED_JOBS_MAX:
+            self._evict_one()
+
+    def _evict_one(self) -> None:
+        if self.evicts_by_end:
+            job = next(iter(self._ended))
+            del self._ended[job]
+            self.evicted[job] = None
+            if len(self.evicted) > limits.EVICTED_JOBS_MAX:
+                del self.evicted[next(iter(self.evicted))]
+        else:
+            job = next(job for job, entry in self.jobs.items() if not entry.open)
+        self.keys.pop(self.jobs.pop(job).spec.key, None)
+        self.evidence.pop(job, None)
 
 
 def _merge_rows(table: dict[str, Subscription], rows: Iterable[Subscription]) -> None:

@@ -1,0 +1,68 @@
+"""The registry changes its eviction order once every tracker supports it; older trackers are kept out afterwards."""
+
+from msgspec.structs import replace
+
+from tests.nodes.test_tracker_room import Room, at, submit
+from zlb.core.effects import Send
+from zlb.core.events import Notice
+from zlb.core.limits import SECOND
+from zlb.protocols.raft.sessions import Sessions
+from zlb.protocols.tracker import admin
+from zlb.protocols.tracker.registry import Registry
+from zlb.wire.capabilities import UNANNOUNCED
+from zlb.wire.messages import Hello, Welcome
+
+
+class MixedRoom(Room):
+    old = ""
+    """The trackers that announce no capabilities."""
+
+    def perform(self, name, effects):
+        super().perform(name, [self._disguise(effect) if name in self.old else effect for effect in effects])
+
+    @staticmethod
+    def _disguise(effect):
+        if isinstance(effect, Send) and isinstance(effect.message, Hello | Welcome):
+            return Send(effect.to, replace(effect.message, software=UNANNOUNCED))
+        return effect
+
+    def restart(self, name, *, old):
+        self.old = name if old else ""
+        self.start(name, incarnation=self.now + 1)
+        self.run(6 * SECOND)
+
+    def list_switched(self):
+        """Return the trackers whose saved snapshot has the new order."""
+        switched = ""
+        for name, saved in self.saved.items():
+            registry = Registry()
+            if saved.snapshot is not None:
+                Sessions(registry).restore(saved.snapshot.data)
+            switched += name * registry.evicts_by_end
+        return switched
+
+
+def test_the_switch_waits_for_a_member_that_is_away() -> None:
+    room = MixedRoom(away={"c"})
+    room.elect()
+    assert room.list_switched() == ""
+    room.away.clear()
+    room.run(6 * SECOND)
+    assert room.list_switched() == "abc"
+
+
+def test_a_member_that_returns_with_an_older_release_gets_no_entries() -> None:
+    room = MixedRoom()
+    room.elect()
+    room.restart("c", old=True)
+    room.command(room.leader, submit())
+    assert not room.nodes["c"].registry.jobs
+    assert any("upgrade zlb on c" in event.text for _, event in room.events if isinstance(event, Notice))
+    room.restart("c", old=False)
+    assert room.jobs("c") == ["j"]
+
+
+def test_an_older_tracker_cannot_be_added() -> None:
+    room = MixedRoom("abcd", joining="d")
+    room.restart("d", old=True)
+    assert b"upgrade zlb on d" in room.steer(room.leader, admin.Add("d", at("d"))).payload
