@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import Result
@@ -15,7 +16,7 @@ from rich.console import Console
 
 from zlb.cli.commands import top
 from zlb.cli.commands.top import draw
-from zlb.core.errors import ExitCode
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
@@ -69,6 +70,25 @@ def test_programs_get_an_object_for_each_open_job(call: Call, there: list[PeerWa
     tracked.job("j-1")
     *_, job = call("top", "--once", "--json", "--tracker", "tcp://127.0.0.1:7101").stdout.splitlines()
     assert json.loads(job)["job"] == "j-1"
+
+
+def test_peers_are_shown_while_the_trackers_fail(
+    call: Call, there: list[PeerWatched], tracked: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failure = ZlbError("the trackers have no majority", ExitCode.UNREACHABLE)
+    tracked.list_peers = tracked.list_jobs = Mock(side_effect=failure)
+    named = "top", "--tracker", "127.0.0.1:7101", "--peer", "127.0.0.1:7001"
+    once = call(*named, "--once")
+    assert once.exit_code == ExitCode.UNREACHABLE and "p-1" in once.stdout
+
+    tracked.list_jobs = Mock(side_effect=[failure, failure, [], failure, KeyboardInterrupt])
+    monkeypatch.setattr(top, "EVERY_S", 0)
+    running = call(*named)
+    assert running.stdout.count("2 peers") == 4 and running.stderr.count("cannot list jobs") == 2
+
+    out = io.StringIO()
+    Console(file=out).print(draw(there, failure, 20))
+    assert "p-1" in out.getvalue() and "no majority" in out.getvalue()
 
 
 def test_it_says_if_no_peer_answers(call: Call, there: list[PeerWatched]) -> None:

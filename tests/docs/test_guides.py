@@ -13,12 +13,13 @@ from typing import NamedTuple
 import pytest
 
 from bench import bitcoind
+from zlb.core.range_syntax import parse_range
 
 PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/**/*.md"))]
 BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html"}
+DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html", "nginx"}
 TERMINAL = re.compile(r" +# terminal (\d)$", re.MULTILINE)
 BACKGROUND = re.compile(r" &( +#.*)?$")
 ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
@@ -50,7 +51,7 @@ def parse_page(text: str) -> Iterator[Step]:
             continue
         if kind == "needs" and not shutil.which(argument, path=PATH):
             pytest.skip(f"needs {argument}")
-        code = substitute(printed, argument) if kind == "test with" else printed
+        code = shorten_range(printed, argument) if kind == "test with" else printed
         if language == "python":
             command = f"printf %s {shlex.quote(code)} > example.py; python3 example.py"
             yield Step(command, re.findall(r"print\(.*\)  # (.*)", code))
@@ -59,12 +60,15 @@ def parse_page(text: str) -> Iterator[Step]:
             yield from parse_shell(code, "$ " if language == "console" else "")
 
 
-def substitute(code: str, replacements: str) -> str:
-    for replacement in replacements.split("; "):
-        old, new = replacement.split(" => ")
-        assert old in code, f"the block does not contain {old}"
-        code = code.replace(old, new)
-    return code
+def shorten_range(code: str, replacement: str) -> str:
+    """Any other hidden change could make a command work that fails for the reader."""
+    sizes = re.fullmatch(r"(:\w+) => (:\w+)", replacement)
+    assert sizes, f"a test may only shorten a range, not replace {replacement}"
+    old, new = sizes.groups()
+    assert parse_range(new)[1] < parse_range(old)[1], f"a test may only shorten a range: {replacement}"
+    shortened, count = re.subn(rf"--range {old}(?!\S)", f"--range {new}", code)
+    assert count, f"the block does not contain --range {old}"
+    return shortened
 
 
 def parse_shell(code: str, prompt: str) -> list[Step]:
@@ -146,6 +150,10 @@ def test_page_works_as_printed(page: Path, tmp_path: Path) -> None:
         ("```python\nprint(1)  # 2\n```", "missing '2'"),
         ("```bash\ntrue\n```", "unknown language"),
         ("<!-- not run -->\n```sh\ntrue\n```", "bad marker"),
+        ("<!-- test with: false => true -->\n```sh\nfalse\n```", "only shorten a range"),
+        ("<!-- test with: :2 => :1; false => true -->\n```sh\nfalse --range :2\n```", "only shorten a range"),
+        ("<!-- test with: :1 => :2 -->\n```sh\ntrue --range :1\n```", "only shorten a range"),
+        ("<!-- test with: :8701 => :8700 -->\n```sh\ntrue --listen :8701\n```", "does not contain"),
     ],
 )
 def test_wrong_page_fails(page: str, error: str, tmp_path: Path) -> None:

@@ -57,9 +57,10 @@ TOKEN = b"\x07" * 16
 SAMPLES: list[Message] = [
     status.StatusRequest(True, False),
     status.NodeStatus(7, "on battery", ("c1",), (status.CallsStatus("c2", 1, 2, 3, "KeyError"),),
-                      status.MiningStatus("regtest", 101, 1, 9, (status.AccountStatus("bcrt1q", 4.0, 5, 6),))),
+                      status.MiningStatus("regtest", 101, 1, 9, (status.AccountStatus("bcrt1q", 4.0, 5, 6),)),
+                      ("tcp://127.0.0.1:7101",)),
     status.JobStatus("j", 1, "sha256", "shares", "running", "", 3, 1, 1, 2, 1, 9, (Hit(0, b"d"),),
-                     (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0)),
+                     (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0), b"\x80"),
     status.Forwarded("u1", "c1", b"frame", "browser-1"),
     m.Hello("p1", 1, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002", "tcp://127.0.0.1:7003"),
     m.Hello("~" * 64, TOP, "inproc://a", "", ""),

@@ -1,7 +1,11 @@
 """The dashboard and the lending page in Chromium, with real peers."""
 
 import hashlib
+import re
+import shutil
 import signal
+import socket
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -11,7 +15,7 @@ from playwright.sync_api import expect
 from bench import bitcoind
 from bench.browsers import CHROMIUM, LAN_NAME, open_chromium
 from bench.rivals import free_ports
-from tests.support.processes import ENOUGH_S, Peer, spawning, start_peer
+from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.registry import HASHES
@@ -22,6 +26,8 @@ from zlb.web.snapshot import GridSnapshot
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")]
 expect.set_options(timeout=1000 * ENOUGH_S)
 AXE = Path(__file__).parents[2] / ".ci/js/node_modules/axe-core/axe.min.js"
+GUIDE = Path(__file__).parents[2] / "docs/guides/web.md"
+NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 START = 10**12
 ENDLESS = {"range": f"{START}:+8T", "difficulty": 200}
 ON_RESULT = """
@@ -60,7 +66,7 @@ def server(grid):
 
 @pytest.fixture
 def visit(chromium):
-    context, errors = chromium.new_context(), []
+    context, errors = chromium.new_context(http_credentials={"username": "ann", "password": "secret"}), []
     context.set_default_timeout(1000 * ENOUGH_S)
 
     def open_page(url, script=""):
@@ -125,6 +131,56 @@ def test_a_killed_peer_goes_and_a_stopped_server_is_noticed(spawn, peer, visit):
     assert server.request("/healthz").status == 503
     assert server.process.end(signal.SIGTERM) == 0
     expect(page.locator("#connection")).to_have_text("Disconnected")
+
+
+@pytest.fixture
+def start_nginx(tmp_path):
+    processes = []
+
+    def start(port, location):
+        temporary = " ".join(
+            f"{kind}_temp_path t;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        )
+        (tmp_path / "zlb.htpasswd").write_text("ann:{PLAIN}secret\n")
+        (tmp_path / "nginx.conf").write_text(
+            "daemon off; master_process off; pid pid; events {}"
+            f"http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{port}; {location} }} }}"
+        )
+        processes.append(
+            subprocess.Popen([NGINX, "-e", "stderr", "-p", tmp_path, "-c", tmp_path / "nginx.conf"])
+        )
+        while processes[-1].poll() is None:
+            with socket.socket() as probe:
+                if probe.connect_ex(("127.0.0.1", port)) == 0:
+                    return
+            pause()
+        pytest.fail("nginx did not start")
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.skipif(NGINX is None, reason="nginx is not installed")
+def test_both_pages_work_behind_the_nginx_block_of_the_guide(grid, spawn, visit, start_nginx):
+    (native, _), (port,) = grid, free_ports(1)
+    public = f"http://{LAN_NAME}:{port}/zlb/"
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--public-url", public)
+    location = re.search(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+    start_nginx(port, location.replace(":8700", f":{server.port}"))
+    dashboard = visit(f"{public}#token={server.token}")
+    expect(dashboard.locator("#peers")).to_contain_text(native.node)
+    expect(dashboard.locator("#submit-hint")).to_contain_text(f"zlb submit --peer {native.endpoint} ")
+    assert server.lend_url.startswith(f"{public}lend#")
+    first = visit(server.lend_url)
+    expect(first.get_by_role("button")).to_be_visible()
+    bookmarked = visit(first.url)
+    lend(bookmarked)
+    server.submit(**ENDLESS)
+    expect(bookmarked.locator("#credit")).not_to_have_text("0")
+    assert server.process.end(signal.SIGTERM) == 0
+    expect(dashboard.locator("#problem")).to_contain_text("The proxy answered with HTTP status 502.")
 
 
 def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):

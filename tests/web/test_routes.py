@@ -1,12 +1,14 @@
 """The HTTP routes of a real `zlb web`, and who may use them."""
 
 import asyncio
+import hashlib
 import json
 import shutil
 import socket
 import ssl
 import subprocess
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -17,6 +19,7 @@ from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer
 from zlb import Grid, __version__
 from zlb.core.limits import WEB_MESSAGE_BYTES_MAX
+from zlb.drivers.system import sockets
 from zlb.web import access
 
 pytestmark = pytest.mark.slow
@@ -122,6 +125,16 @@ def test_a_short_job_of_another_process_is_seen(grid, submit):
     assert server.request(f"/api/jobs/{job['job']}/cancel", {}, server.token).status == 409
 
 
+def test_the_goal_and_the_word_of_a_search_are_shown(grid, submit):
+    native, server = grid
+    digest = hashlib.sha256(b"a wasp").hexdigest()
+    search = "--prefix", "a ", "--encoding", "[a-z]:4", "--digest", digest
+    done = submit("--peer", native.endpoint, *search, "--json").done
+    job = server.wait_for("jobs", job=done["job"], status="found")
+    assert job["last_hits"][0]["text"] == "wasp"
+    assert job["goal"] == f'digest {digest}, prefix "a ", encoding [a-z]:4'
+
+
 def test_python_calls_and_their_failures_are_counted(grid, environment, monkeypatch):
     native, server = grid
     monkeypatch.setenv("ZLB_STATE_DIR", environment["ZLB_STATE_DIR"])
@@ -148,7 +161,8 @@ def test_metrics_are_clean_and_labels_are_text(server):
 
 def test_tracked_jobs_have_the_command_lines_fields(cluster, spawn, zlb):
     native = cluster.peer()
-    server = WebServer(spawn, *cluster.at)
+    server = WebServer(spawn, "--peer", native.endpoint)  # which names the trackers
+    server.wait_for("peers", lambda row: "member_s" in row)
     row = server.wait_for("peers", version=__version__)
     assert zlb("top", "--once", "--json", "--peer", native.endpoint).events[0].keys() <= row.keys()
     job = server.submit(**ENDLESS)
@@ -158,7 +172,7 @@ def test_tracked_jobs_have_the_command_lines_fields(cluster, spawn, zlb):
     job = server.submit(range="0:1M", difficulty=20)
     row = server.wait_for("jobs", job=job, status="found")
     assert cluster("jobs", "--json").events[-1].items() <= row.items()
-    assert [hit["n"] for hit in row["last_hits"]] == ["828028"]
+    assert [hit["n"] for hit in row["last_hits"]] == ["828028"] and row["goal"] == "20 zero bits (trailing)"
     assert server.call(f"/api/jobs/{job}/hits") == row["last_hits"]
     leader = server.wait_for("trackers", role="leader")["node"]
     cluster.kill(leader)
@@ -194,7 +208,7 @@ def test_listening_beyond_loopback_is_announced(grid, spawn):
 
 def test_a_taken_port_is_reported(grid, zlb):
     answer = zlb("web", "--peer", grid[0].endpoint, "--listen", f"127.0.0.1:{grid[1].port}")
-    assert answer.code == 7 and "cannot listen" in answer.err
+    assert answer.code == 7 and "cannot listen" in answer.err and "--listen" in answer.err
 
 
 def test_rates_are_bounded(monkeypatch):
@@ -203,8 +217,11 @@ def test_rates_are_bounded(monkeypatch):
     assert [limit.admit(), limit.admit()] == [True, False]
 
 
-def test_connections_are_bounded(monkeypatch):
-    monkeypatch.setattr(access, "WEB_CONNECTIONS_MAX", 1)
+@pytest.mark.parametrize("platform", ["linux", "win32"])
+def test_connections_are_bounded(monkeypatch, platform):
+    monkeypatch.setattr(sockets, "sys", SimpleNamespace(platform=platform))
+    monkeypatch.setattr(sockets, "WINDOWS_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(access, "WEB_CONNECTIONS_MAX", 1 if platform == "linux" else 10)
     with access.BoundedListener("127.0.0.1", 0) as listener, ExitStack() as stack:
         for _ in range(3):
             stack.enter_context(socket.create_connection(listener.getsockname()))

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from zlb.core import endpoints as endpoint_syntax
 from zlb.core.config import Method
 from zlb.core.effects import Effect
 from zlb.core.errors import RemoteProtocolError
@@ -16,6 +17,7 @@ from zlb.core.message import Message
 from zlb.core.work import Outcome
 from zlb.nodes.browser_workers import BrowserWorkers
 from zlb.nodes.observer import Observer, PeerWatched
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.mining.volunteer import Payee
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
@@ -51,6 +53,7 @@ class Observation(NamedTuple):
     jobs: dict[str, ReportedJob]
     offered: dict[str, bool]
     """Whether each job that browsers could run is offered to them."""
+    trackers: tuple[Endpoint, ...]
 
 
 class DashboardNode(Observer):
@@ -70,7 +73,10 @@ class DashboardNode(Observer):
         self.parts = (self.browsers,)
         self.offers: dict[str, bool] = {}
         self.offers_by_default = False
+        self.possible_trackers: tuple[Endpoint, ...] = ()
         self._may_coordinate = may_coordinate
+        self._trackers: dict[NodeId, Endpoint] = {}
+        """Trackers that have answered. They are remembered through an outage, as long as peers name any."""
         self._polled: dict[NodeId, bool] = {}
         """The peers that report their status, and whether each may forward."""
         self._nodes: dict[NodeId, ReportedNode] = {}
@@ -86,7 +92,8 @@ class DashboardNode(Observer):
             )
         jobs = dict(self._reported_jobs)
         offered = {job: self._is_offered(job, jobs[job].coordinator) for job in jobs if self._can_lend(job)}
-        return Observation(now, peers, self.list_hidden(now), releases, nodes, jobs, offered)
+        trackers = tuple(sorted(self._trackers.values()))
+        return Observation(now, peers, self.list_hidden(now), releases, nodes, jobs, offered, trackers)
 
     def on_start(self, now: int) -> list[Effect]:
         self.timers.set(POLL, now + POLL_NS)
@@ -120,6 +127,7 @@ class DashboardNode(Observer):
         self._reported_jobs = {
             job: report for job, report in self._reported_jobs.items() if report.at > since
         }
+        self._find_trackers(now)
         routes: dict[str, NodeId] = {}
         for peer, may_forward in self._polled.items():
             self._poll(peer)
@@ -134,6 +142,32 @@ class DashboardNode(Observer):
         for submitter, via in routes.items():
             if submitter not in self._polled:
                 self._send(via, Forwarded(self.neighbours.me, submitter, frame))
+
+    def _find_trackers(self, now: int) -> None:
+        """Dial the trackers that peers name. Only a node that answers as a tracker, and may be one, is believed."""
+        named = [
+            Endpoint(tracker)
+            for peer in sorted(self._polled, key=lambda peer: not self._polled[peer])  # trusted peers first
+            if peer in self._nodes
+            for tracker in self._nodes[peer].status.trackers
+            if self._is_meant_for_us(tracker, peer)
+        ]
+        self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, (*self.possible_trackers, *named)))
+        linked = {
+            node: Endpoint(self.neighbours.route_of(node))
+            for node in self.neighbours.linked
+            if self.neighbours.cluster_of(node) and self._may_coordinate(node)
+        }
+        self._trackers = self._trackers | linked if named or linked else {}
+
+    def _is_meant_for_us(self, tracker: str, peer: NodeId) -> bool:
+        """The loopback address of another machine is not ours."""
+        try:
+            return not endpoint_syntax.is_local(tracker) or endpoint_syntax.is_local(
+                self.neighbours.route_of(peer)
+            )
+        except ValueError:
+            return False
 
     def _poll(self, peer: NodeId) -> None:
         self._send(peer, StatusRequest(bool(self.browsers.rates), introduce=self._polled[peer]))

@@ -29,6 +29,7 @@ from zlb.core.limits import (
     LOAD_NS_MAX,
     MS,
     NEIGHBOURS_MAX,
+    REPLICAS_MAX,
     SECOND,
     STATUS_ROWS_MAX,
     TEXT_BYTES_MAX,
@@ -297,11 +298,17 @@ class Peer(MonitoredNode):
     def _describe(self, now: int) -> NodeStatus:
         reason = self.rest_reason if self.worker.resting else self.worker.explain_idleness()
         submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
+        roster = self.registration.roster
+        linked = filter(self.neighbours.is_linked, self.tracker_client.trackers)
+        trackers = dict.fromkeys(
+            (*map(self.neighbours.listen_of, linked), *(roster.trackers if roster else ()))
+        )
         return NodeStatus(
             self.worker.tested,
             reason[:TEXT_BYTES_MAX],
             submitters[:STATUS_ROWS_MAX],
             self.calls.list_status(),
+            trackers=tuple(trackers)[:REPLICAS_MAX],
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from zlb.core.limits import WEB_CONNECTIONS_MAX, WEB_CONNECTIONS_PER_HOST_MAX, WEB_REQUESTS_PER_SECOND
+from zlb.drivers.system.sockets import limit_selectable
 
 SECURITY_HEADERS = {
     "Content-Security-Policy": (
@@ -30,6 +31,9 @@ SECURITY_HEADERS = {
 }
 SUBPROTOCOL = "zlb"
 PROXY_HEADERS = "Forwarded", "X-Forwarded-For", "X-Real-IP"
+TOKEN_HEADERS = "Authorization", "X-Zlb-Token", "Sec-WebSocket-Protocol"
+"""The token is the last word of any of these. The pages leave the first to a proxy's password, and on a WebSocket they
+can set only the last."""
 BURST_S = 10
 IDLE_S = 15.0
 """A connection that sends no complete request for this long is closed."""
@@ -55,10 +59,12 @@ def _read_host(request: web.Request) -> str | None:
 
 
 def _presents(request: web.Request, token: str) -> bool:
-    """Browsers cannot set headers on a WebSocket, so there the token is the last subprotocol."""
-    header = request.headers.get("Authorization") or request.headers.get("Sec-WebSocket-Protocol", "")
-    given = header.replace(",", " ").rpartition(" ")[2]
-    return given.isascii() and secrets.compare_digest(given, token)
+    words = (request.headers.get(name, "").replace(",", " ").rpartition(" ")[2] for name in TOKEN_HEADERS)
+    return any(word.isascii() and secrets.compare_digest(word, token) for word in words)
+
+
+def _is_proxied(request: web.Request) -> bool:
+    return any(header in request.headers for header in PROXY_HEADERS)
 
 
 class RateLimit:
@@ -96,23 +102,27 @@ class LendingLink:
 
 
 class WebAccess:
-    """`names` are the DNS names of this server. Others are refused, which defeats DNS rebinding."""
+    """`names` are the DNS names of this server. Others are refused, which defeats DNS rebinding.
 
-    def __init__(self, token: str, names: Collection[str]) -> None:
+    `public_url` is where browsers reach it through a proxy or a port mapping, without a default port.
+    """
+
+    def __init__(self, token: str, names: Collection[str], public_url: str = "") -> None:
         self.token = token
-        self._names = {"localhost", *map(str.lower, names)}
+        self.public = urlsplit(public_url)
+        self._names = {"localhost", *map(str.lower, names), self.public.hostname or "localhost"}
         self._rates: dict[str | None, RateLimit] = {}
 
     def check_source(self, request: web.Request) -> None:
         host = _read_host(request)
         if host not in self._names and not _is_ip_address(host):
-            raise web.HTTPMisdirectedRequest(text="Unknown host name. Start zlb web with --host NAME.")
-        if request.headers.get("Origin") not in (
-            None,
-            f"{request.scheme}://{request.host}",
-            f"https://{request.host}",
-        ):
-            raise web.HTTPForbidden(text="Requests from other sites are not allowed.")
+            raise web.HTTPMisdirectedRequest(
+                text="Unknown host name. Start zlb web with --host NAME or --public-url URL."
+            )
+        if "Origin" in request.headers and not self._is_own_origin(request):
+            raise web.HTTPForbidden(
+                text="Requests from other sites are not allowed. Behind a proxy, start zlb web with --public-url URL."
+            )
         if not self._is_local(request):
             rate = self._rates[request.remote] = self._rates.pop(request.remote, RateLimit())
             if len(self._rates) > WEB_CONNECTIONS_MAX:
@@ -130,13 +140,28 @@ class WebAccess:
     def explain_read_only(self, request: web.Request) -> str:
         if not _presents(request, self.token):
             return "Changes need the token in the URL that zlb web printed."
-        if not (self._is_local(request) or request.secure):
-            return "Changes from another machine need TLS. Start zlb web with --cert."
+        if not (self._is_local(request) or request.secure or self._is_behind_tls_proxy(request)):
+            return (
+                "Changes from another machine need TLS. Start zlb web with --cert, "
+                "or with --public-url https://… behind a proxy on its machine."
+            )
         return ""
 
+    def _is_own_origin(self, request: web.Request) -> bool:
+        origin = request.headers["Origin"]
+        own = [f"{request.scheme}://{request.host}", f"https://{request.host}"]
+        if self.public.netloc and origin == f"{self.public.scheme}://{self.public.netloc}":
+            return True
+        # nginx's usual `Host $host` drops the port.
+        return origin in own or (_is_proxied(request) and origin.rpartition(":")[0] in own)
+
+    def _is_behind_tls_proxy(self, request: web.Request) -> bool:
+        """Only the owner can say that the proxy uses TLS, and only over loopback is the last hop private."""
+        scheme = request.headers.get("X-Forwarded-Proto", "https").partition(",")[0]
+        return self.public.scheme == scheme == "https" and is_loopback(request.remote)
+
     def _is_local(self, request: web.Request) -> bool:
-        is_proxied = any(header in request.headers for header in PROXY_HEADERS)
-        return is_loopback(request.remote) and is_loopback(_read_host(request)) and not is_proxied
+        return is_loopback(request.remote) and is_loopback(_read_host(request)) and not _is_proxied(request)
 
 
 class BoundedListener(socket.socket):
@@ -151,7 +176,7 @@ class BoundedListener(socket.socket):
         connection, address = super().accept()
         hosts = [host for other, host in self._hosts.items() if other.fileno() >= 0]
         is_greedy = hosts.count(address[0]) >= WEB_CONNECTIONS_PER_HOST_MAX and not is_loopback(address[0])
-        if is_greedy or len(hosts) >= WEB_CONNECTIONS_MAX:
+        if is_greedy or len(hosts) >= limit_selectable(WEB_CONNECTIONS_MAX):
             connection.close()
             raise ConnectionAbortedError  # asyncio ignores it and keeps listening
         self._hosts[connection] = address[0]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shlex
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -24,11 +25,12 @@ from zlb.nodes.dashboard import DashboardNode, Observation
 from zlb.protocols.membership.admission import Admission, GridRole
 from zlb.protocols.tracker.admin import TrackerState
 from zlb.protocols.tracker.commands import OPEN, Status, Steer
-from zlb.protocols.tracker.queries import CreditLine, JobLine, ListCredit, PeerLine, WatchJob
+from zlb.protocols.tracker.queries import CreditLine, DescribeJob, JobLine, ListCredit, PeerLine, WatchJob
 from zlb.search.direct_search import DirectSearch
 from zlb.search.request import SearchRequest
 from zlb.search.start import open_search
 from zlb.tracker.tracker_client import Trackers
+from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch, SearchForm
 
 T = TypeVar("T")
@@ -47,11 +49,15 @@ class TrackerPoll(NamedTuple):
     hits: Mapping[tuple[str, int], Hits] = {}
     """The last hits, by job and its number of hits."""
     credit: Sequence[CreditLine] = ()
+    goals: Mapping[str, JobGoal] = {}
     error: str = ""
 
 
 class GridLink:
-    """Use it from one event loop. `browser_rates` are as for `DashboardNode`."""
+    """Use it from one event loop. `browser_rates` are as for `DashboardNode`.
+
+    If `target` names no trackers, it uses those that the node finds, for as long as it does.
+    """
 
     def __init__(self, target: GridTarget, browser_rates: Mapping[str, float]) -> None:
         self.target = target
@@ -64,12 +70,12 @@ class GridLink:
         self.node = DashboardNode(
             self._bus.me, time.time_ns(), target.peers, random.Random(), self._may_coordinate, browser_rates
         )
-        self._trackers = (
-            Trackers(target.trackers, PATIENCE_NS, state_dir=target.state_dir) if target.trackers else None
-        )
+        self._trackers: Trackers | None = None
+        self._replace_trackers(target.trackers)
         self._tracker_thread = ThreadPoolExecutor(1)
         """`Trackers` takes one request at a time."""
         self._reachable: tuple[Endpoint, ...] = ()
+        self._found_trackers: tuple[Endpoint, ...] = ()
 
     def start(
         self, runs: RunExecutor, on_event: Callable[[Event], None], on_failure: Callable[[], None]
@@ -85,10 +91,8 @@ class GridLink:
             search.steer(Status.CANCELLED)
         for search in self.hosted.values():
             search.thread.join()
-        if self._trackers is not None:
-            self._trackers.unwanted = lambda: True
-            self._tracker_thread.shutdown()
-            self._trackers.close()
+        self._replace_trackers(())
+        self._tracker_thread.shutdown()
         self._thread.join()
 
     async def observe(self) -> Observation:
@@ -105,10 +109,29 @@ class GridLink:
             for peer in observation.peers
             if peer.endpoint.startswith(("tcp:", "ipc:"))
         )
+        self._found_trackers = observation.trackers
         return observation
 
+    def make_examples(self) -> dict[str, str]:
+        """Return a command and a Python expression that use this grid, for the page to suggest."""
+        peers = (
+            [peer for peer in self.target.peers if peer in self._reachable]
+            or self._reachable
+            or self.target.peers
+        )
+        trackers = self._choose_trackers()
+        option = f"--tracker {shlex.quote(trackers[0])}" if trackers else f"--peer {shlex.quote(peers[0])}"
+        return {
+            "submit": f"zlb submit {option} --difficulty 24 --range :4Gi",
+            "grid": f'zlb.Grid("{(trackers or peers)[0]}")',
+        }
+
     async def poll_trackers(self) -> None:
+        wanted = self.target.trackers or self._found_trackers
+        if wanted != (self._trackers.endpoints if self._trackers else ()):
+            self._replace_trackers(wanted)
         if self._trackers is None:
+            self.tracked = TrackerPoll()
             return
         try:
             self.tracked = await self._ask(self._poll)
@@ -120,10 +143,11 @@ class GridLink:
 
     async def submit(self, form: SearchForm) -> str:
         # The peers that were named at the start may have left since.
-        request = form.to_request(self.target._replace(peers=self._reachable[:8] or self.target.peers))
+        peers, trackers = self._reachable[:8] or self.target.peers, self._choose_trackers()
+        request = form.to_request(self.target._replace(peers=peers, trackers=trackers))
         if form.offer is not None:
             self.offer(request.job.id, form.offer)
-        if self._trackers is not None:
+        if trackers:
             await asyncio.to_thread(_submit_to_trackers, request)
             return request.job.id
         ended = [job for job, search in self.hosted.items() if search.line.status not in OPEN]
@@ -159,6 +183,21 @@ class GridLink:
             if not view.hits or len(hits) >= view.line.hits:
                 return sorted(hits)
 
+    async def fetch_goal(self, job: str) -> JobGoal:
+        return self.hosted[job].goal if job in self.hosted else await self._ask(partial(self._read_goal, job))
+
+    def _choose_trackers(self) -> tuple[Endpoint, ...]:
+        """Return where new searches go. A tracker that was merely found gets none while no peer works for it."""
+        return self.target.trackers or (self._found_trackers if self.tracked.peers else ())
+
+    def _replace_trackers(self, endpoints: tuple[Endpoint, ...]) -> None:
+        if (old := self._trackers) is not None:
+            old.unwanted = lambda: True
+            self._tracker_thread.submit(old.close)  # after the requests that are waiting for it
+        self._trackers = (
+            Trackers(endpoints, PATIENCE_NS, state_dir=self.target.state_dir) if endpoints else None
+        )
+
     async def _ask(self, question: Callable[[Trackers], T]) -> T:
         if self._trackers is None:
             raise ZlbError("the job belongs to the process that submitted it", ExitCode.FAILED)
@@ -169,13 +208,21 @@ class GridLink:
         if not state.leader:
             return self.tracked._replace(state=state, error="the trackers have no leader")
         jobs = trackers.list_jobs()
+        shown = [line for line in jobs[:-ENDED_SHOWN] if line.status in OPEN] + jobs[-ENDED_SHOWN:]
+        goals = {line.job: self._read_goal(line.job, trackers) for line in shown}
         hits = {
             (line.job, line.hits): self.tracked.hits.get((line.job, line.hits))
             or trackers.ask(WatchJob(line.job, max(0, line.hits - STATUS_HITS_MAX))).hits[:STATUS_HITS_MAX]
-            for line in jobs[-ENDED_SHOWN:]
+            for line in shown
             if line.hits
         }
-        return TrackerPoll(state, trackers.list_peers(), jobs, hits, trackers.ask(ListCredit()))
+        return TrackerPoll(state, trackers.list_peers(), jobs, hits, trackers.ask(ListCredit()), goals)
+
+    def _read_goal(self, job: str, trackers: Trackers) -> JobGoal:
+        if (known := self.tracked.goals.get(job)) is not None:
+            return known
+        submitted = trackers.ask(DescribeJob(job))
+        return read_goal(submitted.kernel, submitted.params)
 
     def _may_coordinate(self, node: NodeId) -> bool:
         if (keys := self._bus.keys) is None:

@@ -20,13 +20,13 @@ from zlb.nodes.dashboard import MINING
 from zlb.protocols.tracker.commands import Status
 from zlb.web.access import SECURITY_HEADERS, LendingLink, WebAccess, open_websocket, read_body
 from zlb.web.grid_link import GridLink
+from zlb.web.live_feed import LiveFeed
 from zlb.web.metrics import SnapshotCollector
 from zlb.web.searches import SearchForm
 from zlb.web.snapshot import Row, SnapshotBuilder, hit_fields
 from zlb.web.volunteers import VolunteerRuns
 
 CONTENT_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-PAGES = {"/": "dashboard.html", "/lend": "lend.html"}
 STEERING = {"pause": Status.PAUSED, "resume": Status.RUNNING, "cancel": Status.CANCELLED}
 LINK_ENDED = "The lending link has expired or was revoked."
 
@@ -41,7 +41,7 @@ class WebApp:
         self.volunteers = VolunteerRuns(grid)
         self.viewers: dict[web.WebSocketResponse, asyncio.Event] = {}
         self._snapshots = SnapshotBuilder()
-        self._encoded = b""
+        self._feed = LiveFeed()
         self._compiling = asyncio.Lock()
         self._assets = {
             asset.name: asset.read_bytes()
@@ -57,28 +57,35 @@ class WebApp:
         app = web.Application(middlewares=[self._guard], client_max_size=WEB_MESSAGE_BYTES_MAX)
         app.on_response_prepare.append(_add_headers)
         app.on_shutdown.append(self._disconnect)
-        app.add_routes(
-            [
-                *(web.get(path, self._get_asset) for path in (*PAGES, "/static/{name}")),
-                web.get("/healthz", self._get_health),
-                web.get("/metrics", self._get_metrics),
-                web.get("/api/{table:peers|jobs|calls|trackers|mining|credit}", self._get_table),
-                web.get("/api/jobs/{job}/hits", self._get_hits),
-                web.get("/api/session", self._get_session),
-                web.get("/api/live", self._stream),
-                web.post("/api/jobs", self._submit),
-                web.post("/api/jobs/{job}/{action:pause|resume|cancel|offer|withdraw}", self._change_job),
-                web.post("/api/lending/{action:renew|revoke}", self._change_link),
-                web.get("/lend/info", self._get_lending_info),
-                web.get("/lend/programs/{name}", self._get_program),
-                web.get("/lend/socket", self.volunteers.serve),
-            ]
-        )
+        # A proxy may strip the path of the public URL, or pass it on.
+        for prefix in dict.fromkeys(("", self.access.public.path)):
+            app.add_routes(
+                web.route(route.method, prefix + route.path, route.handler) for route in self._list_routes()
+            )
         return app
+
+    def _list_routes(self) -> list[web.RouteDef]:
+        return [
+            web.get("/", self._get_dashboard),
+            web.get("/lend", self._get_lending_page),
+            web.get("/static/{name}", self._get_asset),
+            web.get("/healthz", self._get_health),
+            web.get("/metrics", self._get_metrics),
+            web.get("/api/{table:peers|jobs|calls|trackers|mining|credit}", self._get_table),
+            web.get("/api/jobs/{job}/hits", self._get_hits),
+            web.get("/api/session", self._get_session),
+            web.get("/api/live", self._stream),
+            web.post("/api/jobs", self._submit),
+            web.post("/api/jobs/{job}/{action:pause|resume|cancel|offer|withdraw}", self._change_job),
+            web.post("/api/lending/{action:renew|revoke}", self._change_link),
+            web.get("/lend/info", self._get_lending_info),
+            web.get("/lend/programs/{name}", self._get_program),
+            web.get("/lend/socket", self.volunteers.serve),
+        ]
 
     async def refresh(self) -> None:
         self._snapshots.update(await self.grid.observe(), self.grid.tracked, self.grid.hosted)
-        self._encoded = b""
+        self._feed.update(self._snapshots.latest, self.grid.make_examples())
         for changed in self.viewers.values():
             changed.set()
         self.volunteers.on_tick(self._snapshots.credit)
@@ -89,13 +96,13 @@ class WebApp:
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Authorise by the matched route, so that a new route is protected by default."""
         self.access.check_source(request)
-        resource = request.match_info.route.resource
+        matched = request.match_info.handler
         if request.method not in ("GET", "HEAD"):
             if reason := self.access.explain_read_only(request):
                 raise web.HTTPForbidden(text=reason)
-        elif resource is not None and resource.canonical.startswith("/lend/"):
+        elif matched in (self._get_lending_info, self._get_program, self.volunteers.serve):
             self._require_link().require(request)
-        elif request.match_info.handler != self._get_asset:
+        elif matched not in (self._get_dashboard, self._get_lending_page, self._get_asset):
             self.access.require_reader(request)
         try:
             return await handler(request)
@@ -117,8 +124,16 @@ class WebApp:
                 return job
         raise web.HTTPNotFound(text="There is no such job.")
 
+    async def _get_dashboard(self, _request: web.Request) -> web.Response:
+        return self._serve_file("dashboard.html")
+
+    async def _get_lending_page(self, _request: web.Request) -> web.Response:
+        return self._serve_file("lend.html")
+
     async def _get_asset(self, request: web.Request) -> web.Response:
-        name = PAGES.get(request.path) or request.match_info["name"]
+        return self._serve_file(request.match_info["name"])
+
+    def _serve_file(self, name: str) -> web.Response:
         if name not in self._assets:
             raise web.HTTPNotFound
         return web.Response(
@@ -137,7 +152,8 @@ class WebApp:
         return _json(getattr(self._snapshots.latest, request.match_info["table"]))
 
     async def _get_hits(self, request: web.Request) -> web.Response:
-        return _json(hit_fields(await self.grid.fetch_hits(self._find_job(request)["job"])))
+        job = self._find_job(request)["job"]
+        return _json(hit_fields(await self.grid.fetch_hits(job), await self.grid.fetch_goal(job)))
 
     async def _get_session(self, request: web.Request) -> web.Response:
         read_only, lending = self.access.explain_read_only(request), None
@@ -168,11 +184,12 @@ class WebApp:
 
     async def _push(self, websocket: web.WebSocketResponse, changed: asyncio.Event) -> None:
         """A slow viewer skips snapshots instead of queueing them."""
+        sent: Row = {}
         with suppress(ConnectionError):
             while True:
                 changed.clear()
-                self._encoded = self._encoded or msgspec.json.encode(self._snapshots.latest)
-                await websocket.send_frame(self._encoded, WSMsgType.TEXT)
+                patch, sent = self._feed.encode_since(sent), self._feed.view
+                await websocket.send_frame(patch, WSMsgType.TEXT)
                 await changed.wait()
 
     async def _submit(self, request: web.Request) -> web.Response:

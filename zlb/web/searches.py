@@ -20,6 +20,7 @@ from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.direct_search import DirectSearch
 from zlb.search.request import DEFAULT_KERNEL, DEFAULT_MATCH, SearchRequest
+from zlb.web.job_goal import read_goal
 
 
 class SearchForm(Struct, forbid_unknown_fields=True):
@@ -65,6 +66,7 @@ class HostedSearch:
     def __init__(self, search: DirectSearch) -> None:
         request = search.request
         self.hits: list[tuple[int, bytes]] = []
+        self.goal = read_goal(request.job.kernel, request.job.params)
         self._search, self._stop, self._is_paused = search, StopToken(), False
         self._line = JobLine(
             job=request.job.id,

@@ -16,6 +16,7 @@ from aiohttp.http import HttpProcessingError
 
 from zlb.core.endpoints import join_address
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.stop_token import StopToken
 from zlb.gateway.certificate import CertificateFiles
@@ -49,6 +50,10 @@ class WebOptions(NamedTuple):
     """The lifetime of a lending link; 0 disables lending."""
     offers: tuple[str, ...] = ()
     owner: str = ""
+    public_url: str = ""
+    """Where browsers reach the server through a proxy, without a trailing slash. It overrides `hosts` in links."""
+    possible_trackers: tuple[Endpoint, ...] = ()
+    """Where a tracker may start later."""
 
 
 def serve(
@@ -60,7 +65,10 @@ def serve(
         listener = BoundedListener(host, port)
     except OSError as error:
         reason = str(error.strerror or error).partition(" (while")[0]
-        raise ZlbError(f"cannot listen on {join_address(host, port)}: {reason}", ExitCode.BIND) from None
+        message = (
+            f"cannot listen on {join_address(host, port)}: {reason}; choose another address with --listen"
+        )
+        raise ZlbError(message, ExitCode.BIND) from None
     # Only the selector loop calls `BoundedListener.accept`.
     with listener, asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(_serve(target, options, listener, on_start, stop))
@@ -91,7 +99,7 @@ async def _serve(
         else None
     )
     local, public = _find_origins(options, listener.getsockname()[1])
-    app = _make_app(target, options, public)
+    app = _make_app(target, options, options.public_url or public)
     stop.on_request(request_stop)
     async with AsyncExitStack() as stack:
         app.grid.start(app.volunteers, app.volunteers.on_event, request_stop)
@@ -130,9 +138,11 @@ def _make_app(target: GridTarget, options: WebOptions, origin: str) -> WebApp:
         if member is None or member.role < GridRole.SUBMITTER:
             raise ZlbError("lending needs an invitation as submitter", ExitCode.USAGE)
     grid = GridLink(target, FIRST_RATES if options.lend_s else {})
+    grid.node.possible_trackers = options.possible_trackers
     grid.node.offers_by_default = not (is_closed or options.offers)
     grid.node.offers = dict.fromkeys(options.offers, True)
-    access = WebAccess(options.token or secrets.token_urlsafe(16), (options.listen[0], *options.hosts))
+    token = options.token or secrets.token_urlsafe(16)
+    access = WebAccess(token, (options.listen[0], *options.hosts), options.public_url)
     owner = options.owner or (membership.record.name if membership else socket.gethostname())
     return WebApp(grid, access, owner, origin, LendingLink(options.lend_s) if options.lend_s else None)
 

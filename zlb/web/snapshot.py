@@ -21,6 +21,7 @@ from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
+from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch
 from zlb.wire.status_messages import BROWSER_PREFIX, WorkerStatus
 
@@ -64,6 +65,7 @@ class JobPicture:
         self.is_listed = is_listed
         """Mining has a job per block template, and its own panel instead."""
         self.submitted_wall_ns = max(0, time.time_ns() - report.status.elapsed_ns)
+        self.goal = read_goal(report.status.kernel, report.status.params)
         self._inherited: dict[int, tuple[str, int]] = {}
         self._cells: list[tuple[str, int]] = []
         self.map: Row = {}
@@ -238,11 +240,11 @@ class SnapshotBuilder:
     def _list_jobs(
         self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]
     ) -> list[Row]:
-        known: dict[str, tuple[JobLine, Hits, bool]] = {}
+        known: dict[str, tuple[JobLine, Hits, JobGoal, bool]] = {}
         for job, picture in self._pictures.items():
             if picture.is_listed:
                 hits = [(hit.n, hit.digest) for hit in picture.report.status.last_hits]
-                known[job] = picture.to_line(job in seen.jobs), hits, False
+                known[job] = picture.to_line(job in seen.jobs), hits, picture.goal, False
         for job, search in hosted.items():
             line = search.line
             if line.status in OPEN and job in seen.jobs:
@@ -250,19 +252,23 @@ class SnapshotBuilder:
                 line = replace(
                     line, coordinator=coordinator, recomputed=status.recomputed, detail=status.detail
                 )
-            known[job] = line, search.hits[-STATUS_HITS_MAX:], True
+            known[job] = line, search.hits[-STATUS_HITS_MAX:], search.goal, True
         for line in tracked.jobs:
-            known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), True
+            goal = tracked.goals.get(line.job, JobGoal())
+            known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), goal, True
         ordered = sorted(known.values(), key=lambda entry: entry[0].submitted_wall_ns)
         return [self._describe_job(seen, *entry) for entry in ordered]
 
-    def _describe_job(self, seen: Observation, line: JobLine, hits: Hits, is_managed: bool) -> Row:
+    def _describe_job(
+        self, seen: Observation, line: JobLine, hits: Hits, goal: JobGoal, is_managed: bool
+    ) -> Row:
         speed = self._trends[line.job].measure(seen.at, line.done) if line.status in OPEN else 0
         picture = self._pictures.get(line.job)
         return job_fields(line) | {
             "speed": speed,
             "eta_s": (line.size - line.done) / speed if speed and line.status is Status.RUNNING else None,
-            "last_hits": hit_fields((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits),
+            "last_hits": hit_fields(((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits), goal),
+            "goal": goal.description,
             "managed": is_managed,
             "offered": seen.offered.get(line.job) if line.status in OPEN else None,
             "map": picture and picture.map | {"names": list(map(self._name, picture.map["nodes"]))},
@@ -305,8 +311,11 @@ def short_name(node: str) -> str:
     return node.partition(".")[0] if node.startswith(BROWSER_PREFIX) else humanize.shorten(node)
 
 
-def hit_fields(hits: Iterable[tuple[int, bytes]]) -> list[Row]:
-    return [{"n": str(n), "digest": digest.hex()} for n, digest in hits]
+def hit_fields(hits: Iterable[tuple[int, bytes]], goal: JobGoal) -> list[Row]:
+    return [
+        {"n": str(n), "digest": digest.hex()} | ({"text": text} if (text := goal.written(n)) else {})
+        for n, digest in hits
+    ]
 
 
 def _list_trackers(tracked: TrackerPoll) -> list[Row]:

@@ -7,10 +7,12 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.message import Count, Message, Name, NodeOrNone, Text
+from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
 from zlb.wire.messages import WireHit
 
 BROWSER_PREFIX = "browser-"
+STATUS_PARAMS_BYTES_MAX = 4 * 1024
+"""Parameters in a JOB_STATUS, which is sent every second. A dashboard cannot describe a job with longer ones."""
 
 
 class Forwarded(Message, frozen=True):
@@ -66,6 +68,8 @@ class NodeStatus(Message, frozen=True):
     submitters: Annotated[tuple[Name, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
     calls: Annotated[tuple[CallsStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
     mining: MiningStatus | None = None
+    trackers: Annotated[tuple[Where, ...], Meta(max_length=limits.REPLICAS_MAX)] = ()
+    """Where the trackers of a peer listen."""
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):
@@ -95,3 +99,5 @@ class JobStatus(Message, frozen=True):
     cell_size: Count
     cells: Annotated[tuple[Count, ...], Meta(max_length=limits.MAP_CELLS)]
     """See `protocols.scheduling.range_map`."""
+    params: Annotated[bytes, Meta(max_length=STATUS_PARAMS_BYTES_MAX)] = b""
+    """The kernel's parameters; empty if they are longer."""

@@ -16,7 +16,7 @@ from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
 from zlb.core.endpoints import shown
-from zlb.core.errors import NobodyAnswers
+from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.drivers.system.signals import around_suspension
@@ -37,7 +37,10 @@ HIDDEN_SHOWN_MAX = 5
 OTHER_LINES = 8
 """What is on the screen beside peers and jobs: the summary, and headings."""
 EVERY_S = 1.0
-Jobs = Callable[[], "list[JobLine]"]
+PATIENCE_NS = 2 * SECOND
+"""The peers are not redrawn while the trackers are being asked."""
+Jobs = Callable[[], "list[JobLine] | ZlbError"]
+"""Returns the open jobs, or why the trackers cannot list them."""
 
 
 @shared.command("top")
@@ -53,8 +56,8 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
     from zlb.membership.watch_grid import watch_grid
 
     with ExitStack() as stack:
-        peer = find_endpoints(peer, tracker)
-        jobs: Jobs = _ask_for_jobs(stack, tracker) if tracker else list
+        peer = _find_peers(peer, tracker)
+        jobs: Jobs = _ask_for_jobs(stack, tracker, once) if tracker else list
         watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir()))
         stop = stack.enter_context(stop_on_signals())
         is_over = threading.Event()
@@ -67,13 +70,36 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
             _draw(watch, jobs, is_over)
 
 
-def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...]) -> Jobs:
-    """Return a function that asks the trackers for the open jobs."""
+def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+    """If the trackers fail, fall back to the named peers and those that this machine remembers."""
+    from zlb.drivers.state_dir import State
+
+    try:
+        return find_endpoints(peer, tracker)
+    except ZlbError as error:
+        if error.exit_code is ExitCode.UNREACHABLE and (
+            known := peer + State(shared.chosen_state_dir(), tracker).find_peers()
+        ):
+            click.echo(f"zlb top: {error}; trying the peers that are known without them", err=True)
+            return known
+        raise
+
+
+def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...], once: bool) -> Jobs:
     from zlb.protocols.tracker.commands import OPEN
     from zlb.tracker.tracker_client import Trackers
 
     trackers = stack.enter_context(Trackers(tracker, state_dir=shared.chosen_state_dir()))
-    return lambda: [line for line in trackers.list_jobs() if line.status in OPEN]
+    if not once:
+        trackers.patience_ns = PATIENCE_NS
+
+    def ask() -> list[JobLine] | ZlbError:
+        try:
+            return [line for line in trackers.list_jobs() if line.status in OPEN]
+        except ZlbError as error:
+            return error
+
+    return ask
 
 
 def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
@@ -81,8 +107,10 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
     from zlb.api.status_fields import peer_fields
     from zlb.cli.output import tables
 
+    was_failing = False
     while not is_over.is_set():
-        peers, open_jobs = watch.list_peers(), jobs()
+        answer, peers = jobs(), watch.list_peers()
+        open_jobs = [] if isinstance(answer, ZlbError) else answer
         if as_json:
             lines = [shared.as_json(peer_fields(one)) for one in peers] + [
                 tables.job_json(line) for line in open_jobs
@@ -90,6 +118,12 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
         else:
             lines = as_lines(peers, watch.list_hidden()) + (tables.jobs_lines(open_jobs) if open_jobs else [])
         click.echo("\n".join(lines))
+        if isinstance(answer, ZlbError):
+            if once:
+                raise answer
+            if not was_failing:
+                click.echo(f"zlb top: cannot list jobs: {answer}", err=True)
+        was_failing = isinstance(answer, ZlbError)
         if once or is_over.wait(EVERY_S):
             return
 
@@ -151,14 +185,18 @@ def _make_table(*names: str) -> Table:
 
 
 def draw(
-    peers: Sequence[PeerWatched], jobs: Sequence[JobLine], height: int, hidden: Sequence[NodeId] = ()
+    peers: Sequence[PeerWatched],
+    jobs: Sequence[JobLine] | ZlbError,
+    height: int,
+    hidden: Sequence[NodeId] = (),
 ) -> RenderableType:
     """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
     from rich.console import Group
     from rich.progress_bar import ProgressBar
     from rich.text import Text
 
-    jobs = jobs[-max(1, height // 3) :]
+    problem = f"cannot list jobs: {humanize.text(str(jobs))}" if isinstance(jobs, ZlbError) else ""
+    jobs = () if isinstance(jobs, ZlbError) else jobs[-max(1, height // 3) :]
     room = max(1, height - OTHER_LINES - len(jobs) - 2 * bool(jobs))
     table = _make_table("PEER", "SLOTS", "RATE", "", "LOAD", "QUEUE", "COORDINATES")
     most = max((peer.load.left_ns for peer in peers), default=0) or 1
@@ -171,6 +209,8 @@ def draw(
     if len(shown) < len(peers):
         parts.append(f"… and {len(peers) - len(shown)} less busy ones")
     parts += [Text(line, no_wrap=True, overflow="ellipsis") for line in _name_hidden(hidden)]
+    if problem:
+        parts += ["", Text(problem, style="red", no_wrap=True, overflow="ellipsis")]
     if jobs:
         work = _make_table("JOB", "", "DONE", "HITS", "COORDINATOR", "NAME")
         for line in jobs:

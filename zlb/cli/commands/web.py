@@ -41,6 +41,12 @@ SERVER, LENDING = "Server", "Browser volunteers"
     "--host", multiple=True, metavar="NAME", help="Accept this host name, and use it in links; repeatable."
 )
 @option(
+    "--public-url",
+    metavar="URL",
+    callback=lambda _context, _option, text: _read_public_url(text) if text else "",
+    help="The address of the dashboard behind a proxy or port mapping, such as https://example.org/zlb/.",
+)
+@option(
     "--cert",
     type=types.EXISTING_FILE,
     metavar="PATH",
@@ -74,7 +80,9 @@ def web(**given: Any) -> None:
     if given["token"] is not None and not re.fullmatch(r"[\w-]{16,128}", given["token"], re.ASCII):
         raise click.UsageError("--token must have 16 to 128 letters, digits, - or _")
     if not all(re.fullmatch(r"[\w.-]+", host, re.ASCII) for host in given["host"]):
-        raise click.UsageError("--host takes a name without a scheme or port, such as grid.example.org")
+        raise click.UsageError(
+            "--host takes a name without a scheme or port, such as grid.example.org; see also --public-url"
+        )
     require_web_extra()
     from zlb.drivers.process_setup import prepare_process
     from zlb.web.server import WebOptions, serve
@@ -88,10 +96,24 @@ def web(**given: Any) -> None:
         lend_s=given["expires"] / SECOND if given["lend"] else 0,
         offers=given["offer"],
         owner=given["owner"] or "",
+        public_url=given["public_url"],
+        possible_trackers=() if given["peer"] or given["tracker"] else (Endpoint(types.DEFAULT_TRACKER),),
     )
     prepare_process()
     with stop_on_signals() as stop, _reach_grid(given["peer"], given["tracker"], stop) as (target, started):
         serve(target, options, partial(_announce, given["json"], options.listen[0], started), stop)
+
+
+def _read_public_url(text: str) -> str:
+    """Return the URL as browsers normalise it, without a trailing slash."""
+    pattern = r"(https?)://([a-z0-9_.-]+|\[[0-9a-f:]+\])(?::([0-9]{1,5}))?((?:/[\w.~@%+=:-]+)*)/?"
+    found = re.fullmatch(pattern, text, re.ASCII | re.IGNORECASE)
+    if found is None or not 0 < int(found[3] or 80) < 2**16:
+        raise click.BadParameter(f"expected http[s]://HOST[:PORT][/PATH], not {text!r}")
+    scheme, host, path = found[1].lower(), found[2].lower(), found[4]
+    default = 443 if scheme == "https" else 80
+    port = int(found[3] or default)
+    return f"{scheme}://{host}{'' if port == default else f':{port}'}{path}"
 
 
 def require_web_extra() -> None:
@@ -173,11 +195,14 @@ def _announce(as_json: bool, host: str, peer: Endpoint | None, url: str, app: We
             f"Listening on {where}; --listen changes that. Other machines need the token in a printed link.",
             err=True,
         )
+    public_url = f"{app.origin}/#token={app.access.token}" if app.access.public.netloc else None
     if as_json:
-        fields = {"url": url, "lend_url": app.lending_url or None, "peer": peer}
+        fields = {"url": url, "lend_url": app.lending_url or None, "peer": peer, "public_url": public_url}
         click.echo(shared.as_json({"event": "listening", **fields}))
         return
     click.echo(f"Dashboard: {url}")
+    if public_url:
+        click.echo(f"Public address: {public_url}")
     if peer:
         click.echo(
             f"Started a peer, as none was running. Commands reach it with --peer {endpoints.shown(peer)}"

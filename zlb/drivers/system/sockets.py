@@ -23,6 +23,8 @@ CONNECTING = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
 """What a non-blocking `connect_ex` returns while the handshake is under way."""
 POLLIN = 1
 """The same in `select` and in `zmq`."""
+WINDOWS_CONNECTIONS_MAX = 500
+"""FD_SETSIZE in python.org's builds, less a listener and the loop's own sockets."""
 SIOCGIFADDR, TCP_MAXRT = 0x8915, 5
 
 if sys.platform == "win32":
@@ -44,6 +46,11 @@ if sys.platform == "win32":
             return [(descriptor, POLLIN) for descriptor in ready]
 else:
     Poller = select.poll
+
+
+def limit_selectable(connections: int) -> int:
+    """Return how many of these connections fit an asyncio selector loop. On Windows it fails beyond 512 sockets."""
+    return min(connections, WINDOWS_CONNECTIONS_MAX) if sys.platform == "win32" else connections
 
 
 def allow_rebinding(listener: socket.socket) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from zlb.core.limits import COUNT_MAX, HIT_DIGEST_BYTES, STATUS_WORKERS_MAX, TEXT_BYTES_MAX
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.wire.messages import WireHit
-from zlb.wire.status_messages import JobStatus, WorkerStatus
+from zlb.wire.status_messages import STATUS_PARAMS_BYTES_MAX, JobStatus, WorkerStatus
 
 
 def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
@@ -38,6 +38,7 @@ def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
         workers=workers,
         cell_size=ledger.range_map.cell_size,
         cells=cells,
+        params=coordinator.job.params if len(coordinator.job.params) <= STATUS_PARAMS_BYTES_MAX else b"",
     )
 
 

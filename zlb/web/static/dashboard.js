@@ -1,6 +1,6 @@
 // The dashboard's connection and dialogs.
 
-import { connect, explain, RETRY_MS, request } from "./connection.js";
+import { applyPatch, connect, explain, RETRY_MS, request } from "./connection.js";
 import { draw } from "./panels.js";
 import { find, findInput, resize, show } from "./widgets.js";
 
@@ -20,8 +20,9 @@ function redraw() {
 
 async function start() {
   try {
-    applySession(await request("/api/session"));
-    connect("/api/live", onSnapshot, () => onLost("The connection was lost."));
+    applySession(await request("api/session"));
+    const received = /** @type {import("./panels.js").Snapshot} */ ({});
+    connect("api/live", (patch) => onSnapshot(applyPatch(received, patch)), onLost);
   } catch (error) {
     onLost(explain(error));
   }
@@ -75,7 +76,7 @@ async function submitSearch(event) {
   const { match, difficulty, digest, offer, ...fields } = Object.fromEntries(new FormData(form));
   const goal = match ? { match, difficulty: difficulty ? Number(difficulty) : null } : { digest };
   form.ariaBusy = "true";
-  const error = await request("/api/jobs", { ...fields, ...goal, offer: Boolean(offer) }).then(() => "", explain);
+  const error = await request("api/jobs", { ...fields, ...goal, offer: Boolean(offer) }).then(() => "", explain);
   form.ariaBusy = null;
   show(find(".notice", form), error);
   if (!error) form.closest("dialog")?.close();
@@ -90,9 +91,9 @@ for (const dialog of document.querySelectorAll("dialog")) {
   find(`#open-${dialog.id}`).addEventListener("click", () => dialog.showModal());
   find(".close", dialog).onclick = () => dialog.close();
 }
-find("#open-lending").onclick = () => updateLink(request("/api/session"));
-find("#renew").onclick = () => updateLink(request("/api/lending/renew", {}));
-find("#revoke").onclick = () => updateLink(request("/api/lending/revoke", {}));
+find("#open-lending").onclick = () => updateLink(request("api/session"));
+find("#renew").onclick = () => updateLink(request("api/lending/renew", {}));
+find("#revoke").onclick = () => updateLink(request("api/lending/revoke", {}));
 find("#search-form").onsubmit = submitSearch;
 find("[name=match]").onchange = () => {
   find("#digest").hidden = Boolean(findInput("[name=match]").value);

@@ -5,17 +5,16 @@ import * as format from "./format.js";
 import { find, resize, show, table, tint } from "./widgets.js";
 
 /**
- * @typedef {{n: string, digest: string}} Hit
+ * @typedef {{n: string, digest: string, text?: ?string}} Hit
  * @typedef {{cell_size: string, nodes: string[], names: string[], cells: number[]}} RangeMap
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
- *   managed: boolean, offered: ?boolean, map: ?RangeMap}} Job
+ *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number}} Job
  */
 
 // As in protocols/scheduling/range_map.py.
 const FLAGS = ["leased", "done", "redone"];
 const LEGEND_MAX = 10;
-const ENDED_MAX = 10;
 const EXPANDED_MAX = 3;
 
 /** @type {Map<string, HTMLDetailsElement>} */
@@ -25,12 +24,11 @@ const cards = new Map();
 export const isOpen = (job) => job.status === "running" || job.status === "paused";
 
 /**
- * @param {Job[]} jobs oldest first
+ * @param {Job[]} jobs the ended ones first, each kind by age
  * @param {boolean} canChange
  */
 export function drawJobs(jobs, canChange) {
-  const ended = jobs.filter((job) => !isOpen(job)).slice(-ENDED_MAX);
-  const shown = [...ended, ...jobs.filter(isOpen)].reverse();
+  const shown = [...jobs].reverse();
   const ids = new Set(shown.map((job) => job.job));
   for (const [id, card] of cards) {
     if (ids.has(id)) continue;
@@ -67,10 +65,12 @@ function addCard(job, isExpanded) {
 function drawJob(card, job, canChange) {
   const share = Number(job.done) / Number(job.size);
   show(find(".title", card), job.name || job.job);
-  show(find(".answer", card), job.status === "found" && job.hits === "1" ? (job.last_hits[0]?.n ?? "") : "");
+  const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
+  show(find(".answer", card), answer ? (answer.text ?? answer.n) : "");
   show(find(".state", card), job.status, `state ${job.status}`);
   show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
   if (!card.open) return;
+  show(find(".goal", card), job.goal && `Looks for ${job.goal}`);
   Object.assign(find("progress", card), { hidden: Boolean(job.map), value: share || 0 });
   drawMap(card, job);
   const facts = Object.entries({
@@ -89,10 +89,11 @@ function drawJob(card, job, canChange) {
   });
   show(find(".detail", card), job.detail);
   table(find(".hits", card), "Latest hits", [...job.last_hits].reverse(), [
-    { title: "Integer", value: (hit) => hit.n, style: "mono" },
+    { title: "Hit", value: (hit) => (hit.text ? `${hit.text} (${hit.n})` : hit.n), style: "mono" },
     { title: "Digest", value: (hit) => hit.digest, style: "mono muted clip" },
   ]);
-  const control = isOpen(job) && !job.managed ? " · controlled by its submitter" : "";
+  const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
+  const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
   show(find(".about", card), `${job.job} · ${job.kernel}${control}`);
   bindButtons(card, job, canChange);
 }
@@ -135,7 +136,7 @@ function drawMap(card, { map, size }) {
  * @param {boolean} canChange
  */
 function bindButtons(card, job, canChange) {
-  const path = `/api/jobs/${encodeURIComponent(job.job)}`;
+  const path = `api/jobs/${encodeURIComponent(job.job)}`;
   /** @type {(selector: string, isShown: boolean, label: string, act: () => Promise<unknown>) => void} */
   const bind = (selector, isShown, label, act) => {
     const button = find(selector, card);
@@ -157,7 +158,8 @@ function bindButtons(card, job, canChange) {
   bind(".download", job.managed && job.hits !== "0", "Download hits", async () => {
     /** @type {Hit[]} */
     const hits = await request(`${path}/hits`);
-    const href = URL.createObjectURL(new Blob(hits.map((hit) => `${hit.n}\t${hit.digest}\n`)));
+    const lines = hits.map((hit) => `${hit.n}\t${hit.digest}${hit.text ? `\t${hit.text}` : ""}\n`);
+    const href = URL.createObjectURL(new Blob(lines));
     Object.assign(document.createElement("a"), { href, download: `${job.job}.tsv` }).click();
     URL.revokeObjectURL(href);
   });

@@ -26,7 +26,7 @@ function ownSecret() {
 async function refreshInfo() {
   try {
     /** @type {{owner: string, jobs: {name: string, kernel: string}[], mining: boolean, cores_max: number}} */
-    const info = await request("/lend/info");
+    const info = await request("lend/info");
     show(find("#owner"), ` to the grid of ${info.owner}`);
     const jobs = info.jobs.map((job) => `${job.name} (${job.kernel})`).join(", ");
     show(find("#jobs"), jobs ? `Now: ${jobs}` : "No search is offered at the moment.");
@@ -56,7 +56,7 @@ function showOffer(cores) {
 function start() {
   release?.();
   const cores = Number(findInput("#cores").value);
-  const { socket, close } = connect("/lend/socket", onMessage, () => onEnd("The connection was lost.", true));
+  const { socket, close } = connect("lend/socket", onMessage, (reason) => onEnd(reason, true));
   const pool = new Pool(cores, onResult, onEnd);
   socket.onopen = () =>
     socket.send(JSON.stringify({ secret: ownSecret(), cores, address: findInput("#address").value.trim() }));

@@ -18,6 +18,8 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @property {{at: number, level: string, text: string}[]} events
  * @property {number[]} throughput
  * @property {string} problem
+ * @property {number} older_jobs ended jobs that `jobs` leaves out
+ * @property {{submit: string, grid: string}} [examples]
  */
 
 const CREDITED_MAX = 50;
@@ -31,6 +33,7 @@ export function draw(snapshot, canChange) {
   drawSummary(snapshot);
   drawPeers(snapshot);
   drawJobs(snapshot.jobs, canChange);
+  drawHints(snapshot);
   drawCalls(snapshot);
   drawMining(snapshot);
   drawSidebar(snapshot);
@@ -72,6 +75,13 @@ function drawPeers({ peers }) {
       style: "muted clip",
     },
   ]);
+}
+
+/** @param {Snapshot} snapshot */
+function drawHints({ older_jobs, examples }) {
+  show(find("#older"), older_jobs ? `Older jobs not shown: ${older_jobs}. The route api/jobs lists all.` : "");
+  show(find("#submit-hint"), examples?.submit ?? "");
+  show(find("#grid-hint"), examples?.grid ?? "");
 }
 
 /** @param {Snapshot} snapshot */

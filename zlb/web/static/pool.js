@@ -10,7 +10,7 @@ const programs = new Map();
 
 /** @param {string} name */
 function fetchProgram(name) {
-  const program = programs.get(name) ?? request(`/lend/programs/${name}`);
+  const program = programs.get(name) ?? request(`lend/programs/${name}`);
   if (programs.size >= PROGRAMS_MAX) programs.clear();
   programs.set(name, program);
   return program;
@@ -28,7 +28,7 @@ export class Pool {
   constructor(cores, onResult, onError) {
     this.onError = onError;
     this.threads = Array.from({ length: cores }, () => {
-      const thread = { worker: new Worker("/static/worker.js", { type: "module" }), program: "", busy: false };
+      const thread = { worker: new Worker("static/worker.js", { type: "module" }), program: "", busy: false };
       thread.worker.onerror = ({ message }) => {
         if (message)
           this.onError(`This browser cannot run the search, which needs WebAssembly SIMD. ${message}`, false);

@@ -1,0 +1,62 @@
+"""Says what a hash search looks for, and which text an integer stands for."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zlb.core import humanize
+from zlb.core.errors import RemoteProtocolError
+from zlb.kernels.hashes.encoding import Encoding, read_encoding
+from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.interface import KernelError
+from zlb.search.request import DEFAULT_ENCODING, DEFAULT_MATCH
+from zlb.wire import values
+
+SHOWN_BYTES = 64
+
+
+class JobGoal(NamedTuple):
+    description: str = ""
+    encoding: Encoding | None = None
+
+    def written(self, n: int) -> str | None:
+        """Return the characters that were hashed for `n`, unless they are just the number."""
+        return self.encoding.encode(n).decode() if self.encoding and self.encoding.is_padded_text else None
+
+
+def read_goal(kernel: str, packed: bytes) -> JobGoal:
+    """The parameters come from the network. Those that are absent, invalid or of another kernel give no description."""
+    if kernel not in HASHES:
+        return JobGoal()
+    try:
+        params = values.unpack(packed)
+        encoding = read_encoding(params.get("encoding", DEFAULT_ENCODING))
+    except (RemoteProtocolError, KernelError):
+        return JobGoal()
+    match params:
+        case {"difficulty": int(bits)} if 0 <= bits <= 8 * SHOWN_BYTES:
+            parts = [f"{bits} zero bits ({params.get('match', DEFAULT_MATCH)!s:.16})"]
+        case {"digest": bytes(digest)}:
+            parts = [f"digest {digest[:SHOWN_BYTES].hex()}"]
+        case {"digest": str(pattern)}:
+            parts = [f"digest {pattern[: 2 * SHOWN_BYTES + 3]}"]
+        case {"target": bytes(bound)}:
+            parts = [f"digest at most {bound[:SHOWN_BYTES].hex()}"]
+        case {"at_least": bytes(bound)}:
+            parts = [f"digest at least {bound[:SHOWN_BYTES].hex()}"]
+        case _:
+            parts = []
+    for name in ("prefix", "suffix"):
+        if isinstance(value := params.get(name), bytes) and value:
+            parts.append(f"{name} {_show_bytes(value)}")
+    if encoding.name != DEFAULT_ENCODING:
+        parts.append(f"encoding {encoding.name}")
+    return JobGoal(", ".join(parts), encoding)
+
+
+def _show_bytes(value: bytes) -> str:
+    text = value.decode(errors="replace")
+    is_text = text.isprintable() and text.encode() == value
+    return (
+        f'"{text}"' if is_text and len(value) <= SHOWN_BYTES else f"of {humanize.count(len(value), 'byte')}"
+    )
