@@ -10,11 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls.call_batch import NO_PROGRAM
-from zlb.calls.call_queue import CallQueue, Options
 from zlb.calls.future import Future
-from zlb.calls.single_call import SingleCall
-from zlb.protocols.calls.submitter import PEER_LOST
 
 DEADLINE_S = 60
 
@@ -52,20 +48,6 @@ def test_simultaneous_cancels_stop_the_call_once(monkeypatch):
         assert future.cancel()
         assert other.result()
     stop.assert_called_once()
-
-
-def test_a_call_withdrawn_by_shutdown_is_not_retried_when_its_peer_dies():
-    runner = Mock()
-    queue = CallQueue(lambda *_: runner, Mock(capture=lambda *_: NO_PROGRAM))
-    call = SingleCall(queue, Options(), abs, (1,), {})
-    batch = call.take()
-    queue.shutdown(wait=False, cancel_waiting=True)
-    batch.end(PEER_LOST)
-    try:
-        assert call.future.cancelled()
-        runner.close.assert_called()
-    finally:
-        queue.end(call)
 
 
 @pytest.mark.slow

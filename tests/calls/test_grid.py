@@ -23,7 +23,7 @@ import numpy as np
 import pytest
 
 import zlb
-from zlb.calls import mapping, worker_handle
+from zlb.calls import worker_handle
 from zlb.calls.scratch import scratch_directory
 
 pytestmark = pytest.mark.slow
@@ -354,19 +354,6 @@ def test_an_exception_of_the_input_comes_after_the_results_of_what_was_read(grid
         next(results)
     grid.map(abs, read())  # nobody will take its results
     assert "the input of a map ended early" in caplog.text
-
-
-def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(monkeypatch):
-    monkeypatch.setattr(mapping, "memory_here", lambda: 800)
-    kicks: list[None] = []
-    calls = mapping.Mapping(zip(range(3)), 3, None, True, lambda: kicks.append(None), lambda: None)
-    calls.read()
-    calls.deliver(calls.take(1, True), bytes(101), 1)
-    assert calls.take(1, True) is None
-    kicks.clear()
-    assert calls.wait(0, None)
-    assert kicks
-    assert calls.take(1, True)
 
 
 def test_options_that_are_not_given_stay_as_they_are(grid):

@@ -20,7 +20,7 @@ from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
 from zlb.calls.future import Future
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
-from zlb.calls.mapping import Results
+from zlb.calls.map_results import Results
 from zlb.calls.pickled_calls import name_of, pack_function
 from zlb.calls.program import ProgramTracker
 from zlb.calls.resources import call_depth, cores_here
@@ -97,11 +97,11 @@ class Grid(Executor):
             self._target = GridTarget(Path(state_dir or default_state_dir()), slots, engine=engine)
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
-        self._tasks = CallQueue(
+        self._calls = CallQueue(
             self._start, _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements)
         )
         self._owner = _Owner()
-        weakref.finalize(self._owner, self._tasks.shutdown, False, False).atexit = False
+        weakref.finalize(self._owner, self._calls.shutdown, False, False).atexit = False
 
     @overload
     def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> Future[Any]: ...
@@ -119,7 +119,7 @@ class Grid(Executor):
         if (task := find_name(fn)) is not None:
             return submit_task(self._start_task(task, [[argument] for argument in args], kwargs, None))
         self._refuse_verify()
-        return SingleCall(self._tasks, self._options, fn, args, kwargs).future
+        return SingleCall(self._calls, self._options, fn, args, kwargs).future
 
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
         """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
@@ -127,7 +127,7 @@ class Grid(Executor):
         It is sent to each machine once, where processes share its arrays read-only. Dropping the handle frees it.
         """
         self._check_process()
-        self._check_open()
+        self._calls.check_open()
         return Shared(value)
 
     @overload
@@ -178,6 +178,9 @@ class Grid(Executor):
             raise ValueError("buffersize must be None or > 0")
         order = None
         if costs is not None:
+            if ordered and buffersize is not None:
+                log.warning("buffersize has no effect with costs, unless ordered=False")
+                buffersize = None
             rows = list(zip(*iterables, strict=False))
             if len(costs) != len(rows):
                 raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls")
@@ -186,7 +189,7 @@ class Grid(Executor):
             order = [0] * len(rows)
             for position, number in enumerate(long_first):
                 order[number] = position
-        calls = MapCalls(self._tasks, self._options, fn, iterables, buffersize, ordered)
+        calls = MapCalls(self._calls, self._options, fn, iterables, buffersize, ordered)
         return calls.start(timeout, chunksize, order if ordered else None)
 
     def options(
@@ -228,7 +231,7 @@ class Grid(Executor):
     def count_slots(self) -> int:
         """Return how many calls run at once. For a grid elsewhere this finds out who is there."""
         self._check_process()
-        return self._tasks.discover_slots()
+        return self._calls.discover_slots()
 
     @property
     def _max_workers(self) -> int:
@@ -265,7 +268,7 @@ class Grid(Executor):
         from zlb.search.job import Job
 
         self._check_process()
-        self._check_open()
+        self._calls.check_open()
         if not isinstance(kernel, str) and not hasattr(kernel, "validate"):
             raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)
@@ -313,13 +316,13 @@ class Grid(Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Take no more calls. Those that were submitted are done first, or cancelled if they have not begun."""
-        self._tasks.shutdown(wait, cancel_futures)
+        self._calls.shutdown(wait, cancel_futures)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Finish what was submitted; after an exception cancel all of it, also what runs."""
-        self._tasks.shutdown(True, kind is not None, cancel_running=kind is not None)
+        self._calls.shutdown(True, kind is not None, cancel_running=kind is not None)
 
     async def __aenter__(self) -> Grid:
         return self
@@ -365,12 +368,13 @@ class Grid(Executor):
                     ) from None
                 if target.is_named:
                     raise
+                log.warning("running all calls on this machine, because no peer takes them: %s", error)
         return LocalRunner(target.slots, feed, on_output)
 
     def _start_task(
         self, task: str, iterables: Iterable[Iterable[Any]], keywords: dict[str, Any], timeout: float | None
     ) -> TaskJob:
-        self._check_open()
+        self._calls.check_open()
         return start_task(self._find_target(), task, iterables, keywords, self._options, timeout)
 
     def _refuse_verify(self) -> None:
@@ -388,10 +392,6 @@ class Grid(Executor):
             else:
                 self._target = find_target(self._where, state_dir, cores_here())
         return self._target
-
-    def _check_open(self) -> None:
-        if self._tasks.is_shut:
-            raise RuntimeError("cannot schedule new futures after shutdown")
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:

@@ -12,7 +12,7 @@ import re
 import sys
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -180,7 +180,7 @@ class RecentBlobs:
 
     def __init__(self) -> None:
         self._blobs: dict[Blob, None] = {}
-        self._size = 0
+        self._size, self._size_max = 0, RECENT_BLOB_BYTES_MAX
         self._lock = threading.RLock()
 
     def keep(self, blobs: Iterable[Blob]) -> None:
@@ -188,13 +188,24 @@ class RecentBlobs:
             for blob in blobs:
                 if blob in self._blobs:
                     self._blobs[blob] = self._blobs.pop(blob)
-                elif blob.size <= RECENT_BLOB_BYTES_MAX and not blob.is_lent:
+                elif blob.size <= self._size_max and not blob.is_lent:
                     self._blobs[blob] = None
                     self._size += blob.size
-            while self._size > RECENT_BLOB_BYTES_MAX or len(self._blobs) > RECENT_BLOBS_MAX:
+            while self._size > self._size_max or len(self._blobs) > RECENT_BLOBS_MAX:
                 oldest = next(iter(self._blobs))
                 self._size -= oldest.size
                 del self._blobs[oldest]
+
+    def shrink(self, needed: Container[Blob]) -> bool:
+        """Keep less from now on, as a machine may lack room. Return whether large blobs besides `needed` are freed."""
+        with self._lock:
+            spare = sum(
+                blob.size for blob in self._blobs if blob.size >= BUFFER_BYTES_MIN and blob not in needed
+            )
+            if spare:
+                self._blobs.clear()
+                self._size, self._size_max = 0, spare // 4
+            return spare > 0
 
 
 def _new_path() -> str:

@@ -49,6 +49,9 @@ class Batch:
     output = b""
     dropped_bytes = 0
     """The size of its results, if this process had no memory to receive them."""
+    calls = 1
+    backlog = 0
+    """About how many calls waited behind it when it left the queue."""
     cores = 0
     """The slots that its only call has asked for; 0 if it has not."""
     deaths: tuple[tuple[str, Died], ...] = ()

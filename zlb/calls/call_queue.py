@@ -1,6 +1,12 @@
 """The queue of a program's calls: which batch runs next, and who waits for the end.
 
-`single_call.py` and `map_calls.py` make the batches and count attempts. A `Runner` starts each batch at most once.
+Runners pull. Pushing calls to them would fix the order and the size of batches too early: a call of higher priority
+could not overtake, and a `map` could not size its batches by how long its calls take. So the queue holds sources, a
+`SingleCall` for each `submit` and a `MapCalls` for each `map`, and a `Runner` asks for a batch when it has room. It
+starts each batch at most once; `lifecycle.py` decides what follows.
+
+The program's threads add sources and `kick` the runner. The runner's thread takes batches and ends them, so the
+callbacks of futures run there. The queues are deques, which need no lock for that.
 """
 
 from __future__ import annotations
@@ -9,8 +15,7 @@ import os
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
-from concurrent.futures import Future
+from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from zlb.calls.blobs import RecentBlobs
@@ -129,8 +134,8 @@ class BatchSource(Protocol):
     def take(self) -> Batch | None:
         """Return a batch, if it has one. It has left the queue, and must call `enqueue` if it has more."""
 
-    def finish_input(self) -> None:
-        """Called at shutdown, unless it is cancelled."""
+    def finish_input(self, wait: bool) -> None:
+        """Called at shutdown, unless it is cancelled. It may block only with `wait`."""
 
     def cancel(self, running: bool) -> None:
         """Run no more of it; what runs goes on unless `running`."""
@@ -148,14 +153,18 @@ class CallQueue:
         self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
+        self.state_lock = threading.RLock()
+        """Guards the state of each `Call`. Nothing is called while it is held."""
         self._open: dict[BatchSource, None] = {}
         self._shut = False
         self._runner: Runner | None = None
 
-    @property
-    def is_shut(self) -> bool:
-        """Whether no more calls are taken."""
-        return self._shut
+    def check_open(self) -> None:
+        """Raise `RuntimeError` if no more calls are taken."""
+        if self._shut:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        if is_ending():
+            raise RuntimeError("cannot schedule new futures after interpreter shutdown")
 
     def count_slots(self) -> int:
         """Return how many batches run at once."""
@@ -166,21 +175,21 @@ class CallQueue:
         (self._runner or self._start_runner()).discover()
         return self.count_slots()
 
-    def begin(
-        self, work: BatchSource, function: PackedFunction, arguments: PackedArguments | None = None
-    ) -> Program:
-        """Register new work, which must call `end` later. Return the state of the program for it."""
+    def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
+        """Return the state of the program for new calls."""
         with self._lock:
-            if self._shut:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            if is_ending():
-                raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+            self.check_open()
             program = self.program.capture(
                 (self._runner or self._start_runner()).is_remote, function, arguments
             )
-            self._open[work] = None
         self.recent.keep(function.blobs + arguments.head + arguments.buffers if arguments else function.blobs)
         return program
+
+    def begin(self, work: BatchSource) -> None:
+        """Register new work, which must call `end` later."""
+        with self._lock:
+            self.check_open()
+            self._open[work] = None
 
     def enqueue(self, work: BatchSource) -> None:
         self._queues[work.options.priority].append(work)
@@ -218,14 +227,16 @@ class CallQueue:
         with self._lock:
             self._shut = True
             left = list(self._open)
-        for work in reversed(left):  # else cancelling one call would start the next
-            if cancel_waiting or cancel_running:
-                work.cancel(cancel_running)
-            else:
-                work.finish_input()
         if not left:
             self._close()
         try:
+            for work in reversed(left):  # else cancelling one call would start the next
+                if cancel_waiting or cancel_running:
+                    work.cancel(cancel_running)
+                else:
+                    work.finish_input(wait=False)
+            for work in left if wait else ():
+                work.finish_input(wait=True)
             with self._lock:
                 while wait and self._open:
                     self._changed.wait(limit_wait())
@@ -256,19 +267,6 @@ class CallQueue:
                 if ahead_ns and not queue[0].can_wait(ahead_ns):
                     return None
                 if (batch := queue.popleft().take()) is not None:
+                    batch.backlog += len(queue)
                     return batch
         return None
-
-
-def when_done(futures: Iterable[Future[Any]], callback: Callable[[], None]) -> None:
-    """Call `callback` once, when all futures are done."""
-    left = iter(futures)
-
-    def wait_for_next(_done: object = None) -> None:
-        for future in left:
-            if not future.done():
-                future.add_done_callback(wait_for_next)
-                return
-        callback()
-
-    wait_for_next()

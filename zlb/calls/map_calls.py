@@ -1,17 +1,20 @@
-"""Turns the rows of a `map` into batches, and their ends into results or retries."""
+"""One `map` in the queue: turns its rows into calls, and their ends into results."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable
-from functools import partial
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from concurrent.futures import CancelledError
 from typing import Any
 
-from zlb.calls.attempts import explain_failure, make_batch, may_prefetch, should_retry
-from zlb.calls.call_batch import Batch, BatchEnd, Returned
-from zlb.calls.call_queue import CallQueue, Options, when_done
-from zlb.calls.mapping import CallRows, Mapping, Results, read_rows
-from zlb.calls.pickled_calls import PackedArguments, insert_results, name_of, pack_calls
+from zlb.calls.call_batch import Batch, Returned
+from zlb.calls.call_queue import CallQueue, Options
+from zlb.calls.lifecycle import Call, CallSpec, Deaths, may_prefetch
+from zlb.calls.map_input import MapInput, pack_rows
+from zlb.calls.map_results import Results
+from zlb.calls.mapping import CallRows, Delivery, Mapping
+from zlb.calls.pickled_calls import name_of
 
 
 class MapCalls:
@@ -22,102 +25,147 @@ class MapCalls:
         queue: CallQueue,
         options: Options,
         function: Callable[..., Any],
-        iterables: tuple[Any, ...],
+        iterables: tuple[Iterable[Any], ...],
         read_ahead: int | None,
         ordered: bool,
     ) -> None:
-        self.options, self._queue, self._name = options, queue, name_of(function)
-        self._function = queue.functions.pack(function)
-        self._mapping = Mapping(*read_rows(iterables), read_ahead, ordered, self._kick, self._stop)
+        self.options, self.queue = options, queue
+        name, packed = name_of(function), queue.functions.pack(function)
+        self.mapping = Mapping(MapInput(iterables, name), read_ahead, ordered, self._kick, self._stop)
+        self.spec = CallSpec(name, packed, queue.capture(packed), options)
         self._is_queued = False
-        self._running: dict[Batch, None] = {}
-        self._blocked: dict[int, CallRows] = {}
-        """Calls that wait for futures among their arguments."""
-        self._alone = not may_prefetch(options, 0) or queue.program.setup.max_tasks_per_child > 0
-        """Whether each call is a batch of its own, because limits apply to batches."""
+        self._calls: dict[_MapCall, None] = {}
+        """Those that have left the mapping and have not ended."""
+        self._ready: deque[_MapCall] = deque()
+        """Of these, the ones that wait for a slot. They go before new rows."""
+        self._cancels_running: bool | None = None
+        """The argument of `cancel`, once that was called."""
+        self._alone = not may_prefetch(options) or queue.program.setup.max_tasks_per_child > 0
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self._cancels_running is not None
 
     def start(self, timeout: float | None, chunksize: int, order: list[int] | None) -> Results[Any]:
         """See `Results` for `order`."""
-        self._mapping.chunksize = chunksize
+        self.mapping.chunksize = chunksize
+        self._alone |= order is not None
+        self.queue.begin(self)
+        deadline = None if timeout is None else time.monotonic() + timeout
+        results: Results[Any] = Results(self.mapping, deadline, order)
+        try:
+            self.mapping.read(0, deadline)
+        except BaseException:  # a Ctrl-C, or a `SystemExit` of the input
+            results.close()
+            raise
         if order is not None:  # the result that is wanted next may be that of the last call
-            self._alone, self._mapping.result_bytes_max = True, math.inf
-        self._program = self._queue.begin(self, self._function)
-        results: Results[Any] = Results(self._mapping, timeout, order)
-        self._mapping.read()
+            self.mapping.read_rest(wait=False)
         return results
 
     def can_wait(self, ahead_ns: int) -> bool:
-        return may_prefetch(self.options, 0) and self._mapping.may_wait(ahead_ns)
+        return may_prefetch(self.options) and not self._ready and self.mapping.may_wait(ahead_ns)
 
     def take(self) -> Batch | None:
         self._is_queued = False
-        while rows := self._mapping.take(self._queue.count_slots(), self._alone):
-            if arguments := self._pack(rows):
-                parts = self._program, self._function, arguments, partial(self._on_end, rows)
-                batch = make_batch(self.options, rows.tries, self._mapping.call_ns * len(rows.rows), *parts)
-                self._running[batch] = None
-                if not self._is_queued:
-                    self._is_queued = True
-                    self._queue.enqueue(self)
-                return batch
-        self._end_if_over()
-        return None
+        while True:
+            if self._ready:
+                call = self._ready.popleft()
+                if batch := call.make_batch(self.mapping.call_ns * call.count):
+                    batch.backlog = self.mapping.backlog
+                    if not self._is_queued:
+                        self._is_queued = True
+                        self.queue.enqueue(self)
+                    return batch
+            elif rows := self.mapping.take(self.queue.count_slots(), self._alone):
+                self._is_queued = True  # so that the new call does not kick the runner, which is here already
+                self.add_call(rows)
+                self._is_queued = False
+            elif not self._ready:  # else a future among some arguments has just finished
+                self._end_if_over()
+                return None
 
-    def finish_input(self) -> None:
-        self._mapping.read_rest()
+    def finish_input(self, wait: bool) -> None:
+        self.mapping.read_rest(wait)
 
     def cancel(self, running: bool) -> None:
-        self._mapping.close()
+        self._cancels_running = running or self._cancels_running or False
+        self.mapping.withdraw()
+        for call in reversed(list(self._calls)):  # else cancelling one would start the next
+            call.cancel(running)
+        self._end_if_over()
 
-    def _pack(self, rows: CallRows) -> PackedArguments | None:
+    # -- for its calls
+
+    def add_call(self, rows: CallRows, deaths: Deaths = ()) -> None:
         try:
-            arguments, futures = pack_calls(rows.rows, {}, self._name)
-            if not all(future.done() for future in futures.values()):
-                self._blocked[rows.first] = rows
-                when_done(futures.values(), partial(self._unblock, rows.first))
-                return None
-            arguments = insert_results(arguments, futures) if futures else arguments
-        except BaseException as error:  # noqa: BLE001 - raised in place of the result
-            if len(rows.rows) > 1:
-                self._mapping.put_back(rows, rows.tries)
-            else:
-                self._mapping.deliver(rows, error, 0)
-            return None
-        self._queue.recent.keep(arguments.buffers)
-        return arguments
+            call = _MapCall(self, rows, deaths)
+        except Exception as error:  # noqa: BLE001 - raised in place of the result
+            self.mapping.deliver(rows.first, Delivery(len(rows.rows), error))
+            return
+        self._calls[call] = None
+        call.start()
+        if self._cancels_running is not None:  # `cancel` may have missed it
+            call.cancel(self._cancels_running)
 
-    def _unblock(self, first: int) -> None:
-        if rows := self._blocked.pop(first, None):
-            self._mapping.put_back(rows, rows.tries)
-            self._kick()
+    def enqueue(self, call: _MapCall) -> None:
+        self._ready.append(call)
+        self._kick()
+
+    def remove(self, call: _MapCall) -> None:
+        del self._calls[call]
+        self._kick()
 
     def _kick(self) -> None:
-        if self._mapping.is_over:
-            self._queue.end(self)
+        if self.mapping.is_over:
+            self.queue.end(self)
         elif not self._is_queued:
             self._is_queued = True
-            self._queue.offer(self)
+            self.queue.offer(self)
 
     def _stop(self) -> None:
-        for batch in reversed(list(self._running)):
-            self._queue.stop(batch)
-        for first in list(self._blocked):
-            self._unblock(first)
-        self._end_if_over()
-
-    def _on_end(self, rows: CallRows, batch: Batch, end: BatchEnd) -> None:
-        del self._running[batch]
-        if isinstance(end, Returned) and not (end.interrupted or batch.expired):
-            self._mapping.deliver(rows, end.results, end.busy_ns, batch.where)
-        elif should_retry(batch, end):
-            self._mapping.put_back(rows, rows.tries + 1)
-            self._kick()
-        else:
-            self._mapping.deliver(
-                rows, explain_failure(f"call {rows.first} of {self._name}", self.options, batch, end), 0
-            )
-        self._end_if_over()
+        self.cancel(running=True)
 
     def _end_if_over(self) -> None:
-        if self._mapping.is_over:
-            self._queue.end(self)
+        if self.mapping.is_over:
+            self.queue.end(self)
+
+
+class _MapCall(Call):
+    """One call of a map, or several short ones."""
+
+    def __init__(self, owner: MapCalls, rows: CallRows, deaths: Deaths) -> None:
+        super().__init__(owner.queue, owner.spec, *pack_rows(rows.rows, owner.spec.name))
+        self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths
+        owner.queue.recent.keep(self._arguments.buffers)
+
+    def _enqueue(self, is_retry: bool) -> None:
+        self._owner.enqueue(self)
+
+    def _describe(self) -> str:
+        return f"call {self._rows.first} of {self._spec.name}"
+
+    def _separate(self) -> None:
+        for number, row in enumerate(self._rows.rows, self._rows.first):
+            self._owner.add_call(CallRows(number, [row]), self.deaths)
+        self._owner.remove(self)
+
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        mapping, (first, rows) = self._owner.mapping, self._rows
+        count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
+        if returned.busy_ns:
+            mapping.measure(returned.busy_ns / count)
+        if count < self.count:
+            mapping.put_back(CallRows(first + count, rows[count:]))
+        mapping.deliver(first, Delivery(count, returned.results, batch.where))
+        self._owner.remove(self)
+
+    def _on_failed(self, error: BaseException) -> None:
+        self._owner.mapping.deliver(self._rows.first, Delivery(self.count, error))
+        self._owner.remove(self)
+
+    def _on_cancelled(self) -> None:
+        if self._owner.is_cancelled:
+            self._owner.mapping.drop(self.count)
+            self._owner.remove(self)
+        else:  # a future among its arguments was cancelled
+            self._on_failed(CancelledError())

@@ -1,4 +1,12 @@
-"""A `map`: its input is read as results are taken, and leaves in batches whose size follows what calls take."""
+"""The books of a `map`: the rows that were read, the results that have come back, and who waits for which.
+
+The input may be endless and its items large, so it is read as results are taken, within a number of calls and a number
+of bytes. Three kinds of threads meet here, under one condition variable:
+
+* The consumer reads the input while it waits for results. An iterator may be tied to that thread, as a cursor is.
+* The runner's thread takes rows, in batches whose size follows how long calls take, and delivers results.
+* A reader thread keeps the calls going while the consumer is busy, if the input is a large collection.
+"""
 
 from __future__ import annotations
 
@@ -7,72 +15,92 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Callable
 from concurrent.futures import CancelledError
-from itertools import islice, repeat, starmap
-from typing import Any, NamedTuple, TypeVar
+from dataclasses import dataclass
+from itertools import repeat, starmap
+from typing import NamedTuple
 
 from zlb.calls.blobs import Blob
-from zlb.calls.pickled_calls import unpack_results
+from zlb.calls.map_input import MapInput, PackedRow, Row
+from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.signals import limit_wait
 
-READ_AHEAD = 8_192
-"""Calls whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
-BATCH_NS = 75_000_000
+BATCH_NS = 75 * MS
 """A batch should take this long: sending it to a peer costs about 1 ms of CPU time in all."""
+BATCH_BYTES = 1 << 20
 RESULTS_SHARE = 1 / 8
 """No more calls begin while results that the program has not taken yet fill this part of the memory."""
 SHARES_PER_SLOT = 3
 """A batch leaves enough calls for each slot to have one running, one waiting, and one on its way back."""
 GROWTH = 8
 """How many times as many calls a batch may hold as the one before it."""
-
-Row = tuple[Any, ...]
-T = TypeVar("T")
+READ_S = 0.05
+"""After reading for this long, the consumer takes the next result if that is there."""
 
 
 class CallRows(NamedTuple):
-    """Calls that travel together: their arguments, and the number of the first. `tries`: how often they have failed."""
+    """Consecutive calls: the number of the first, and their arguments."""
 
     first: int
     rows: list[Row]
-    tries: int = 0
+
+
+class Delivery(NamedTuple):
+    """What has come of `calls` consecutive calls on the peer `where`: their packed results, or why there are none."""
+
+    calls: int
+    results: bytes | Blob | BaseException
+    where: str = ""
+
+    @property
+    def size(self) -> int:
+        if isinstance(self.results, Blob):
+            return self.results.size
+        return len(self.results) if isinstance(self.results, bytes) else 0
+
+
+@dataclass(slots=True)
+class _WaitingRows:
+    first: int
+    rows: deque[Row]
 
 
 class Mapping:
-    """What has been read, what has come back, and who waits. `kick` tells those who run calls that there are more.
-
-    The consumer's thread reads the input; others take batches and bring results. `stop` stops what runs.
-    """
+    """`kick` tells the runner that there are rows, or that all is over. `stop` interrupts the calls that have left."""
 
     def __init__(
         self,
-        rows: Iterator[Row],
-        size: int | None,
+        source: MapInput,
         read_ahead: int | None,
         ordered: bool,
         kick: Callable[[], None],
         stop: Callable[[], None],
     ) -> None:
-        self.size, self.ordered = size, ordered
-        self._input, self._read_ahead = rows, read_ahead
-        self._kick, self._stop = kick, stop
+        self.size, self.ordered = source.size, ordered
+        self._input, self._kick, self._stop = source, kick, stop
+        self._is_bounded = read_ahead is not None
+        self._read_ahead: float = read_ahead or MAP_READ_AHEAD
+        """Infinite after `read_rest`, when only the rows that wait are bounded."""
         self._changed = threading.Condition()
-        self._rows: deque[Row] = deque()
-        self._again: deque[CallRows] = deque()
-        self._next = 0
-        """Number of the first call in `_rows`."""
-        self._taken = 0
-        """Results the consumer has taken."""
-        self._results: dict[int, tuple[int, bytes | Blob | BaseException, str]] = {}
-        """By the number of the first call: how many calls, what came of them, and on which peer."""
-        self._result_bytes = 0
-        self.result_bytes_max: float = memory_here() * RESULTS_SHARE
-        self._input_error: Exception | None = None
-        self._all_read = self._closed = self._cut = self._abandoned = False
+        self._reading = threading.RLock()
+        """Held by the thread that reads the input."""
+        self._reader: threading.Thread | None = None
+        self._waiting: deque[_WaitingRows] = deque()
+        self._waiting_rows = self._waiting_bytes = 0
+        self._read = self._taken = 0
+        """Rows that were read, and results that the consumer has taken."""
         self._out = 0
-        """Calls that are with somebody."""
+        """Calls that have left `_waiting` and have not been delivered."""
+        self._results: dict[int, Delivery] = {}
+        """By the number of the first call."""
+        self._result_bytes = 0
+        self._result_bytes_max: float = memory_here() * RESULTS_SHARE
+        self._is_read = False
+        """Whether no more rows will come. If that is premature, `_end_error` follows the last result."""
+        self._end_error: BaseException | None = None
+        self._is_withdrawn = self._is_closed = self._is_abandoned = False
         self.call_ns = 0.0
         self.chunksize = 1
         """The smallest batch that the program wants."""
@@ -81,135 +109,225 @@ class Mapping:
     @property
     def is_over(self) -> bool:
         """Whether nothing is left to run."""
-        return not (self._rows or self._again or self._out) and (self._all_read or self._closed)
+        return self._is_read and not (self._waiting or self._out)
 
-    # -- for those who run calls
+    @property
+    def backlog(self) -> int:
+        """About how many calls have not been taken, including those not read yet."""
+        unread = 0 if self._is_read else MAP_READ_AHEAD if self.size is None else self.size - self._read
+        return self._waiting_rows + max(0, unread)
+
+    # -- for the runner
 
     def take(self, slots: int, alone: bool) -> CallRows | None:
-        """Return the next calls to run together; None: there are none now. `alone`: one at a time."""
+        """Return the next calls to run together, if there are any now. `alone`: one at a time."""
         with self._changed:
-            if self._again:
-                rows = self._again.popleft()
-            elif not self._rows or self._is_full():
+            if not self._waiting:
                 return None
-            else:
-                count = min(self._batch_size(slots, alone), len(self._rows))
-                rows = CallRows(self._next, list(starmap(self._rows.popleft, repeat((), count))))
-                self._next += count
-            self._out += len(rows.rows)
-            return rows
+            waiting = self._waiting[0]
+            # The consumer may need rows that were put back before it can take the results behind them.
+            if self._is_full() and waiting.first > max(self._results):
+                return None
+            rows = self._pop_rows(waiting.rows, min(self._choose_count(slots, alone), len(waiting.rows)))
+            taken = CallRows(waiting.first, rows)
+            waiting.first += len(rows)
+            if not waiting.rows:
+                self._waiting.popleft()
+            self._waiting_rows -= len(rows)
+            self._out += len(rows)
+            return taken
+
+    def _pop_rows(self, waiting: deque[Row], count: int) -> list[Row]:
+        if self._waiting_bytes or self._read_ahead == math.inf:
+            self._changed.notify_all()  # there will be room to read
+        if not self._waiting_bytes:  # all are plain
+            return list(starmap(waiting.popleft, repeat((), count)))
+        rows: list[Row] = []
+        size = 0
+        while len(rows) < count and size < BATCH_BYTES:
+            if isinstance(row := waiting[0], PackedRow):
+                if row.is_alone and rows:
+                    break
+                size += row.size
+                count = 1 if row.is_alone else count
+            rows.append(waiting.popleft())
+        self._waiting_bytes -= size
+        return rows
 
     def _is_full(self) -> bool:
-        return self._result_bytes > self.result_bytes_max
+        return self._result_bytes > self._result_bytes_max
 
     def may_wait(self, ahead_ns: int) -> bool:
-        """Whether new calls may queue at a busy slot. While some must be repeated, those need a free one."""
-        return not self._again and 0 < self.call_ns * self.chunksize <= ahead_ns
+        """Whether new calls may queue at a busy slot."""
+        return 0 < self.call_ns * self.chunksize <= ahead_ns
 
-    def _batch_size(self, slots: int, alone: bool) -> int:
+    def _choose_count(self, slots: int, alone: bool) -> int:
         if alone or not self.call_ns:
             return 1 if alone else self.chunksize
         count = min(self._batch * GROWTH, int(BATCH_NS / self.call_ns))
-        available = len(self._rows) if self._all_read else self._read_ahead or READ_AHEAD
-        count = min(count, available // (SHARES_PER_SLOT * slots))
-        self._batch = max(count, self.chunksize)
+        available = int(min(self.backlog, self._read_ahead))
+        self._batch = max(min(count, available // (SHARES_PER_SLOT * slots)), self.chunksize)
         return self._batch
 
-    def deliver(
-        self, rows: CallRows, results: bytes | Blob | BaseException, busy_ns: int, where: str = ""
-    ) -> None:
-        """Take in what came of calls, on the peer `where`: their packed results, or why there are none."""
+    def measure(self, call_ns: float) -> None:
+        self.call_ns = (self.call_ns + call_ns) / 2 if self.call_ns else call_ns
+
+    def deliver(self, first: int, delivery: Delivery) -> None:
         with self._changed:
-            count = len(rows.rows)
-            self._out -= count
-            if busy_ns:
-                self.call_ns = busy_ns / count if not self.call_ns else (self.call_ns + busy_ns / count) / 2
-            if not (self._closed or self._abandoned):
-                self._results[rows.first] = count, results, where
-                self._result_bytes += _count_bytes(results)
+            self._out -= delivery.calls
+            if not (self._is_closed or self._is_abandoned):
+                self._results[first] = delivery
+                self._result_bytes += delivery.size
             self._changed.notify_all()
 
-    def put_back(self, rows: CallRows, tries: int) -> None:
-        """Run these again, one by one, to find the call that has failed."""
+    def put_back(self, rows: CallRows) -> None:
+        """Take back calls that a worker has not started because their batch was slower than expected."""
         with self._changed:
+            if self._is_withdrawn:
+                self.drop(len(rows.rows))
+                return
             self._out -= len(rows.rows)
-            if not self._closed:
-                self._again.extend(
-                    CallRows(rows.first + number, [row], tries) for number, row in enumerate(rows.rows)
-                )
+            self._waiting.appendleft(_WaitingRows(rows.first, deque(rows.rows)))
+            self._waiting_rows += len(rows.rows)
+            self._waiting_bytes += sum(row.size for row in rows.rows if isinstance(row, PackedRow))
+            self.chunksize = 1
+
+    def drop(self, count: int) -> None:
+        """Note that calls were cancelled."""
+        with self._changed:
+            self._out -= count
+            self._end_error = CancelledError()
             self._changed.notify_all()
+
+    # -- reading
+
+    def _count_room(self) -> int:
+        """Return how many rows may be read now."""
+        if self._is_read or self._waiting_bytes >= MAP_INPUT_BYTES_MAX:
+            return 0
+        if self._read_ahead == math.inf:
+            return MAP_READ_AHEAD - self._waiting_rows
+        return int(self._read_ahead) - (self._read - self._taken)
+
+    def _should_read(self) -> bool:
+        """Reading a quarter of the read-ahead at a time makes for full batches."""
+        return self._count_room() >= max(1, min(self._read_ahead, MAP_READ_AHEAD) // 4)
+
+    def read(self, wanted: int | None, deadline: float | None) -> None:
+        """Read as far ahead as is allowed. A slow iterator is left once the result `wanted` is there or overdue."""
+        if not self._should_read():
+            return
+        with self._reading:
+            pause_at = time.monotonic() + READ_S
+            while (room := self._count_room()) > 0:
+                self._read_rows(room)
+                if wanted is None or self._input.is_collection or (now := time.monotonic()) < pause_at:
+                    continue
+                if self._find(wanted) is not None or (deadline is not None and now > deadline):
+                    break
+        if self._waiting_bytes >= MAP_INPUT_BYTES_MAX:
+            self._start_reader()
+
+    def _read_rows(self, count_max: int) -> None:
+        """What comes before an exception of the input is run."""
+        try:
+            rows, size = self._input.read(count_max)
+        except Exception as error:  # noqa: BLE001 - raised after the results of what came before
+            rows, size, self._end_error = [], 0, _drop_own_frames(error)
+            self._log_lost_error()
+        with self._changed:
+            if self._is_read:  # cancelled meanwhile
+                return
+            if rows:
+                last = self._waiting[-1] if self._waiting else None
+                if last is None or last.first + len(last.rows) != self._read:
+                    self._waiting.append(last := _WaitingRows(self._read, deque()))
+                last.rows.extend(rows)
+            self._read += len(rows)
+            self._waiting_rows += len(rows)
+            self._waiting_bytes += size
+            # A length may be wrong, so it ends the input only where the next row must not be read.
+            if not rows or (self._read == self.size and self._count_room() <= 0):
+                self._is_read = True
+                self._changed.notify_all()
+            # The end of a short batch kicks soon enough. Waking the runner for each row would make batches of one.
+            is_kick_due = self._is_read or not (self._out and 0 < self.call_ns < MS and len(rows) == 1)
+        if is_kick_due:
+            self._kick()
+
+    def _start_reader(self) -> None:
+        with self._changed:
+            if self._input.is_collection and self._reader is None and not self._is_read:
+                self._reader = threading.Thread(target=self._read_all, name="zlb-map-input", daemon=True)
+                self._reader.start()
+
+    def _read_all(self) -> None:
+        while not self._is_read:
+            self.read(None, None)
+            with self._changed:
+                if not (self._is_read or self._should_read()):
+                    self._changed.wait(limit_wait())
+
+    def read_rest(self, wait: bool) -> None:
+        """Run all calls, whether their results are taken or not, as a shutdown does. With `wait`, read here.
+
+        An input that the program has bounded, or that may be endless, is cut off instead.
+        """
+        with self._changed:
+            self._result_bytes_max = math.inf
+            may_be_endless = self._is_bounded or (self.size is None and self._taken > 0)
+            if not may_be_endless:
+                self._read_ahead = math.inf
+            elif wait and not self._is_read:
+                self._is_read = True
+                self._end_error = RuntimeError("the grid was shut down before this map had read its input")
+            self._changed.notify_all()
+        self._kick()
+        if wait:
+            self._read_all()
+        elif not may_be_endless:
+            self._start_reader()
 
     # -- for the consumer
 
-    def read(self) -> None:
-        """Read input, as far ahead as is allowed."""
-        if self._all_read or self._closed:
-            return
-        limit = READ_AHEAD if self._read_ahead is None else self._read_ahead
-        room = limit - (self._next + len(self._rows) - self._taken)
-        if room >= max(1, limit // 4):
-            self._add(room)
-
-    def read_rest(self) -> None:
-        """Read all input that is left, before the grid ends. Read nothing if that was bounded, or may be endless."""
-        was_full, self.result_bytes_max = self._is_full(), math.inf
-        if self._all_read or self._closed:
-            if was_full:
-                self._kick()
-            return
-        self._cut = self._read_ahead is not None or (self.size is None and self._taken > 0)
-        self._add(0 if self._cut else None)
-
-    def _add(self, room: int | None) -> None:
-        """Read up to `room` calls, or all that are left. What comes before an exception of the input is run."""
-        fresh: deque[Row] = deque()
-        try:
-            fresh.extend(islice(self._input, room))
-        except Exception as error:  # noqa: BLE001 - raised after the results of what came before
-            # without our own frames, which would keep the results alive
-            self._input_error = error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)
-            self._log_lost_error()
+    def _find(self, number: int) -> int | None:
+        """Return the first call of the results that the consumer may take next, if they are there."""
+        if self.ordered:
+            return number if number in self._results else None
         with self._changed:
-            self._rows.extend(fresh)
-            self._all_read = not room or len(fresh) < room or self.size == self._next + len(self._rows)
-        self._kick()
+            return next(iter(self._results), None)
 
-    def wait(
-        self, number: int, deadline: float | None
-    ) -> tuple[int, bytes | Blob | BaseException, str] | None:
-        """Return the batch of results that begins with that call, or any if order does not matter; None: all done."""
+    def wait(self, number: int, deadline: float | None) -> Delivery | None:
+        """Return the results that begin with that call, or any if order does not matter; None after the last."""
         while True:
-            self.read()
+            self.read(number, deadline)
             with self._changed:
-                first = number if self.ordered else next(iter(self._results), number)
-                if first in self._results:
+                if (first := self._find(number)) is not None:
                     found, was_full = self._results.pop(first), self._is_full()
-                    self._result_bytes -= _count_bytes(found[1])
+                    self._result_bytes -= found.size
+                    self._taken += found.calls
+                    if self._reader is not None:
+                        self._changed.notify_all()
                     break
-                if self._closed:
+                if self._is_closed:
                     raise CancelledError
-                if self.is_over and not self._results:
-                    if self._input_error:
-                        raise self._input_error
-                    if self._cut:
-                        raise RuntimeError("the grid was shut down before this map had read its input")
+                if self.is_over:
+                    if self._end_error:
+                        raise self._end_error
                     return None
                 left = None if deadline is None else deadline - time.monotonic()
                 if left is not None and left <= 0:
                     raise TimeoutError(f"no result of call {number} in time")
-                self._changed.wait(limit_wait(left))
+                if not self._should_read():
+                    self._changed.wait(limit_wait(left))
         if was_full:
             self._kick()
         return found
 
-    def count_taken(self, count: int) -> None:
-        """Note that the consumer has taken `count` more results."""
-        self._taken += count
-
     def abandon(self) -> None:
         """Run all calls, but keep no results: the program has dropped the iterator."""
         with self._changed:
-            self._abandoned, was_full = True, self._is_full()
+            self._is_abandoned, was_full = True, self._is_full()
             self._results.clear()
             self._result_bytes = 0
         if was_full:
@@ -217,128 +335,33 @@ class Mapping:
         self._log_lost_error()
 
     def _log_lost_error(self) -> None:
-        if self._abandoned and self._input_error:
-            logging.getLogger("zlb").error("the input of a map ended early", exc_info=self._input_error)
+        if self._is_abandoned and isinstance(self._end_error, Exception) and not self._is_withdrawn:
+            logging.getLogger("zlb").error("the input of a map ended early", exc_info=self._end_error)
+
+    def withdraw(self) -> None:
+        """Start no more calls. The results of those that have started can still be taken."""
+        with self._changed:
+            if self._waiting or not self._is_read:
+                self._end_error = CancelledError()
+            self._is_withdrawn = self._is_read = True
+            self._waiting.clear()
+            self._waiting_rows = self._waiting_bytes = 0
+            self._changed.notify_all()
 
     def close(self) -> None:
-        """Run nothing more of it, and stop what runs."""
+        """Run nothing more, stop what runs, and drop the results."""
         with self._changed:
-            if self._closed:
+            if self._is_closed:
                 return
-            self._closed = True
-            self._rows.clear()
-            self._again.clear()
+            self._is_closed = True
             self._results.clear()
-            self._changed.notify_all()
+            self.withdraw()
         self._stop()
 
 
-def _count_bytes(results: bytes | Blob | BaseException) -> int:
-    if isinstance(results, Blob):
-        return results.size
-    return len(results) if isinstance(results, bytes) else 0
-
-
-class _Raised(NamedTuple):
-    """Stands among results for what a call has raised."""
-
-    error: BaseException
-
-
-class Results(Iterator[T]):
-    """Results of a `map`, in order unless it was told otherwise. It has a length if the input has one.
-
-    An exception that a call raised is raised here in its place, which ends the map. So does `close`. With an `order`,
-    result i is that of call `order[i]`, and calls travel alone.
-    """
-
-    def __init__(self, mapping: Mapping, timeout: float | None, order: list[int] | None = None) -> None:
-        self._mapping, self._order = mapping, order
-        self._deadline = None if timeout is None else time.monotonic() + timeout
-        self._values: list[Any] = []
-        """Those that have arrived, the next one last, so that none is kept once it was taken."""
-        self._number = 0
-        self._begun = False
-        self._turn = threading.RLock()
-        """Held by the thread that waits for results: several may read one map."""
-
-    def __len__(self) -> int:
-        if self._mapping.size is None:
-            raise TypeError("the input of this map has no length")
-        return self._mapping.size
-
-    def __iter__(self) -> Results[T]:
-        return self
-
-    def __next__(self) -> T:
-        self._begun = True
-        while True:
-            try:
-                value = self._values.pop()
-            except IndexError:
-                self._fill()
-                continue
-            if type(value) is _Raised:
-                self.close()
-                if isinstance(value.error, StopIteration):  # it would look like the end of the results
-                    raise RuntimeError("a call raised StopIteration") from value.error
-                raise value.error
-            return value  # type: ignore[no-any-return]
-
-    def _fill(self) -> None:
-        """Unpack the next batch of results, unless another thread has done so meanwhile."""
-        with self._turn:
-            if self._values:
-                return
-            try:
-                self._values = self._take_batch()
-            except StopIteration:
-                raise
-            except BaseException:
-                self.close()
-                raise
-
-    def _take_batch(self) -> list[Any]:
-        if self._order is not None and self._number == len(self._order):
-            raise StopIteration
-        number = self._number if self._order is None else self._order[self._number]
-        batch = self._mapping.wait(number, self._deadline)
-        if batch is None:
-            raise StopIteration
-        count, results, where = batch
-        self._number += count
-        self._mapping.count_taken(count)
-        if isinstance(results, BaseException):
-            raise results
-        values, errors = unpack_results(results, where)
-        if -1 in errors:
-            raise errors[-1]
-        for index, error in errors.items():
-            values[index] = _Raised(error)
-        values.reverse()
-        return values
-
-    def close(self) -> None:
-        """Cancel what has not ended yet."""
-        self._values = []
-        self._mapping.close()
-
-    def __del__(self) -> None:
-        if self._begun:
-            self._mapping.close()
-        else:
-            self._mapping.abandon()
-
-
-def read_rows(iterables: tuple[Iterable[Any], ...]) -> tuple[Iterator[Row], int | None]:
-    """Return the arguments of each call, and how many calls there are, if that can be told."""
-    sizes = [_measure(iterable) for iterable in iterables]
-    size = None if None in sizes else min((one for one in sizes if one is not None), default=0)
-    return zip(*iterables, strict=False), size
-
-
-def _measure(iterable: Iterable[Any]) -> int | None:
-    try:
-        return len(iterable) if isinstance(iterable, Sized) else None
-    except OverflowError:  # a range beyond sys.maxsize is read like an endless iterator
-        return None
+def _drop_own_frames(error: Exception) -> Exception:
+    """The frames of this package would keep the map, and so its results, alive."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
+        trace = trace.tb_next
+    return error.with_traceback(trace)

@@ -14,6 +14,7 @@ from itertools import count, islice
 from pathlib import Path
 
 import zmq
+from msgspec.structs import astuple
 
 from zlb.calls import legacy
 from zlb.calls.blobs import Blob
@@ -285,7 +286,7 @@ class PeerRunner:
                 batch.end(INTERRUPTED_END)
             else:
                 results = data if isinstance(data, bytes) else Blob(data)
-                batch.end(Returned(results, outcome.busy_ns, outcome.interrupted))
+                batch.end(Returned(results, *astuple(outcome)[1:]))
         else:
             batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
 

@@ -13,6 +13,7 @@ from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, se
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
+from zlb.core.limits import BATCH_NS_MAX
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_messages import RunSetup
@@ -60,6 +61,7 @@ class ProgramTracker:
             tuple(sys.argv),
             sys.getrecursionlimit(),
             capture_settings(),
+            BATCH_NS_MAX,
         )
         if has_new_modules or state != self._settings:
             settings = self._settings = Settings(*state)

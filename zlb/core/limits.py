@@ -213,6 +213,12 @@ WORKERS_PER_SLOT_MAX = 2
 """Worker processes that are kept per slot, so that two programs can take turns without restarts."""
 WORKER_IDLE_NS = 600 * SECOND
 """A peer's idle worker ends after this time, to free the memory of the lent machine."""
+BATCH_NS_MAX = 250 * MS
+"""A batch that turns out this slow ends after its current call, so that the rest can move, or be cancelled."""
+MAP_READ_AHEAD = 8_192
+"""Calls of a `map` whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
+MAP_INPUT_BYTES_MAX = 64 << 20
+"""No more input is read while the pickled arguments that wait for a slot take this much."""
 RECENT_BLOBS_MAX = 256
 """Functions and large arguments that are kept after their calls, in case the next calls use them too."""
 RECENT_BLOB_BYTES_MAX = 128 << 20

@@ -7,6 +7,7 @@ ticket in a queue that both processes read: whoever gets the ticket owns the bat
 from __future__ import annotations
 
 import marshal
+import math
 import os
 import signal
 import struct
@@ -136,7 +137,11 @@ class WorkerLoop:
             self._memory_limit = memory
             if memory:
                 limit_memory(memory)
+            batch_ns, read_clock = self._program.batch_ns, time.perf_counter_ns
+            end_at = read_clock() + batch_ns if batch_ns else math.inf
             for row in rows:
+                if values and read_clock() > end_at:
+                    break
                 try:
                     values.append(function(*row, **keywords))
                 except BaseException as error:

@@ -25,6 +25,8 @@ class Settings(NamedTuple):
     argv: tuple[str, ...]
     recursion_limit: int
     numeric: bytes = b""
+    batch_ns: int = 0
+    """After this long a worker returns the results that it has, and the submitter sends the other calls again."""
 
 
 def _is_valid_path(path: str) -> bool:
@@ -46,6 +48,7 @@ class WorkerProgram:
         self._scratch = scratch
         self._modules = os.path.join(scratch, f"modules-{generation}")
         self._directory = ""
+        self.batch_ns = 0
         sys.path[:] = path or sys.path
 
     def apply(self, pickled_settings: Source, archives: Sequence[Source]) -> None:
@@ -65,6 +68,7 @@ class WorkerProgram:
         if directory != self._directory:  # else an initializer's chdir stays in effect
             os.chdir(directory)
             self._directory = directory
+        self.batch_ns = settings.batch_ns
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)

@@ -1,0 +1,314 @@
+"""The rules that `submit` and `map` share, with a runner that the test operates by hand."""
+
+import gc
+import itertools
+import pickle
+import threading
+import time
+import weakref
+from concurrent.futures import CancelledError, Future
+from unittest.mock import Mock
+
+import pytest
+
+import zlb
+from zlb.calls import mapping
+from zlb.calls.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
+from zlb.calls.call_queue import CallQueue, Options
+from zlb.calls.map_calls import MapCalls
+from zlb.calls.single_call import SingleCall
+from zlb.calls.worker.results import describe_error, pack_values
+from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+
+DEADLINE_S = 60
+DIED = Died("SIGKILL")
+
+
+class ManualRunner:
+    is_remote, slots = False, 1
+
+    def __init__(self):
+        self.stopped, self.is_closed = [], False
+        self.queue = CallQueue(self._start, Mock(capture=lambda *_: NO_PROGRAM, setup=RunSetup()))
+
+    def _start(self, feed, on_output):
+        self._feed = feed
+        return self
+
+    def kick(self): ...
+
+    def fill_slots(self): ...
+
+    def stop(self, batch, running=True):
+        self.stopped.append((batch, running))
+
+    def close(self):
+        self.is_closed = True
+
+    def take(self):
+        return self._feed(0)
+
+    def submit(self, *arguments, **options):
+        return SingleCall(self.queue, Options(**options), abs, arguments, {}).future
+
+    def map(self, items, chunksize=1, **options):
+        return MapCalls(self.queue, Options(**options), abs, (items,), None, True).start(
+            None, chunksize, None
+        )
+
+    def start(self, how, item, **options):
+        """Start one call, and return a function that returns its result."""
+        return (
+            self.submit(item, **options).result if how == "submit" else self.map([item], **options).__next__
+        )
+
+
+def read_items(batch):
+    rows, _ = pickle.loads(batch.arguments.join(), buffers=[blob.view() for blob in batch.arguments.buffers])
+    return [item for (item,) in rows]
+
+
+def answer(batch, count=None):
+    """Return the first `count` arguments as the results."""
+    values = read_items(batch)[:count]
+    batch.end(Returned(pack_values(values, {}), 1000, False, done=len(values)))
+
+
+@pytest.fixture
+def runner():
+    runner = ManualRunner()
+    yield runner
+    runner.queue.shutdown(wait=False, cancel_waiting=True, cancel_running=True)
+    while runner.stopped:
+        batch, running = runner.stopped.pop()
+        if running:
+            batch.end(INTERRUPTED_END)
+    assert runner.is_closed
+
+
+both = pytest.mark.parametrize("how", ["submit", "map"])
+
+
+@both
+def test_a_call_is_retried_with_its_history_until_it_has_no_retries(runner, how):
+    result = runner.start(how, 1, retries=1)
+    first = runner.take()
+    first.where = "weak"
+    first.end(DIED)
+    second = runner.take()
+    assert (first.deaths, second.deaths, second.cost_ns) == ((), (("weak", DIED),), 0)
+    second.end(DIED)
+    assert runner.take() is None
+    with pytest.raises(zlb.WorkerLost, match="2 times"):
+        result()
+
+
+@both
+def test_a_shutdown_lets_a_started_call_finish(runner, how):
+    result = runner.start(how, 7)
+    batch = runner.take()
+    batch.started = True
+    runner.queue.shutdown(wait=False, cancel_waiting=True)
+    assert not runner.stopped and not runner.is_closed
+    answer(batch)
+    assert result() == 7
+
+
+@both
+@pytest.mark.parametrize("end", [Recalled(), DIED])
+def test_a_call_withdrawn_by_a_shutdown_is_never_sent_again(runner, how, end):
+    result = runner.start(how, 7)
+    batch = runner.take()
+    runner.queue.shutdown(wait=False, cancel_waiting=True)
+    assert runner.stopped == [(batch, False)]
+    batch.end(end)
+    assert runner.take() is None
+    with pytest.raises(CancelledError):
+        result()
+
+
+@both
+def test_the_result_of_an_interrupted_call_is_ignored(runner, how):
+    result = runner.start(how, 7)
+    batch = runner.take()
+    runner.queue.shutdown(wait=False, cancel_waiting=True, cancel_running=True)
+    assert runner.stopped.pop() == (batch, True)
+    answer(batch)
+    with pytest.raises(CancelledError):
+        result()
+
+
+@both
+@pytest.mark.parametrize("error", [KeyError, CancelledError])
+def test_a_call_ends_like_the_future_among_its_arguments(runner, how, error):
+    needed = Future()
+    result = runner.start(how, needed)
+    assert runner.take() is None
+    needed.cancel() if error is CancelledError else needed.set_exception(error())
+    assert runner.take() is None
+    with pytest.raises(error):
+        result()
+
+
+@both
+def test_data_of_earlier_calls_makes_room_once_without_costing_an_attempt(runner, how):
+    earlier = runner.start(how, bytes(1 << 20))
+    blob = weakref.ref((batch := runner.take()).arguments.buffers[0])
+    answer(batch)
+    assert earlier() and blob()
+    del batch
+    result = runner.start(how, b"1" * (1 << 20), retries=0)
+    runner.take().end(NotRun("the disk is full"))
+    assert blob() is None
+    runner.take().end(NotRun("the disk is full"))
+    with pytest.raises(zlb.JobFailed, match="the disk is full"):
+        result()
+
+
+@pytest.mark.parametrize("option", [{"timeout": 1}, {"memory": 1}, {"cores": 1}, {"retries": 0}])
+def test_calls_with_limits_never_share_a_batch(runner, option):
+    runner.map(range(9), chunksize=4, **option)
+    assert read_items(runner.take()) == [0]
+
+
+def test_a_cancelled_map_keeps_the_results_before_the_first_cancelled_call(runner):
+    results = runner.map(range(3))
+    batch = runner.take()
+    batch.started = True
+    runner.queue.shutdown(wait=False, cancel_waiting=True)
+    answer(batch)
+    assert next(results) == 0
+    with pytest.raises(CancelledError):
+        next(results)
+
+
+@pytest.mark.parametrize(
+    ("end", "deaths"),
+    [(DIED, 1), (Returned(pack_values([], {-1: describe_error(KeyError())}), 0, False, load_failed=True), 0)],
+)
+def test_the_calls_of_a_failed_batch_are_separated(runner, end, deaths):
+    results = runner.map([1, 2], chunksize=2)
+    runner.take().end(end)
+    for item in (1, 2):
+        batch = runner.take()
+        assert (read_items(batch), len(batch.deaths)) == ([item], deaths)
+        answer(batch)
+    assert list(results) == [1, 2]
+
+
+def test_the_rest_of_a_batch_that_ends_early_is_sent_again_without_an_attempt(runner):
+    results = runner.map([[1], [2], [3]], chunksize=3)
+    answer(runner.take(), count=1)
+    while batch := runner.take():
+        assert not batch.deaths
+        answer(batch)
+    assert list(results) == [[1], [2], [3]]
+
+
+def test_items_keep_the_value_that_they_had_when_they_were_read(runner):
+    def refill():
+        buffer = [0]
+        for buffer[0] in range(3):
+            yield buffer
+
+    runner.map(refill(), chunksize=3)
+    assert read_items(runner.take()) == [[0], [1], [2]]
+
+
+def test_calls_of_a_batch_do_not_share_a_repeated_item(runner):
+    runner.map([[]] * 2, chunksize=2)
+    first, second = read_items(runner.take())
+    assert first is not second
+
+
+def test_an_item_that_cannot_be_pickled_fails_in_its_place(runner):
+    results = runner.map([1, threading.Lock(), 3], chunksize=3)
+    while batch := runner.take():
+        answer(batch)
+    assert next(results) == 1
+    with pytest.raises(TypeError, match="cannot send argument 1"):
+        next(results)
+
+
+def test_a_call_can_start_before_the_next_item_is_read(runner):
+    def wait_for_first():
+        yield 1
+        answer(runner.take())
+
+    assert list(runner.map(wait_for_first())) == [1]
+
+
+def test_the_read_ahead_is_bounded_in_bytes(runner, monkeypatch):
+    monkeypatch.setattr(mapping, "MAP_INPUT_BYTES_MAX", 250_000)
+    numbers = itertools.count()
+    runner.map(bytes([number]) * 100_000 for number in numbers)
+    assert next(numbers) == 3
+
+
+def test_a_wrong_length_loses_no_items(runner):
+    class Understated(list):
+        def __len__(self):
+            return 1
+
+    results = runner.map(Understated([1, 2]))
+    while batch := runner.take():
+        answer(batch)
+    assert [next(results), next(results)] == [1, 2]
+
+
+def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(runner, monkeypatch):
+    monkeypatch.setattr(mapping, "memory_here", lambda: 800)
+    results = runner.map(["x" * 200] * 2)
+    answer(runner.take())
+    assert runner.take() is None
+    next(results)
+    assert runner.take()
+
+
+def test_a_chain_frees_each_result_once_the_next_call_has_it(runner):
+    gc.disable()
+    try:
+        first = runner.submit(1)
+        second = runner.submit(first)
+        third, middle = runner.submit(second), weakref.ref(second)
+        del second
+        while batch := runner.take():
+            answer(batch)
+        assert (first.result(), middle(), third.result()) == (1, None, 1)
+    finally:
+        gc.enable()
+
+
+@pytest.mark.slow
+def test_a_long_list_runs_while_nobody_takes_its_results(monkeypatch, tmp_path):
+    monkeypatch.setattr(mapping, "MAP_INPUT_BYTES_MAX", 1)
+    monkeypatch.setattr("zlb.calls.map_input.CHUNK_BYTES", 1)
+    with zlb.Grid(1) as grid:
+        results = grid.map(type(tmp_path).touch, [tmp_path / str(n) for n in range(5)])
+        deadline = time.monotonic() + DEADLINE_S
+        while len(list(tmp_path.iterdir())) < 5:
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+        assert len(list(results)) == 5
+
+
+@pytest.mark.slow
+def test_costs_work_beyond_the_read_ahead(monkeypatch):
+    monkeypatch.setattr(mapping, "MAP_READ_AHEAD", 4)
+    with zlb.Grid(1) as grid:
+        assert list(grid.map(abs, range(20), costs=range(20), timeout=DEADLINE_S)) == list(range(20))
+
+
+@pytest.mark.slow
+def test_a_shutdown_starts_no_further_call_of_a_slow_batch(tmp_path):
+    def run(path):
+        path.touch()
+        time.sleep(1)
+
+    grid = zlb.Grid(1)
+    results = grid.map(run, [tmp_path / name for name in "abc"], chunksize=3)
+    while not (tmp_path / "a").exists():
+        time.sleep(0.01)
+    grid.shutdown(cancel_futures=True)
+    assert [path.name for path in tmp_path.iterdir()] == ["a"]
+    assert next(results) is None

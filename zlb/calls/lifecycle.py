@@ -1,0 +1,272 @@
+"""The life of a call in the submitter, from its pickled arguments to its result, for `submit` and `map` alike.
+
+A call can be cancelled by one thread while a second sends it and a third reports that its process has died. Flags for
+each of these would have to agree in every order of events, so a call has one state instead:
+
+```
+                       ┌───────── died, and has retries left ─────────┐
+                       ▼                                              │
+ WAITING ──────────► QUEUED ────────────► SENT ───────────────────────┴─────► ENDED
+    │  its futures     │   a runner takes   ├─ shutdown ──► WITHDRAWN ───────►  ▲
+    │  are done        │   its batch        └─ cancel ────► INTERRUPTED ─────►  │
+    └──────────────────┴──────────────── cancel, shutdown ──────────────────────┘
+```
+
+This is also the only place that counts attempts. Runners start a batch at most once, and never retry by themselves.
+The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
+and errors concern single calls. Calls with a timeout, a memory limit or cores never share a batch.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from concurrent.futures import CancelledError, Future
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from zlb.calls.call_batch import Batch, BatchEnd, Program, Returned
+from zlb.calls.call_queue import CallQueue, Options
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results
+from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.wire.call_messages import Died, NotRun, Recalled
+
+GIB = 1 << 30
+LAST_LINES = 5
+"""Lines of a lost process's output that its error shows."""
+OVERHEAD_NS = 30_000
+"""What a batch costs besides its calls."""
+NO_ARGUMENTS = PackedArguments((), b"", ())
+
+Deaths = tuple[tuple[str, Died], ...]
+"""On which peer, and how, each earlier attempt has ended."""
+
+
+class CallState(Enum):
+    WAITING = auto()
+    """For the futures among its arguments. It takes no slot."""
+    QUEUED = auto()
+    SENT = auto()
+    """A runner has its batch. Only the runner knows for sure whether that has started."""
+    WITHDRAWN = auto()
+    """The runner was asked to return the batch. If it has started, it finishes and its result counts."""
+    INTERRUPTED = auto()
+    """The runner was asked to stop the batch. Whatever it reports is ignored."""
+    ENDED = auto()
+
+
+# Looking up a member of an Enum takes as long as a function call, and these are needed several times per call.
+WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, ENDED = CallState
+
+
+class CallSpec(NamedTuple):
+    """What all calls of one `map`, or the one call of a `submit`, have in common."""
+
+    name: str
+    function: PackedFunction
+    program: Program
+    options: Options
+
+
+def may_prefetch(options: Options) -> bool:
+    """Return whether calls may share a batch, and wait behind others on a peer.
+
+    If that peer is lost they may all have started, so they need a retry to spare. Limits apply to a whole batch.
+    """
+    return options.retries > 0 and options.timeout is None and not (options.memory or options.cores)
+
+
+class Call(ABC):
+    """Subclasses say where a call queues and where its result goes. Their methods are called without a lock."""
+
+    state = QUEUED
+    deaths: Deaths = ()
+    count = 1
+    """How many calls of a `map` travel together."""
+    _batch: Batch | None = None
+
+    def __init__(
+        self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
+    ) -> None:
+        self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+
+    @abstractmethod
+    def _enqueue(self, is_retry: bool) -> None:
+        """Have `take` called when there is a slot."""
+
+    @abstractmethod
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        """Deliver the results. Exactly one of the three `_on` methods, or `_separate`, is called."""
+
+    @abstractmethod
+    def _on_failed(self, error: BaseException) -> None: ...
+
+    @abstractmethod
+    def _on_cancelled(self) -> None: ...
+
+    @abstractmethod
+    def _describe(self) -> str:
+        """Name the call in an error."""
+
+    def _separate(self) -> None:
+        """Queue each of the calls on its own, with the `deaths` so far. Called only if `count` exceeds 1."""
+        raise AssertionError(self)
+
+    def start(self) -> None:
+        """Queue the call, as soon as the futures among its arguments are done."""
+        if self._inputs:
+            self.state = WAITING
+            _InputWatcher(self._inputs.values(), self)
+        else:
+            self._enqueue(is_retry=False)
+
+    def on_inputs_done(self) -> None:
+        if self._move(WAITING, QUEUED):
+            self._enqueue(is_retry=False)
+
+    def has_started(self) -> bool:
+        batch = self._batch
+        return bool(self.deaths) or (batch is not None and batch.started)
+
+    def make_batch(self, expected_ns: float) -> Batch | None:
+        """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
+        if self._inputs and not self._insert_inputs():
+            return None
+        _, function, program, options = self._spec
+        deaths = self.deaths
+        cost_ns = (
+            int(expected_ns) + OVERHEAD_NS if expected_ns and not deaths and may_prefetch(options) else 0
+        )
+        batch = Batch(
+            program,
+            function,
+            self._arguments,
+            self._on_end,
+            options.memory,
+            options.timeout_ns,
+            cost_ns,
+            options.retries - len(deaths),
+            "" if options.retries else "retries=0",
+        )
+        batch.calls, batch.cores, batch.deaths = self.count, options.cores, deaths
+        with self._queue.state_lock:
+            if self.state is not QUEUED:
+                return None
+            self.state, self._batch = SENT, batch
+        return batch
+
+    def cancel(self, running: bool) -> None:
+        """End the call if it has not started, and never retry it. With `running`, interrupt it otherwise."""
+        with self._queue.state_lock:
+            state, batch = self.state, self._batch
+            if state is ENDED or state is INTERRUPTED or (state is WITHDRAWN and not running):
+                return
+            self.state = ENDED if batch is None else INTERRUPTED if running else WITHDRAWN
+        if batch is None:
+            self._release()
+            self._on_cancelled()
+        elif running or not batch.started:
+            self._queue.stop(batch, running)
+
+    def _move(self, old: CallState, new: CallState) -> bool:
+        with self._queue.state_lock:
+            if is_moved := self.state is old:
+                self.state = new
+        return is_moved
+
+    def _insert_inputs(self) -> bool:
+        """Replace the futures by their results. If one has none, end the call in the same way."""
+        try:
+            self._arguments, self._inputs = insert_results(self._arguments, self._inputs), {}
+        except CancelledError:
+            self.cancel(running=False)
+        except BaseException as error:  # noqa: BLE001 - the call fails like its argument
+            if self._move(QUEUED, ENDED):
+                self._release()
+                self._on_failed(error)
+        return self.state is QUEUED
+
+    def _on_end(self, batch: Batch, end: BatchEnd) -> None:
+        has_results = type(end) is Returned and not (end.interrupted or batch.expired)
+        if has_results:
+            assert isinstance(end, Returned)
+            is_repeated = end.load_failed and self.count > 1  # perhaps for one argument only
+        else:
+            is_repeated = self._should_repeat(batch, end)
+        with self._queue.state_lock:
+            state, self._batch = self.state, None
+            self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
+        if state is INTERRUPTED or type(end) is Recalled or (is_repeated and state is WITHDRAWN):
+            self._on_cancelled()
+        elif is_repeated and self.count == 1:
+            self._enqueue(is_retry=True)
+            return
+        elif is_repeated:
+            self._separate()
+        elif has_results:
+            assert isinstance(end, Returned)
+            self._on_returned(batch, end)
+        else:
+            self._on_failed(_explain_failure(self._describe(), self._spec.options, batch, end))
+        self._release()
+
+    def _should_repeat(self, batch: Batch, end: BatchEnd) -> bool:
+        if isinstance(end, Died) and batch.retries_left > 0 and not batch.expired:
+            self.deaths += ((batch.where, end),)
+            return True
+        # A call that has not started loses no attempt. Perhaps its data did not fit beside that of earlier calls.
+        if not isinstance(end, NotRun):
+            return False
+        needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers}
+        return self._queue.recent.shrink(needed) or self.count > 1
+
+    def _release(self) -> None:
+        """Free the arguments, although a queue or a future among them may still refer to this call."""
+        self._arguments, self._inputs = NO_ARGUMENTS, {}
+
+
+class _InputWatcher:
+    """Tells a call when all futures are done.
+
+    A future never forgets its callbacks. So this lets go of the call, which would keep a whole chain of results alive.
+    """
+
+    def __init__(self, futures: Iterable[Future[Any]], call: Call) -> None:
+        self._left, self._calls = list(futures), [call]
+        self._wait_for_next()
+
+    def _wait_for_next(self, _done: object = None) -> None:
+        while self._left:
+            if not (future := self._left.pop()).done():
+                future.add_done_callback(self._wait_for_next)
+                return
+        self._calls.pop().on_inputs_done()
+
+
+def _explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) -> BaseException:
+    """Return the exception for a call that has no result and is not retried."""
+    if batch.expired:
+        return TimeoutError(f"{call} took longer than {options.timeout:g} s")
+    if batch.dropped_bytes:
+        return MemoryError(
+            f"{call} returned {batch.dropped_bytes:,} bytes, which this program cannot allocate"
+        )
+    if isinstance(end, NotRun):
+        return JobFailed(f"{call} was not run: {end.why}")
+    if isinstance(end, Died):
+        times = f"{options.retries + 1} times, the last time " if options.retries else ""
+        return WorkerLost(f"{call} ended its process {times}{_describe_death(end, batch)}")
+    return CancelledError(f"{call} was interrupted by SIGINT")
+
+
+def _describe_death(died: Died, batch: Batch) -> str:
+    """Return how a process ended and what may have been the reason, in a line or a few."""
+    if not died.memory_bytes:  # it was lost with its machine
+        return f"by {died.how}"
+    peak, memory = died.peak_bytes / GIB, died.memory_bytes / GIB
+    on = f" on {batch.where}" if batch.where else ""
+    text = f"by {died.how}{on} with {peak:.1f} of {memory:.1f} GiB in use"
+    if died.how == "SIGKILL" and peak > memory / 2:
+        text += ": out of memory?"
+    printed = batch.output.decode(errors="replace").strip().splitlines()[-LAST_LINES:]
+    return "\n  ".join([text, *printed])
