@@ -25,6 +25,7 @@ PARTS = {
     "distant_peer": ("--rtt-ms", "10"),
     "flood": ("--kind", "Hello"),
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
+    "gateway_policies": ("--gateways", "1", "--servers", "4", "--seconds", "0.2"),
     "mining": ("--cores", "1", *NO_TIME),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),

@@ -211,7 +211,7 @@ def test_gateways_are_simulated_as_told() -> None:
     assert talking["requests"] == pytest.approx(0.8 * 9 * 200, rel=0.1)
     assert (talking["messages"] > 0, silent["messages"]) == (True, 0)
     table = call(*small).stdout
-    assert re.search(r"^99 % within +\d+ ms$", table, re.MULTILINE)
+    assert re.search(r"^p99 +\d+ ms$", table, re.MULTILINE)
     assert "take a longer --duration" in call("gateways", "--duration", "1ms").stderr
 
 

@@ -7,6 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from http.client import IncompleteRead
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -220,3 +221,45 @@ def test_idle_timeout(spawn: Callable[..., Process], servers: list[Server]) -> N
     servers[0].held.clear()
     _, url, _, _ = start(spawn, "--backend", servers[0].address, "--idle-timeout", "100ms")
     assert exchange(url, "GET / HTTP/1.0\r\n\r\n").split()[1] == "504"
+
+
+def test_a_request_counts_until_its_body_ends(spawn: Callable[..., Process], servers: list[Server]) -> None:
+    _, place, status, _ = start(spawn, "--backend", servers[0].address, "--max-requests", "3")
+
+    def count() -> tuple[int, int, int]:
+        (server,) = json.loads(get(status))["servers"]
+        return server["requests"], server["served"], server["failed"]
+
+    servers[0].held.clear()
+    whole, abandoned, truncated = (
+        urlopen(f"{place}/{path}", timeout=ENOUGH_S) for path in ("download", "download", "truncated")
+    )
+    assert count() == (3, 0, 0)
+    with pytest.raises(HTTPError, match="503"):
+        get(place)
+    abandoned.close()
+    while count()[0] == 3:
+        pause()
+    assert count() == (2, 0, 0), "a client that leaves is not the server's fault"
+    servers[0].held.set()
+    assert whole.read() == b"ab"
+    with truncated, pytest.raises((IncompleteRead, ConnectionError)):
+        truncated.read()
+    assert count() == (0, 1, 1)
+
+
+def test_an_upload_skips_servers_that_refuse_connections_and_keeps_its_origin(
+    spawn: Callable[..., Process], servers: list[Server], tmp_path: Path
+) -> None:
+    dead = [f"--backend={endpoint.removeprefix('tcp://')}" for endpoint in free_endpoints(5)]
+    log = tmp_path / "access.log"
+    options = "--policy=round-robin", "--trusted-proxy=127.0.0.0/8", "--sticky=cookie", f"--access-log={log}"
+    _, place, _, _ = start(spawn, *dead, "--backend", servers[0].address, *options)
+    headers = {"X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "https", "X-Forwarded-Host": "shop"}
+    for _ in range(10):  # more retries than the budget has
+        with urlopen(Request(place, BODY, headers), timeout=ENOUGH_S) as answer:
+            assert answer.read() == BODY
+    assert servers[0].asked == 10
+    assert answer.headers["X-Saw"] == 'for=192.0.2.1;host="shop";proto=https'
+    assert answer.headers["X-Saw-Proto"] == "https" and answer.headers["Set-Cookie"].endswith("; Secure")
+    assert log.read_text().startswith("192.0.2.1 ")

@@ -24,6 +24,7 @@ from zlb.gateway.backend_list import BackendList, read_backends
 from zlb.gateway.certificate import CertificateFiles
 from zlb.gateway.status import AnswerCounts, show_status
 from zlb.protocols.gateway.router import Router
+from zlb.protocols.gateway.verdicts import Verdict
 from zlb.wire.feed_messages import Subscription
 
 
@@ -52,7 +53,7 @@ def test_a_wrong_line_is_named(tmp_path: Path, line: str) -> None:
 
 def test_clients_cannot_forge_the_access_log(tmp_path: Path) -> None:
     request = ask("/", User_Agent='x" 200 0\n10.0.0.1 - -', Referer="\udcff")
-    served = Served(request, 200, 12, "10.0.0.1:80", 3 * MS)
+    served = Served(request, 200, 12, "10.0.0.1:80", 3 * MS, "")
     assert format_line(served).endswith(
         '"GET / HTTP/1.1" 200 12 "\\xdcff" "x\\x22 200 0\\x0a10.0.0.1 - -" 10.0.0.1:80 3.0'
     )
@@ -68,7 +69,7 @@ def test_a_full_disk_is_told_once_not_for_each_request() -> None:
     told: list[str] = []
     with closing(AccessLog(Path("/dev/full"), told.append)) as log:
         for _ in range(3):
-            log.write(Served(ask("/"), 200, 12, "10.0.0.1:80", 3 * MS))
+            log.write(Served(ask("/"), 200, 12, "10.0.0.1:80", 3 * MS, ""))
     assert told == ["access log /dev/full: No space left on device"]
 
 
@@ -76,8 +77,8 @@ def test_status_is_a_page_for_browsers_and_escapes_what_clients_asked_for() -> N
     router, counts = Router(["10.0.0.1:80"], 9, random.Random(1)), AnswerCounts()
     route = router.begin(0, "GET", "/<script>")
     assert route is not None
-    router.end(5 * MS, route, is_ok=True)
-    counts.add(Served(ask("/"), 200, 12, "10.0.0.1:80", 5 * MS))
+    router.end(5 * MS, route, Verdict.OK)
+    counts.add(Served(ask("/"), 200, 12, "10.0.0.1:80", 5 * MS, ""))
     page = cast(str, show_status(router, counts, 5 * MS, ask("/", Accept="text/html,*/*")).text)
     assert "1 of 1 servers are up" in page and "GET /&lt;script&gt;" in page and "<script" not in page
     figures = cast(str, show_status(router, counts, 5 * MS, ask("/metrics")).text)

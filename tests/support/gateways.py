@@ -44,6 +44,14 @@ class Handler(BaseHTTPRequestHandler):
             self.send_header("Content-Length", "0")
             self.end_headers()
             return
+        if self.path in ("/download", "/truncated"):  # half of the body comes once `held` is set, or never
+            self.send_response(200)
+            self.send_header("Content-Length", "2")
+            self.end_headers()
+            self.wfile.write(b"a")
+            self.server.held.wait(ENOUGH_S)
+            self.wfile.write(b"b" if self.path == "/download" else b"")
+            return
         self.server.held.wait(ENOUGH_S)
         time.sleep(self.server.takes_s)
         self.answer(self.server.address.encode())
@@ -56,6 +64,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(self.server.status)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("X-Saw", self.headers.get("Forwarded", ""))
+        self.send_header("X-Saw-Proto", self.headers.get("X-Forwarded-Proto", ""))
         self.send_header("X-Encoding", self.headers.get("Content-Encoding", ""))
         self.end_headers()
         self.wfile.write(body)

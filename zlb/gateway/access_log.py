@@ -26,6 +26,8 @@ class Served(NamedTuple):
     size: int
     server: str
     took_ns: int
+    client: str
+    """The client's address, as far as trusted proxies have reported it; empty if unknown."""
 
 
 Log = Callable[[Served], None]
@@ -73,7 +75,7 @@ def format_line(served: Served) -> str:
     asked, referer, agent = map(_quote, words)
     took_ms = served.took_ns / MS
     return (
-        f"{request.remote or '-'} - - [{at}] {asked} {served.status} {served.size} {referer} {agent}"
+        f"{served.client or '-'} - - [{at}] {asked} {served.status} {served.size} {referer} {agent}"
         f" {served.server} {took_ms:.1f}"
     )
 

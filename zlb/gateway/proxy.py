@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from email.utils import formatdate
 from enum import StrEnum
 from functools import lru_cache
@@ -16,6 +16,7 @@ from aiohttp import (
     ClientError,
     ClientSession,
     ClientTimeout,
+    ConnectionTimeoutError,
     DummyCookieJar,
     HttpVersion11,
     TCPConnector,
@@ -28,6 +29,7 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from zlb.gateway.access_log import Log, Served
+from zlb.gateway.forwarding import HOST, Network, Origin, find_origin
 from zlb.gateway.upstream import (
     CONNECT_S,
     REPEATABLE,
@@ -40,9 +42,8 @@ from zlb.gateway.upstream import (
 )
 from zlb.gateway.websockets import dial_websocket, is_websocket, join_websockets
 from zlb.protocols.gateway.router import Route, Router, name_session
+from zlb.protocols.gateway.verdicts import Verdict, judge_status
 
-HOST = re.compile(r"[\w.~!$&'()*+,;=%:\[\]-]*", re.ASCII)
-"""Valid values of `Host` (RFC 3986, 3.2.2). They are copied into `Forwarded`, between quotes."""
 ABSOLUTE_FORM = re.compile(rf"https?://(?=[^:/?])({HOST.pattern})([/?].*|)", re.ASCII | re.IGNORECASE)
 """A request target that is a whole URL (RFC 9112, 3.2.2), without user information."""
 ONLY_HTTP_1 = "this gateway speaks HTTP/1.1"
@@ -62,8 +63,9 @@ HOP_BY_HOP = frozenset(
 FRAMING = HOP_BY_HOP | {b"content-length"}
 REWRITTEN = FRAMING | {b"host", b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host"}
 """Headers that are replaced by our own."""
-OVERLOADED = frozenset((502, 503, 504))
-"""Answers that count as failures of a server."""
+UNSENT_TRIES = 10
+"""Servers that a request tries outside the retry budget while none accepts a connection. Such tries load nobody, but
+each can take `CONNECT_S`."""
 CLIENT_LEFT = 499
 """The status that nginx logs for a client that did not wait for its answer."""
 
@@ -99,6 +101,8 @@ class PassedAnswer(NamedTuple):
     status: int
     body_length: int
     keep_alive: bool
+    verdict: Verdict | None
+    """None if the client did not take the whole answer."""
 
     async def prepare(self, request: web.BaseRequest) -> None:
         """Do nothing."""
@@ -131,7 +135,7 @@ class ProxyServer(web.Server):
 class Proxy:
     """Forwards requests to the servers that `router` chooses. If they fail, it answers itself.
 
-    `log` gets each request once it is answered.
+    `log` gets each request once it is answered. The `X-Forwarded-*` headers of `trusted_proxies` are believed.
     """
 
     session: ClientSession
@@ -140,9 +144,14 @@ class Proxy:
     """For all other requests."""
 
     def __init__(
-        self, router: Router, log: Log, sticky: Sticky = Sticky.NO, idle_timeout_s: float = SILENCE_S
+        self,
+        router: Router,
+        log: Log,
+        sticky: Sticky = Sticky.NO,
+        idle_timeout_s: float = SILENCE_S,
+        trusted_proxies: Sequence[Network] = (),
     ) -> None:
-        self._idle_timeout_s = idle_timeout_s
+        self._idle_timeout_s, self._trusted_proxies = idle_timeout_s, trusted_proxies
         self.router, self._log, self._sticky = router, log, sticky
         self._websockets: set[web.WebSocketResponse] = set()
 
@@ -170,18 +179,21 @@ class Proxy:
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request. aiohttp cancels this if the client leaves."""
         began, tried, status, size = time.monotonic_ns(), list[str](), CLIENT_LEFT, 0
+        origin = find_origin(request, self._trusted_proxies)
         try:
-            answer = _check(request) or await self._forward(request, tried)
+            answer = _check(request) or await self._forward(request, origin, tried)
             status, size = answer.status, max(0, answer.body_length)
             return answer
         finally:
             took_ns = time.monotonic_ns() - began
-            self._log(Served(request, status, size, tried[-1] if tried else "-", took_ns))
+            self._log(Served(request, status, size, tried[-1] if tried else "-", took_ns, origin.client))
 
-    async def _forward(self, request: web.BaseRequest, tried: list[str]) -> web.StreamResponse:
+    async def _forward(
+        self, request: web.BaseRequest, origin: Origin, tried: list[str]
+    ) -> web.StreamResponse:
         """Return the answer of a server, or our own if all fail. Servers that were asked are added to `tried`."""
         failure: web.Response | None = None
-        preferred = self._find_preferred(request)
+        preferred = self._find_preferred(request, origin)
         while True:
             route = self.router.begin(time.monotonic_ns(), request.method, request.path, tried, preferred)
             if route is None:
@@ -189,72 +201,83 @@ class Proxy:
                 return failure or _refuse(503, why)
             tried.append(route.address)
             try:
-                return await self._ask(request, route, is_new=route.address != preferred)
+                return await self._ask(request, origin, route, is_new=route.address != preferred)
             except WSServerHandshakeError as error:
                 return _refuse(error.status, "the server refuses the WebSocket")
             except BrokenUpload:
                 return _refuse(408, "the request did not arrive as a whole")
-            except (ServerUnreachable, ClientConnectorError):
-                failure, may_repeat = _refuse(502, "the server cannot be reached"), True
+            except (ServerUnreachable, ClientConnectorError, ConnectionTimeoutError):
+                # Nothing was sent and the body is still unread, so any request can go elsewhere.
+                failure = _refuse(502, "the server cannot be reached")
+                if len(tried) >= UNSENT_TRIES and not self.router.may_retry():
+                    return failure
             except TimeoutError:
-                failure, may_repeat = _refuse(504, "the server did not answer"), False
+                return _refuse(504, "the server did not answer")
             except ClientError:
-                failure, may_repeat = _refuse(502, "the server broke off"), request.method in REPEATABLE
-            if request.body_exists or not may_repeat or not self.router.may_retry():
-                return failure
+                failure = _refuse(502, "the server broke off")
+                if request.body_exists or request.method not in REPEATABLE or not self.router.may_retry():
+                    return failure
 
-    def _find_preferred(self, request: web.BaseRequest) -> str | None:
+    def _find_preferred(self, request: web.BaseRequest, origin: Origin) -> str | None:
         """Return the server that this client has to stay with; None if it has none, or that one cannot answer."""
         now = time.monotonic_ns()
         if self._sticky is Sticky.COOKIE:
             return self.router.find_session(now, request.cookies.get(SESSION_COOKIE, ""))
-        return self.router.find_hashed(now, request.remote or "") if self._sticky is Sticky.ADDRESS else None
+        return self.router.find_hashed(now, origin.client) if self._sticky is Sticky.ADDRESS else None
 
-    async def _ask(self, request: web.BaseRequest, route: Route, is_new: bool) -> web.StreamResponse:
+    async def _ask(
+        self, request: web.BaseRequest, origin: Origin, route: Route, is_new: bool
+    ) -> web.StreamResponse:
         """Have a server answer. `is_new`: the client was not at that server before.
 
         Raise `ServerUnreachable`, `ClientError` or `TimeoutError` if the server fails before its answer begins,
         `BrokenUpload` if the client does.
         """
         if is_websocket(request):
-            return await self._open_websocket(request, route)
-        asked = _make_request(request, route.address, self._idle_timeout_s)
-        try:
-            answer = await self.upstream.ask(route.address, asked)
-        except (asyncio.CancelledError, BrokenUpload):  # the client has left, or should have
-            self.router.abandon(route)
-            raise
-        except (ServerUnreachable, ClientError, TimeoutError):
-            self.router.end(time.monotonic_ns(), route, is_ok=False)
-            raise
-        status = answer.message.code
-        self.router.end(time.monotonic_ns(), route, status not in OVERLOADED)
+            return await self._open_websocket(request, origin, route)
         extra = []
         if is_new and self._sticky is Sticky.COOKIE:
-            safe = "; Secure" if request.secure else ""
+            safe = "; Secure" if origin.scheme == "https" else ""
             cookie = f"{SESSION_COOKIE}={name_session(route.address)}; Path=/; HttpOnly; SameSite=Lax{safe}"
             extra.append((b"Set-Cookie", cookie.encode()))
+        verdict = answer = None
         try:
-            return await _pass_back(request, answer, extra, self._idle_timeout_s)
+            asked = _make_request(request, origin, route.address, self._idle_timeout_s)
+            answer = await self.upstream.ask(route.address, asked)
+            if not answer.content.is_eof():
+                self.router.begin_body(time.monotonic_ns(), route)
+            passed = await _pass_back(request, answer, extra, self._idle_timeout_s)
+            verdict = passed.verdict
+            return cast(web.StreamResponse, passed)
+        except (ServerUnreachable, ClientError, TimeoutError):
+            verdict = Verdict.FAILED
+            raise
         finally:
-            answer.close()
+            self.router.end(time.monotonic_ns(), route, verdict)
+            if answer is not None:
+                answer.close()
 
-    async def _open_websocket(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
+    async def _open_websocket(
+        self, request: web.BaseRequest, origin: Origin, route: Route
+    ) -> web.StreamResponse:
         """Connect a client with a server. Raise as `_ask` does, or `WSServerHandshakeError` if the server refuses."""
-        is_ok = False
+        verdict = None
         url = URL(f"http://{route.address}{_split_target(request)[1]}", encoded=True)
         headers = CIMultiDict(
             (name.decode(), value.decode(errors="surrogateescape"))
-            for name, value in list_request_headers(request, route.address)
+            for name, value in list_request_headers(request, origin, route.address)
         )
         try:
             server = await dial_websocket(self.session, url, headers)
-            is_ok = True
+            verdict = Verdict.OK
         except WSServerHandshakeError as error:
-            is_ok = error.status not in OVERLOADED
+            verdict = judge_status(error.status)
+            raise
+        except (ClientError, TimeoutError):
+            verdict = Verdict.FAILED
             raise
         finally:  # an open WebSocket is no work that ends: it does not count
-            self.router.end(time.monotonic_ns(), route, is_ok)
+            self.router.end(time.monotonic_ns(), route, verdict)
         joined = asyncio.create_task(join_websockets(request, server, self._websockets))
         try:
             return await asyncio.shield(joined)
@@ -288,26 +311,27 @@ def _split_target(request: web.BaseRequest) -> tuple[str, str]:
     return host, "/" + path.removeprefix("/")
 
 
-def list_request_headers(request: web.BaseRequest, address: str) -> list[tuple[bytes, bytes]]:
-    """Return the headers for the server at `address`: those of the client, and its address (RFC 7239)."""
+def list_request_headers(request: web.BaseRequest, origin: Origin, address: str) -> list[tuple[bytes, bytes]]:
+    """Return the headers for the server at `address`: those of the client, and its origin (RFC 7239)."""
     host = _split_target(request)[0] or request.headers.get("Host", address)
-    client = request.remote or "unknown"
+    client, public_host = origin.client or "unknown", origin.host or host
     shown = f'"[{client}]"' if ":" in client else client
-    path = ", ".join((*request.headers.getall("X-Forwarded-For", ()), client))
-    scheme = request.scheme.encode()
+    path = ", ".join((*request.headers.getall("X-Forwarded-For", ()), request.remote or "unknown"))
     return [
         (b"Host", _encode(host)),
         *_select_headers(request, REWRITTEN),
-        (b"Forwarded", _encode(f'for={shown};host="{host}";proto={request.scheme}')),
+        (b"Forwarded", _encode(f'for={shown};host="{public_host}";proto={origin.scheme}')),
         (b"X-Forwarded-For", _encode(path)),
-        (b"X-Forwarded-Proto", scheme),
-        (b"X-Forwarded-Host", _encode(host)),
+        (b"X-Forwarded-Proto", origin.scheme.encode()),
+        (b"X-Forwarded-Host", _encode(public_host)),
     ]
 
 
-def _make_request(request: web.BaseRequest, address: str, idle_timeout_s: float) -> ServerRequest:
+def _make_request(
+    request: web.BaseRequest, origin: Origin, address: str, idle_timeout_s: float
+) -> ServerRequest:
     """Return the request for the server at `address`."""
-    headers = list_request_headers(request, address)
+    headers = list_request_headers(request, origin, address)
     is_chunked = "Transfer-Encoding" in request.headers
     if is_chunked:
         headers.append((b"Transfer-Encoding", b"chunked"))
@@ -342,7 +366,7 @@ def _encode(text: str) -> bytes:
 
 async def _pass_back(
     request: web.BaseRequest, answer: Answer, extra: Iterable[tuple[bytes, bytes]], idle_timeout_s: float
-) -> web.StreamResponse:
+) -> PassedAnswer:
     """Stream an answer to the client, with `extra` headers.
 
     If the server breaks off, so do we: the client must not take the answer for whole.
@@ -373,17 +397,24 @@ async def _pass_back(
     transport = request.transport
     assert transport is not None
     transport.write(head + body)
+    verdict: Verdict | None = None
     try:
         while not content.at_eof():
+            verdict = Verdict.FAILED  # an error while reading is the server's
             async with asyncio.timeout(idle_timeout_s):
                 chunk = await content.readany()
+                verdict = None  # one while writing is the client's
                 await writer.write(chunk)
             size += len(chunk)
+        verdict = judge_status(message.code)
         if not is_empty and not body:
             await writer.write_eof()
-    except (ClientError, TimeoutError):
+    except TimeoutError:  # a quiet event stream is no failure
+        verdict = None
         transport.abort()
-    return cast(web.StreamResponse, PassedAnswer(message.code, size, keep_alive))
+    except ClientError:
+        transport.abort()
+    return PassedAnswer(message.code, size, keep_alive, verdict)
 
 
 def _refuse(status: int, why: str) -> web.Response:

@@ -30,6 +30,7 @@ from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop
 from zlb.gateway.access_log import AccessLog, Log, Served
 from zlb.gateway.backend_list import BackendList, BackendsFeed, read_backends
 from zlb.gateway.certificate import CertificateFiles
+from zlb.gateway.forwarding import Network
 from zlb.gateway.gateway_directory import GatewayDirectory
 from zlb.gateway.gateway_link import GatewayLink
 from zlb.gateway.haproxy import Haproxy, serve_agent_checks
@@ -89,6 +90,8 @@ class GatewayOptions:
     agent_checks: tuple[str, int] | None = None
     """Where to answer the agent checks of HAProxy."""
     idle_timeout_s: float = SILENCE_S
+    trusted_proxies: tuple[Network, ...] = ()
+    """Addresses whose `X-Forwarded-*` headers are believed."""
 
 
 class Gateway:
@@ -107,7 +110,9 @@ class Gateway:
         if self.access_log is not None:
             self._logs.append(self.access_log.write)
         self.certificate = None if options.certificate is None else CertificateFiles(*options.certificate)
-        self.proxy = Proxy(self.router, self._log, options.sticky, options.idle_timeout_s)
+        self.proxy = Proxy(
+            self.router, self._log, options.sticky, options.idle_timeout_s, options.trusted_proxies
+        )
 
     async def close(self) -> None:
         """Close the connections with servers, and the access log."""

@@ -73,7 +73,7 @@ def _describe_backend(backend: Backend, now: int) -> dict[str, Any]:
     return {
         "address": backend.address,
         "state": backend.describe_state(now),
-        "requests": len(backend.requests),
+        "requests": backend.in_flight,
         "work_ms": backend.work_ns / MS,
         "work_of_others_ms": sum(work for _, work in backend.heard.values()) / MS,
         "slowness": round(backend.find_slowness(now), 2),

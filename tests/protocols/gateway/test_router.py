@@ -10,6 +10,7 @@ from zlb.protocols.gateway.backend import FAILURES_MAX, Backend
 from zlb.protocols.gateway.policies import POLICIES, Request
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
 from zlb.protocols.gateway.router import Router, name_session
+from zlb.protocols.gateway.verdicts import Verdict
 from zlb.sim.scenarios.gateways import GatewayModel
 from zlb.sim.studies.gateways import measure
 from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
@@ -73,7 +74,7 @@ def test_a_server_that_fails_at_once_is_left_alone_for_a_while() -> None:
         assert route is not None
         is_ok = route.address != SERVERS[0]
         failures += not is_ok
-        router.end(now if not is_ok else now + MS, route, is_ok)
+        router.end(now if not is_ok else now + MS, route, Verdict.OK if is_ok else Verdict.FAILED)
     assert failures <= FAILURES_MAX
 
 
@@ -186,7 +187,7 @@ def test_a_request_that_finds_all_servers_full_is_not_taken() -> None:
     routes = [router.begin(0, "GET", "/") for _ in range(3)]
     assert [route is None for route in routes] == [False, False, True]
     assert routes[0] is not None
-    router.end(MS, routes[0], is_ok=True)
+    router.end(MS, routes[0], Verdict.OK)
     assert router.begin(MS, "GET", "/", avoided=[routes[0].address]) is None
     assert router.begin(MS, "GET", "/") is not None
 
@@ -235,7 +236,7 @@ def test_cpu_time_is_shared_with_other_gateways_by_their_work() -> None:
         router.hear_agent(now, "a", ServerLoad(2 * sequence, SERVERS[0], 0, 0, None, total_ns))
         for route in routes:
             assert route is not None
-            router.end(now + 20 * MS, route, is_ok=True)
+            router.end(now + 20 * MS, route, Verdict.OK)
         total_ns += 2 * 10 * 5 * MS
     assert router.classes.estimate("GET /") == pytest.approx(5 * MS, rel=0.1)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -110,6 +111,13 @@ Examples:
     help="The certificate's key (PEM).",
 )
 @option(
+    "--trusted-proxy",
+    type=ip_network,
+    multiple=True,
+    metavar="ADDRESS[/BITS]",
+    help="A proxy or network in front whose X-Forwarded-For, -Proto and -Host headers are believed; repeatable.",
+)
+@option(
     "--share-port",
     is_flag=True,
     help="Set SO_REUSEPORT, so that one gateway per core can listen on the same address.",
@@ -178,8 +186,8 @@ Examples:
 def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
     """Run an HTTP load balancer that shares load data with other gateways.
 
-    Each request goes to the less loaded of two random backends. Load is the expected duration of the requests in
-    flight, including those of other gateways.
+    Each request goes to the least loaded backend. Load is the expected duration of the requests in flight,
+    including those of other gateways.
     """
     require_posix("the gateway")
     _check(given)
@@ -214,6 +222,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         haproxy_backend=given["haproxy_backend"],
         agent_checks=given["agent_checks"],
         idle_timeout_s=given["idle_timeout"] / SECOND,
+        trusted_proxies=given["trusted_proxy"],
     )
 
     write = click.get_current_context().with_resource(never_blocking())
@@ -223,7 +232,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
             write(text)
 
     def log(served: Served) -> None:
-        request, status, _, address, took_ns = served
+        request, status, _, address, took_ns, _ = served
         if verbose and given["json"]:
             fields = {"event": "request", "method": request.method, "path": request.path, "status": status}
             write(json.dumps(fields | {"server": address, "seconds": took_ns / SECOND}))
@@ -243,6 +252,8 @@ def _check(given: dict[str, Any]) -> None:
         raise click.UsageError("--key needs --cert")
     if given["haproxy"] and given["policy"] != DEFAULT_POLICY:
         raise click.UsageError("--policy does not go with --haproxy: HAProxy chooses by its own balance")
+    if given["haproxy"] and given["trusted_proxy"]:
+        raise click.UsageError("--trusted-proxy has no effect with --haproxy: configure it in HAProxy")
     if given["check"] is not None and not given["check"].startswith("/"):
         raise click.UsageError("--check takes a path that begins with /")
 

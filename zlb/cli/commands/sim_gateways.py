@@ -109,8 +109,8 @@ def gateways(
         return
     for name, text in (
         ("requests", humanize.number(len(model.took_ns))),
-        ("mean answer", humanize.seconds(mean_s)),
-        ("99 % within", humanize.seconds(p99_s)),
+        ("mean latency", humanize.seconds(mean_s)),
+        ("p99", humanize.seconds(p99_s)),
         ("messages", humanize.number(model.messages)),
         ("virtual time", humanize.seconds(model.now / SECOND)),
         ("wall time", humanize.seconds(wall_s)),

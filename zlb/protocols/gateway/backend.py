@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
 from math import exp
 from typing import NamedTuple
 
 from zlb.core.limits import SECOND
+from zlb.protocols.gateway.verdicts import Verdict
 
 FAILURES_MAX = 5
 """Failures in a row after which a server gets no requests for a while."""
@@ -18,6 +20,9 @@ FORGET_NS = 3 * SECOND
 """How long a slow server is avoided after it was last slow."""
 FAILED_SLOWNESS = 10.0
 """The greatest slowness. Also that of a failure, or a server that fails at once would look fast."""
+ERROR_HOLD = 10
+"""An error counts as a request in flight for this many average durations; else a server that fails at once would always
+look idle. The time doubles with each further error in a row, up to `FORGET_NS`."""
 WORSE, BETTER = 0.5, 0.1
 """Weight of a request that took longer, or shorter, than expected: trouble is believed sooner."""
 MEMORY = 2
@@ -56,7 +61,7 @@ class PeakLatency:
 
 
 class Pending(NamedTuple):
-    """A request that is not answered yet. Times in ns."""
+    """A request in flight. Times in ns."""
 
     began: int
     cost_ns: int
@@ -64,6 +69,8 @@ class Pending(NamedTuple):
     """The expected duration, including all earlier requests of the server."""
     lasting_ns: int
     """See `RequestClasses`. What is late by less may have met a request that we did not know of."""
+    head_at: int | None = None
+    """When the response head arrived, if its body is still being sent."""
 
     def find_slowness(self, now: int) -> float:
         """Return the time it has taken by now, as a multiple of the expected time."""
@@ -95,7 +102,13 @@ class Backend:
     work_ns: int = 0
     """The cost of all its requests from us."""
     requests: dict[int, Pending] = field(default_factory=dict)
-    """Pending requests, oldest first."""
+    """Requests that await their response head, oldest first."""
+    streams: dict[int, Pending] = field(default_factory=dict)
+    """Requests whose response body is being sent."""
+    held_until: list[int] = field(default_factory=list)
+    """A heap of the times until which recent errors count as requests."""
+    errors: int = 0
+    """The number of errors and failures since the last good answer."""
     slowness: float = 1.0
     """The duration of requests here as a multiple of the expected one."""
     slowness_at: int = 0
@@ -118,7 +131,7 @@ class Backend:
     share_at: int = 0
     """See `average_share`."""
     answered_at: int = 0
-    """When it ended a request last, as far as another proxy tells."""
+    """When it last answered a request of ours, or of the proxy that we observe."""
     failed: int = 0
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     """By gateway: when it reported, and its work for the server. Under an agent's name: work from elsewhere."""
@@ -129,6 +142,11 @@ class Backend:
     cpu_look: CpuLook | None = None
     """The last one, if its agent tells CPU time."""
 
+    @property
+    def in_flight(self) -> int:
+        """The number of our requests whose response has not ended."""
+        return len(self.requests) + len(self.streams)
+
     def begin(self, now: int, number: int, cost_ns: int, lasting_ns: int) -> None:
         """Note that it gets a request."""
         self.work_ns += cost_ns
@@ -136,25 +154,61 @@ class Backend:
         self.requests[number] = Pending(now, cost_ns, expected_ns, lasting_ns)
         self.last = number
 
-    def end(self, now: int, number: int, is_ok: bool) -> int:
-        """Note the end of a request. Return how long it took."""
-        request = self.requests.pop(number)
-        self.work_ns -= request.cost_ns
-        took_ns = now - request.began
-        slowness = request.find_slowness(now) if is_ok else FAILED_SLOWNESS
+    def begin_body(self, now: int, number: int, average_ns: int) -> None:
+        """Note that a response head has arrived. Until its body ends, the request weighs as much as an average one.
+
+        The body's duration depends on the client and can be hours, so it affects neither costs nor slowness.
+        """
+        if (request := self.release(number)) is not None:
+            self.streams[number] = request._replace(cost_ns=average_ns, head_at=now)
+            self.work_ns += average_ns
+
+    def release(self, number: int) -> Pending | None:
+        """Stop counting a request, and return it. None if the server was removed and added again meanwhile."""
+        request = self.requests.pop(number, None) or self.streams.pop(number, None)
+        if request is not None:
+            self.work_ns -= request.cost_ns
+        return request
+
+    def judge(self, now: int, request: Pending, verdict: Verdict) -> int:
+        """Learn from a request that has ended. Return its time to the response head."""
+        head_at = now if request.head_at is None else request.head_at
+        took_ns = head_at - request.began
+        if verdict is Verdict.OK:
+            self.served, self.errors, self.answered_at = self.served + 1, 0, now
+            self._add_slowness(now, request.find_slowness(head_at))
+            self.latency.add(now, took_ns)
+        elif verdict is Verdict.REFUSED:
+            self.served += 1
+        else:
+            self.failed, self.errors = self.failed + 1, self.errors + 1
+            self.latency.add(now, max(took_ns, round(FAILED_SLOWNESS * request.cost_ns)))
+        if verdict is Verdict.FAILED:
+            self._add_slowness(now, FAILED_SLOWNESS)
+            self._on_failure(now)
+        else:
+            self.failures = self.ejections = 0
+        return took_ns
+
+    def hold(self, now: int, verdict: Verdict, average_ns: int) -> None:
+        """Go on counting a request that ended without a good answer: a refusal for as long as an average one takes."""
+        hold_ns = average_ns
+        if verdict is not Verdict.REFUSED:
+            hold_ns *= ERROR_HOLD
+            hold_ns = max(hold_ns, min(hold_ns << min(self.errors - 1, 20), FORGET_NS))
+        self.count_held(now)  # drops expired ones, also under policies that never ask
+        heappush(self.held_until, now + min(hold_ns, EJECTED_NS_MAX))
+
+    def count_held(self, now: int) -> int:
+        """Return how many recent errors still count as requests."""
+        while self.held_until and self.held_until[0] <= now:
+            heappop(self.held_until)
+        return len(self.held_until)
+
+    def _add_slowness(self, now: int, slowness: float) -> None:
         former = self.find_slowness(now)
         self.slowness = former + (WORSE if slowness > former else BETTER) * (slowness - former)
         self.slowness_at = now
-        self.latency.add(now, took_ns if is_ok else max(took_ns, round(FAILED_SLOWNESS * request.cost_ns)))
-        if is_ok:
-            self.served, self.failures, self.ejections = self.served + 1, 0, 0
-        else:
-            self._on_failure(now)
-        return took_ns
-
-    def abandon(self, number: int) -> None:
-        """Note that a request has ended through no fault of the server. Its duration does not count."""
-        self.work_ns -= self.requests.pop(number).cost_ns
 
     def observe(self, now: int, requests: int, served: int, cost_ns: int, slowness: float) -> None:
         """Take over the measurements of another proxy: how many requests the server has from it, and how slow it is.
@@ -175,11 +229,6 @@ class Backend:
             return max(slowness, oldest.find_slowness(now))
         return slowness
 
-    def estimate_wait(self, now: int, cost_ns: int, lasting_ns: int) -> int:
-        """Return how long a request of that cost would take here."""
-        work_ns = self.work_ns + self.estimate_others(now, lasting_ns) + cost_ns
-        return round(work_ns * self.find_slowness(now) / self.find_strength(now))
-
     def find_strength(self, now: int) -> float:
         """Return the share of its machine that requests can use: less while it starts, or while others use the CPU."""
         start = min(1.0, max(0.1, (now - self.since) / SLOW_START_NS))
@@ -188,9 +237,9 @@ class Backend:
 
     def average_share(self, now: int, cost_ns: int, lasting_ns: int) -> float:
         """Return the part of a wait that is due to the requests of `observe`, averaged over the last seconds."""
-        wait_ns = self.estimate_wait(now, cost_ns, lasting_ns) * self.find_strength(now)
+        wait_ns = (self.work_ns + self.estimate_others(now, lasting_ns) + cost_ns) * self.find_slowness(now)
         kept = exp((self.share_at - now) / SHARE_MEMORY_NS)
-        self.share = kept * self.share + (1 - kept) * (len(self.requests) + 1) * cost_ns / wait_ns
+        self.share = kept * self.share + (1 - kept) * (self.in_flight + 1) * cost_ns / wait_ns
         self.share_at = now
         return self.share
 
@@ -200,12 +249,14 @@ class Backend:
         What they have told counts less with its age: most of that work is done by then, and if all believed old news,
         all would run after the same server.
         """
+        if not self.heard:
+            return 0
         memory_ns = MEMORY * lasting_ns
         return round(sum(work_ns * exp((at - now) / memory_ns) for at, work_ns in self.heard.values()))
 
     def count_requests(self, average_ns: int) -> float:
         """Return how many requests it has. Those of others are estimated from their work, at `average_ns` each."""
-        return len(self.requests) + sum(work_ns for _, work_ns in self.heard.values()) / average_ns
+        return self.in_flight + sum(work_ns for _, work_ns in self.heard.values()) / average_ns
 
     def is_reported(self, now: int) -> bool:
         """Return whether `cpu` and `memory` are recent enough to count."""
@@ -232,7 +283,7 @@ class Backend:
             self.is_down, self.checks, self.since = not self.is_down, 0, now
 
     def _on_failure(self, now: int) -> None:
-        self.failed, self.failures = self.failed + 1, self.failures + 1
+        self.failures += 1
         if self.failures >= FAILURES_MAX:
             self.ejected_until = now + min(EJECTED_NS << min(self.ejections, 8), EJECTED_NS_MAX)
             self.since, self.failures, self.ejections = self.ejected_until, 0, self.ejections + 1

@@ -36,7 +36,7 @@ def _is_variable(segment: str) -> bool:
 
 
 class RequestClasses:
-    """The cost of each class in ns: its CPU time if agents report it, else the latency.
+    """The cost of each class in ns: its CPU time if agents report it, else the time to the response head.
 
     Those not seen for longest are forgotten.
     """
@@ -48,6 +48,9 @@ class RequestClasses:
         self._others = 0.0
         """Cores that other programs of a machine keep busy."""
         self.set_average(FIRST_COST_NS)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._costs
 
     @property
     def lasting_ns(self) -> int:

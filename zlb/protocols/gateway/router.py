@@ -1,4 +1,4 @@
-"""Chooses the server of each request: of two random ones that with less work, counting the work from all gateways.
+"""Chooses the server of each request: the one with the least work, counting the work from all gateways.
 
 Work is counted in time, not in requests: a report that takes a second weighs as much as a hundred small pages.
 """
@@ -6,8 +6,9 @@ Work is counted in time, not in requests: a report that takes a second weighs as
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from hashlib import blake2b
+from itertools import chain, islice
 from statistics import median
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.protocols.gateway.backend import SLOW_START_NS, Backend, CpuLook
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy, Request
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
+from zlb.protocols.gateway.verdicts import Verdict
 from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
 
 PERIOD_NS = 20 * MS
@@ -27,6 +29,10 @@ RETRIES = 0.2
 RETRIES_SAVED_MAX = 10.0
 CHANCE = 3.0
 """How much equal servers differ for seconds by chance, as some get the long requests."""
+CONTESTED = 0.25
+"""Gateways compete for idle servers once the others keep more than this share of all servers busy."""
+HEALTH_SAMPLE = 128
+"""The number of random servers from which it is judged whether most have failed."""
 
 
 def name_session(address: str) -> str:
@@ -95,6 +101,7 @@ class Router:
         wanted = list(dict.fromkeys((*self._named, *self._announced.values())))[:GATEWAY_BACKENDS_MAX]
         self.backends = {address: self.backends.get(address) or Backend(address, now) for address in wanted}
         self._all = list(self.backends.values())
+        self._shuffled = self._rng.sample(self._all, len(self._all))
         self._sessions = {name_session(address): address for address in wanted}
         for backend in self.backends.values():
             backend.is_draining = backend.address in self._draining
@@ -115,7 +122,7 @@ class Router:
         return max(able, key=lambda address: blake2b(f"{address} {key}".encode()).digest(), default=None)
 
     def _has_room(self, now: int, backend: Backend) -> bool:
-        return backend.is_healthy(now) and len(backend.requests) < self.requests_max
+        return backend.is_healthy(now) and backend.in_flight < self.requests_max
 
     def begin(
         self, now: int, method: str, path: str, avoided: Collection[str] = (), preferred: str | None = None
@@ -134,35 +141,57 @@ class Router:
         return Route(self._count, name, chosen.address)
 
     def _choose(self, now: int, cost_ns: int, avoided: Collection[str]) -> Backend | None:
-        """Let the policy choose among random servers; if it picks one that is full, among all."""
-        drawn = self._draw(self._all)
-        if any(one.is_draining or one.address in avoided or not self._has_room(now, one) for one in drawn):
-            drawn = self._draw(self._find_available(now, avoided))
-        if not drawn:
+        """Let the policy choose among the available servers. None if there are none."""
+        drawn = islice(self._draw(now, avoided), self._policy.draws)
+        if (first := next(drawn, None)) is None:
             return None
-        return self._policy.choose(
-            drawn, Request(now, cost_ns, self.classes.average_ns, self.classes.lasting_ns)
-        )
+        is_contested = sum(map(len, self._busy.values())) > CONTESTED * len(self._all)
+        request = Request(now, cost_ns, self.classes.average_ns, self.classes.lasting_ns, is_contested)
+        return self._policy.choose(chain((first,), drawn), request)
 
-    def _draw(self, backends: list[Backend]) -> list[Backend]:
-        return self._rng.sample(backends, min(self._policy.draws, len(backends)))
+    def _draw(self, now: int, avoided: Collection[str]) -> Iterator[Backend]:
+        """Yield the available servers in random order. The shuffle is lazy, as most choices need only a few."""
+        backends = self._shuffled
+        have_most_failed = None
+        for index in range(len(backends)):
+            other = index + int(self._rng.random() * (len(backends) - index))
+            backends[index], backends[other] = backends[other], backends[index]
+            backend = backends[index]
+            if backend.is_draining or backend.address in avoided or backend.in_flight >= self.requests_max:
+                continue
+            if not backend.is_healthy(now):
+                if have_most_failed is None:
+                    have_most_failed = self._have_most_failed(now, avoided)
+                if not have_most_failed:
+                    continue
+            yield backend
 
-    def end(self, now: int, route: Route, is_ok: bool) -> None:
-        """Note that a request was answered, or has failed because of the server."""
+    def _have_most_failed(self, now: int, avoided: Collection[str]) -> bool:
+        """Return whether more than half have failed. Then all are used, as the fault is likely elsewhere."""
+        wanted = (one for one in self._shuffled if one.address not in avoided and not one.is_draining)
+        health = [one.is_healthy(now) for one in islice(wanted, HEALTH_SAMPLE)]
+        return 2 * sum(health) < len(health)
+
+    def begin_body(self, now: int, route: Route) -> None:
+        """Note that the response head has arrived, and its body is still to come."""
+        if backend := self.backends.get(route.address):
+            backend.begin_body(now, route.number, self.classes.average_ns)
+
+    def end(self, now: int, route: Route, verdict: Verdict | None) -> None:
+        """Note that a request is over. `verdict` is None if the client ended it, which says nothing of the server."""
         backend = self.backends.get(route.address)
-        if backend is not None and route.number in backend.requests:
-            took_ns = backend.end(now, route.number, is_ok)
-            if is_ok:
-                self.classes.learn(route.request_class, took_ns)
-                if backend.cpu_look is not None:
-                    answered = backend.cpu_look.answered
-                    answered[route.request_class] = answered.get(route.request_class, 0) + 1
-
-    def abandon(self, route: Route) -> None:
-        """Note that a client has cancelled a request."""
-        backend = self.backends.get(route.address)
-        if backend is not None and route.number in backend.requests:
-            backend.abandon(route.number)
+        request = None if backend is None else backend.release(route.number)
+        if backend is None or request is None or verdict is None:
+            return
+        took_ns = backend.judge(now, request, verdict)
+        if verdict is Verdict.OK:
+            self.classes.learn(route.request_class, took_ns)
+            if backend.cpu_look is not None:
+                answered = backend.cpu_look.answered
+                answered[route.request_class] = answered.get(route.request_class, 0) + 1
+        elif verdict is not Verdict.REFUSED or route.request_class in self.classes:
+            # A refusal counts only for routes that have worked somewhere, not for a scanner's 404s.
+            backend.hold(now, verdict, self.classes.average_ns)
 
     def find_weights(self, now: int) -> dict[str, int]:
         """Return the share of requests for each server, from 1 to 100, for a balancer that knows only its own.
@@ -260,12 +289,3 @@ class Router:
             self._update_backends(now)
         for backend in self.backends.values():
             backend.heard.pop(gateway, None)
-
-    def _find_available(self, now: int, avoided: Collection[str]) -> list[Backend]:
-        """Return the servers with room; if more than half have failed, all, as the fault is likely elsewhere."""
-        backends = [
-            one for one in self.backends.values() if one.address not in avoided and not one.is_draining
-        ]
-        healthy = [one for one in backends if one.is_healthy(now)]
-        chosen = healthy if 2 * len(healthy) >= len(backends) else backends
-        return [one for one in chosen if len(one.requests) < self.requests_max]

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy
 from zlb.protocols.gateway.router import PERIOD_NS, Route, Router
+from zlb.protocols.gateway.verdicts import Verdict
 from zlb.wire.gateway_messages import ServerLoad
 
 REPORT_NS = 100 * MS
@@ -75,7 +76,7 @@ class GatewayModel:
             self.now += round(self.rng.expovariate(1 / every_ns))
             while self._ends and self._ends[0][0] <= self.now:
                 at, _, router, route = heapq.heappop(self._ends)
-                router.end(at, route, is_ok=True)
+                router.end(at, route, Verdict.OK)
             if self.tells and self.now >= self._tell_at:
                 self._tell()
             if self.now >= self._report_at:
