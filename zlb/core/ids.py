@@ -30,6 +30,12 @@ def next_incarnation(clock_ns: int, last: int) -> int:
     return max(clock_ns, last + 1)
 
 
+def find_machine(node: str) -> str:
+    """Return what the nodes of one member share: the key fingerprint in their ids. Other ids are returned whole."""
+    parts = node.split(".")
+    return parts[1] if len(parts) == 3 else node
+
+
 def is_endpoint(address: str) -> bool:
     """Return whether it is an endpoint, not a node id: only endpoints begin with a transport."""
     return "://" in address
