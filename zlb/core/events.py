@@ -283,6 +283,12 @@ class FeedMissing(NamedTuple):
     why: str
 
 
+class FeedDetached(NamedTuple):
+    """No node serves us `feed` at present. This is repeated, so that the driver can look for new endpoints."""
+
+    feed: str
+
+
 class FeedTaken(NamedTuple):
     """Another node, `node` at `listen`, has published `feed` for longer than we have."""
 
@@ -354,6 +360,7 @@ Event = (
     | RosterKnown
     | FeedUpdated
     | FeedMissing
+    | FeedDetached
     | FeedTaken
     | FeedTableChanged
     | GatewayHeard
