@@ -87,7 +87,7 @@ def test_strangers_are_refused_and_the_peer_goes_on(
     assert isinstance(nameless.hear(), Welcome)
     assert submit("-d", "16", "--lowest", "--peer", only.endpoint).integers == [31214]
     assert only.end(signal.SIGTERM) == 0
-    counted = only.wait_for("refused messages of others: (.*)")[1]
+    counted = only.wait_for("rejected incoming messages: (.*)")[1]
     assert all(name in counted for name in ("VERSION", "KIND", "MALFORMED", "OVERSIZED"))
 
 

@@ -233,6 +233,10 @@ GRID_NAME_MAX = 32
 """The name of a machine, for people. With fingerprint and number it fits a node id."""
 ADDRESSES_TOLD_MAX = 4
 """Addresses of one machine in an invitation: cable, radio, and both kinds of IP."""
+ADDRESSES_KEPT_MAX = 64
+"""Addresses of other members in a grid file. They also tell which key to expect at a host."""
+ADDRESSES_DIALLED_MAX = 6
+"""The latest of those are dialled when looking for the grid. One that answers leads to all others."""
 MEMBERS_MAX = 100_000
 """Certificates a grid's owner keeps track of: some 20 MB of JSON."""
 CERTIFICATES_KNOWN_MAX = 4_096

@@ -52,6 +52,11 @@ def new_identity() -> Identity:
     return Identity(NodeId(f"p-{secrets.token_hex(3)}"), time.time_ns())
 
 
+def is_peer_id(node: str) -> bool:
+    """Return whether `new_identity` drew that id, which in a grid follows the machine's name and key."""
+    return node.rpartition(".")[2].startswith("p-")
+
+
 def default_state_dir() -> Path:
     """Return `ZLB_STATE_DIR`, or the usual place for such files on this platform."""
     if chosen := os.environ.get("ZLB_STATE_DIR"):

@@ -32,14 +32,14 @@ class Beacon:
     """While entered, announces where a peer listens, and calls `on_heard` with where others of its grid listen.
 
     `grid` is the grid's public key. Without one (empty) beacons stay on this machine. `on_heard` is called from a
-    thread of its own, once in `PERIOD_S` for each peer.
+    thread of its own, once in `PERIOD_S` for each peer. Without an `endpoint` it only listens.
     """
 
     def __init__(
-        self, endpoint: Endpoint, grid: bytes, on_heard: Callable[[Endpoint], None], port: int = PORT
+        self, endpoint: Endpoint | None, grid: bytes, on_heard: Callable[[Endpoint], None], port: int = PORT
     ) -> None:
         self._grid, self._on_heard, self._port = grid, on_heard, port
-        self._datagram = write_beacon(grid, endpoint)
+        self._datagram = write_beacon(grid, endpoint) if endpoint else b""
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._joined: set[str] = set()
         """Our addresses in the networks whose group we have joined."""
@@ -83,7 +83,8 @@ class Beacon:
                     )
                     self._joined.add(address)
                 self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, place)
-                self._socket.sendto(self._datagram, (GROUP, self._port))
+                if self._datagram:
+                    self._socket.sendto(self._datagram, (GROUP, self._port))
 
     def _listen(self, until: float) -> None:
         """Report each peer once that was heard until then. Of a flood only `BEACONS_HEARD_MAX` datagrams are read."""

@@ -23,22 +23,29 @@ Content = TypeVar("Content", bound=Struct)
 
 
 class GridRecord(Struct):
-    """The grid that this machine belongs to, known by its public key, and the machine's certificate.
-
-    `peers` are endpoints of other machines; `local` is where a peer of this one listened last. `listen`, `advertise`
-    and `functions_from`, whose Python functions run here, are what a peer of this machine uses unless told otherwise.
-    """
+    """The grid that this machine belongs to, known by its public key, and the machine's certificate."""
 
     grid: bytes
     name: str
     is_open: bool = False
     certificate: SignedByGrid | None = None
+    """None for a guest of an open grid."""
     revocation: SignedByGrid | None = None
     peers: tuple[str, ...] = ()
+    """The endpoints of the owner's peer, with its key. Empty on the owner's machine."""
     local: str = ""
+    """Where the peer that this machine started last is reached from here."""
     listen: str = ""
+    """This and the next three are the remembered settings: see `zlb.membership.peer_settings`."""
     advertise: str = ""
     functions_from: tuple[str, ...] = ()
+    beacon: bool = False
+    last_options: tuple[str, ...] = ()
+    """The names of the options of the last peer that `zlb doctor` checks."""
+    addresses: tuple[str, ...] = ()
+    """Where peers of other members were seen, the latest first: see `zlb.membership.addresses`."""
+    invitations: tuple[bytes, ...] = ()
+    """The signatures of the invitations used here. Empty if the machine joined before 0.3.0."""
 
 
 def read_record(path: Path, kind: type[Content]) -> Content | None:

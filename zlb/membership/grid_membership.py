@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,10 +16,12 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
+from zlb.protocols.membership.permissions import GridRole, Operation, permits, read_role
 
 if TYPE_CHECKING:
     from zlb.drivers.curve import CurveKey
     from zlb.drivers.link_guard import Keys
+    from zlb.protocols.membership.invitation_text import InvitationText
     from zlb.wire.membership_messages import Membership, SignedByGrid
 
 log = logging.getLogger(__name__)
@@ -36,18 +39,21 @@ class GridMembership(Struct, frozen=True):
 
     @property
     def peers(self) -> tuple[Endpoint, ...]:
-        """Where peers of the grid listen, that of this machine first."""
+        """Where the peers of this machine and of the owner listen."""
         return tuple(Endpoint(one) for one in (self.record.local, *self.record.peers) if one)
 
     @property
     def job_peers(self) -> tuple[Endpoint, ...]:
         """Where jobs of this machine may run: all peers, or its own if it may not submit to the grid."""
-        from zlb.protocols.membership.admission import GridRole
-
-        member = self.read_membership()
-        if member is not None and member.role >= GridRole.SUBMITTER:
+        if permits(self.role, Operation.SUBMIT):
             return self.peers
         return (Endpoint(self.record.local),) if self.record.local else ()
+
+    @property
+    def role(self) -> GridRole:
+        """The role in this machine's certificate, even if that has expired."""
+        member = self.read_membership()
+        return GridRole.GUEST if member is None else read_role(member.role)
 
     @property
     def is_owner(self) -> bool:
@@ -56,13 +62,7 @@ class GridMembership(Struct, frozen=True):
 
     def read_membership(self) -> Membership | None:
         """Return what the grid has certified of this machine; None if that is nothing, or of another machine."""
-        from zlb.membership.signing_key import is_signed
-        from zlb.protocols.membership.admission import read_payload
-        from zlb.wire.membership_messages import Membership
-
-        signed = self.record.certificate
-        found = read_payload(signed, Membership, self.record.grid, is_signed) if signed is not None else None
-        return found if found is not None and found.curve == self.curve.public else None
+        return self.read_certificate(self.record.certificate)
 
     def name_node(self, node: NodeId) -> NodeId:
         """Return the id that a node of this machine has in the grid."""
@@ -78,14 +78,18 @@ class GridMembership(Struct, frozen=True):
 
         record = self.record
         rules = Admission(record.grid, is_signed, record.certificate, record.revocation, record.is_open)
-        known = {parts.host: parts.key for parts in map(endpoints.parse, reversed(record.peers))}
-        known |= dict.fromkeys(list_own_addresses(), self.curve.public)
-        keys = Keys(self.curve, rules, known, on_revoked=self._save_revocation)
+        keys = Keys(self.curve, rules, self.list_host_keys(), on_revoked=self.save_revocation)
         if not self.is_owner:
             return keys
         from zlb.membership.member_list import admit
 
         return keys._replace(on_join=lambda key, request: admit(self.state_dir, key, request))
+
+    def list_host_keys(self) -> dict[str, bytes]:
+        """Return which key to expect at a host, for endpoints that name none."""
+        known = reversed(self.record.peers + self.record.addresses)
+        keys = {parts.host: parts.key for parts in map(endpoints.parse, known)}
+        return keys | dict.fromkeys(list_own_addresses(), self.curve.public)
 
     def note_peer(self, listen: Endpoint) -> Endpoint:
         """Have the commands of this machine find the peer that listens there. Return how they dial it."""
@@ -100,22 +104,51 @@ class GridMembership(Struct, frozen=True):
             self.change(change)
         return local
 
-    def _save_revocation(self, revocation: SignedByGrid) -> None:
-        self.change(lambda record: setattr(record, "revocation", revocation))
+    def save_revocation(self, revocation: SignedByGrid) -> None:
+        """Store a list of revoked keys, where the other processes of this machine find it."""
+        self.change(lambda record: merge_revocation(record, revocation))
 
-    def change(self, step: Callable[[GridRecord], None]) -> None:
-        """Change what is kept, here and on disk. A disk that cannot be written is worth a warning."""
+    def change(self, step: Callable[[GridRecord], None], must_save: bool = False) -> None:
+        """Apply `step` to our record and to the file, which other processes change too.
+
+        If the file cannot be written, log a warning, or with `must_save` raise `ZlbError`.
+        """
 
         def change(found: GridRecord | None) -> GridRecord:
-            record = found or self.record
-            step(record)
-            return record
+            if found is None or found.grid != self.record.grid:  # a running peer must not undo zlb grid leave
+                raise ZlbError("this machine has left the grid", ExitCode.USAGE)
+            step(found)
+            return found
 
         step(self.record)
         try:
             change_record(self.state_dir / GRID_FILE, GridRecord, change)
         except ZlbError as error:
+            if must_save:
+                raise
             log.warning("%s: what has changed in the grid is forgotten when this process ends", error)
+
+    def read_certificate(self, signed: SignedByGrid | None) -> Membership | None:
+        """Return the content of a certificate; None unless our grid has signed it for this machine."""
+        from zlb.membership.signing_key import is_signed
+        from zlb.protocols.membership.admission import read_payload
+        from zlb.wire.membership_messages import Membership
+
+        found = read_payload(signed, Membership, self.record.grid, is_signed) if signed is not None else None
+        return found if found is not None and found.curve == self.curve.public else None
+
+
+def merge_revocation(record: GridRecord, revocation: SignedByGrid | None) -> None:
+    """Put a list of revoked keys into `record`, unless that has a later one, and drop the addresses of those keys."""
+    from zlb.membership.signing_key import is_signed
+    from zlb.protocols.membership.admission import Admission
+
+    rules = Admission(record.grid, is_signed, revocation=record.revocation)
+    if revocation is not None and rules.on_revoked(revocation):
+        record.revocation = revocation
+        record.addresses = tuple(
+            address for address in record.addresses if not rules.is_revoked(endpoints.parse(address).key)
+        )
 
 
 def find_grid(state_dir: Path | None = None) -> GridMembership | None:
@@ -132,54 +165,69 @@ def find_grid(state_dir: Path | None = None) -> GridMembership | None:
 def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMembership:
     """Join the grid that the invitation `text` is for, and return our place in it.
 
-    A machine that has joined already stays what it is. Raise `ZlbError`: USAGE if the invitation is damaged, or this
-    machine is in another grid; UNREACHABLE if nobody answers; FAILED if we are not let in.
+    On a member, a new invitation replaces the certificate and the owner's address. One that was used here before
+    changes nothing, and needs no network. Raise `ZlbError`: USAGE if the invitation is damaged, or this machine is in
+    another grid; UNREACHABLE if nobody answers; FAILED if we are not let in.
     """
     from zlb.drivers.curve import own_curve_key
     from zlb.drivers.random_names import draw_machine_name
-    from zlb.membership.keyed_call import call_peers
-    from zlb.membership.signing_key import is_signed, own_key
-    from zlb.protocols.membership.admission import read_payload
+    from zlb.protocols.membership.certificate_authority import EXPIRED
     from zlb.protocols.membership.invitation_text import read_invitation
-    from zlb.wire.membership_messages import JoinReply, JoinRequest, Membership
-    from zlb.wire.messages import ErrorReply
 
     try:
         invitation = read_invitation(text)
     except ValueError as error:
         raise ZlbError(str(error), ExitCode.USAGE) from None
-    known = find_grid(state_dir)
-    if known is not None and known.record.grid != invitation.grid:
+    grid = find_grid(state_dir)
+    if grid is None:
+        record = GridRecord(invitation.grid, name or draw_machine_name(), invitation.is_open)
+        grid = GridMembership(state_dir, record, own_curve_key(state_dir))
+        _ask_to_join(grid, invitation)(record)
+        change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
+        return grid
+    if grid.record.grid != invitation.grid:
         why = "this machine is in another grid: leave that with zlb grid leave, or name another --state-dir"
         raise ZlbError(why, ExitCode.USAGE)
-    if known is not None and known.record.certificate is not None:  # it may have moved since
-        known.change(lambda record: setattr(record, "peers", invitation.endpoints))
-        return known
-    curve, signing = own_curve_key(state_dir), own_key(state_dir)
-    request = JoinRequest(invitation.invitation, name or draw_machine_name(), signing.public)
-    answers = call_peers(curve, invitation.endpoints, [request], (JoinReply, ErrorReply), JOIN_S)
+    if grid.is_owner and grid.read_membership() is not None:
+        log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
+    elif invitation.invitation.signature not in grid.record.invitations:
+        grid.change(_ask_to_join(grid, invitation), must_save=True)
+    elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:
+        raise ZlbError(f"this invitation was used before, and {EXPIRED}", ExitCode.FAILED)
+    return grid
+
+
+def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[GridRecord], None]:
+    """Present an invitation to the owner. Return the change that its answer makes to our record."""
+    from zlb.membership.keyed_call import call_peers
+    from zlb.membership.signing_key import own_key
+    from zlb.wire.membership_messages import JoinReply, JoinRequest
+    from zlb.wire.messages import ErrorReply
+
+    request = JoinRequest(invitation.invitation, grid.record.name, own_key(grid.state_dir).public)
+    answers = call_peers(
+        grid.curve, invitation.endpoints, [request], (JoinReply, ErrorReply), JOIN_S, is_one_enough=True
+    )
     if not answers:
         where = " or ".join(invitation.addresses)
         why = f"nobody answers at {where}: is the peer there running, and its port open? See docs/guides/machines.md"
         raise ZlbError(why, ExitCode.UNREACHABLE)
     endpoint, answer = next(iter(answers.items()))
-    certificate = member = revocation = None
-    if isinstance(answer, JoinReply):
-        certificate, revocation = answer.certificate, answer.revocation
-        member = read_payload(certificate, Membership, invitation.grid, is_signed)
-    if (member is None or member.curve != curve.public) and not invitation.is_open:
+    member = grid.read_certificate(answer.certificate) if isinstance(answer, JoinReply) else None
+    if member is None:
         why = answer.detail if isinstance(answer, ErrorReply) else "its answer is not signed by the grid"
-        raise ZlbError(f"not let in: {why}", ExitCode.FAILED)
-    record = GridRecord(
-        grid=invitation.grid,
-        name=request.name if member is None else member.name,
-        is_open=invitation.is_open,
-        certificate=certificate,
-        revocation=revocation,
-        peers=(endpoint, *(one for one in invitation.endpoints if one != endpoint)),
-    )
-    change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
-    return GridMembership(state_dir, record, curve)
+        if not invitation.is_open or grid.read_membership() is not None:
+            raise ZlbError(f"not let in: {why}", ExitCode.FAILED)
+        log.warning("this machine is only a guest of the open grid, and cannot submit jobs: %s", why)
+
+    def change(record: GridRecord) -> None:
+        record.peers = (endpoint, *(other for other in invitation.endpoints if other != endpoint))
+        record.invitations += (invitation.invitation.signature,)
+        if member is not None and isinstance(answer, JoinReply):
+            record.name, record.certificate = member.name, answer.certificate
+            merge_revocation(record, answer.revocation)
+
+    return change
 
 
 def leave_grid(state_dir: Path) -> None:

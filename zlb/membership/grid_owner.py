@@ -25,7 +25,7 @@ from zlb.membership.grid_files import (
     change_record,
     read_record,
 )
-from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.grid_membership import GridMembership, find_grid, merge_revocation
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import MembersRecord, change_members, find_grid_key
 from zlb.membership.signing_key import is_signed, own_key
@@ -95,7 +95,7 @@ def revoke(grid: GridMembership, name: str) -> int:
     revocation = change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name))
     if revocation is None:
         raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
-    grid.change(lambda record: setattr(record, "revocation", revocation))
+    grid.change(lambda record: merge_revocation(record, revocation), must_save=True)
     assert grid.record.certificate is not None, "the owner has one"
     probe = make_probe(grid.name_node(NodeId("revoke")), 0, 0)
     question = Credential(grid.record.certificate), Revoked(revocation), probe

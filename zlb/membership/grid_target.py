@@ -46,10 +46,11 @@ def find_grid_peers(state_dir: Path) -> tuple[Endpoint, ...]:
     """Return the peers on which jobs of this machine may run; none if it is in no grid."""
     if not os.path.exists(state_dir / GRID_FILE):  # False also if the user may not enter it
         return ()
-    from zlb.membership.grid_membership import find_grid  # with sockets and keys, which take long to load
+    from zlb.membership.addresses import locate_peers  # with sockets and keys, which take long to load
+    from zlb.membership.grid_membership import find_grid
 
     grid = find_grid(state_dir)
-    return () if grid is None else grid.job_peers
+    return () if grid is None else locate_peers(grid)
 
 
 def _read_variable(name: str) -> tuple[Endpoint, ...]:

@@ -1,4 +1,4 @@
-"""Asks peers one question over links with keys, without a node: to join a grid, or to learn who was removed from it."""
+"""Asks peers one question over links with keys, without a node: to join a grid, renew, or spread a revocation."""
 
 from __future__ import annotations
 
@@ -32,10 +32,11 @@ def call_peers(
     question: Collection[Message],
     answers: tuple[type[Message], ...],
     patience_s: float,
+    is_one_enough: bool = False,
 ) -> dict[Endpoint, Message]:
     """Send all messages of `question` to all `peers`. Return the first answer of each whose type is in `answers`.
 
-    Return as soon as one has answered, and at the latest after `patience_s`; the rest gets as long again.
+    Return when all have answered, or with `is_one_enough` the first, and at the latest after `patience_s`.
     """
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
@@ -52,7 +53,8 @@ def call_peers(
         sockets[socket] = peer
     found: dict[Endpoint, Message] = {}
     by, repeat_at = time.monotonic() + patience_s, 0.0
-    while len(found) < len(sockets) and (now := time.monotonic()) < by:
+    wanted = min(len(sockets), 1) if is_one_enough else len(sockets)
+    while len(found) < wanted and (now := time.monotonic()) < by:
         if now >= repeat_at:
             repeat_at = now + REPEAT_S
             for socket, peer in sockets.items():

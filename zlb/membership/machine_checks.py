@@ -22,19 +22,20 @@ from zlb.drivers.system.clocks import is_clock_synchronized
 from zlb.drivers.system.private_files import find_exposure
 from zlb.drivers.system.shell import set_variable
 from zlb.drivers.system.sockets import list_visitors
+from zlb.membership.addresses import list_owner_endpoints, locate_peers
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
+from zlb.membership.peer_settings import FUNCTIONS_FROM, find_useless_options
 from zlb.membership.peer_status import survey
+from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
 from zlb.protocols.membership.admission import GridRole
-from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S
+from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
 from zlb.version import __version__
 from zlb.wire.codec import KEYED_VERSION, VERSION
 from zlb.wire.membership_messages import Credential, ReachReply, ReachRequest
 
-SOON_S = 30 * 86_400
-"""A membership that ends within so long is worth a word."""
 REACH_S = 6.0
 """How long others may take to say whether they reach this machine."""
 PROBE_S = 2.0
@@ -58,15 +59,16 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
     try:
         grid = find_grid(state_dir)
     except ZlbError as error:
-        yield Finding("grid", str(error), "see what the message says", True)
+        yield Finding("grid", str(error), "restore the file, or join the grid again", True)
         return
     if grid is None:
         text = "none: all commands use this machine only"
-        yield Finding("grid", text, "zlb grid create begins one, zlb-peer --join enters one")
+        yield Finding("grid", text, "create one with zlb grid create, or join one with zlb-peer --join")
         return
     yield _check_membership(grid)
     key = endpoints.with_key(f"tcp://{next(iter(list_own_addresses()), 'HOST')}", grid.curve.public)
-    yield Finding("key", f"machines that did not join here reach this one as {key.removeprefix('tcp://')}")
+    yield Finding("key", f"other members can name this machine as {key.removeprefix('tcp://')}")
+    yield from _check_options(grid)
     yield from _check_peers(grid)
     if endpoints.needs_key(Endpoint(grid.record.listen or grid.record.local or "tcp://127.0.0.1:1")):
         yield _check_reach(grid)
@@ -125,7 +127,7 @@ def _check_clock() -> Finding:
 
 def _check_membership(grid: GridMembership) -> Finding:
     record, now_s = grid.record, time.time()
-    again = "zlb grid leave, then join with a new invitation"
+    again = "run zlb grid invite on the owner's machine, and zlb grid join with the result here"
     if record.certificate is None:
         return Finding("grid", f"{record.name}, a guest of an open grid: it computes, and submits no jobs")
     member = grid.read_membership()
@@ -142,23 +144,36 @@ def _check_membership(grid: GridMembership) -> Finding:
     if left_s > MEMBERSHIP_S + 3600:
         text = f"the clock is {humanize.seconds(left_s - MEMBERSHIP_S)} behind: its membership begins later"
         return Finding("grid", text, "set the clock", True)
-    role = GridRole(member.role).name.lower()
-    text = f"{record.name}, {role}, for another {humanize.seconds(left_s)}"
-    return Finding("grid", text, "ask for a new invitation in time" if left_s < SOON_S else "")
+    failure = renew(grid) if left_s < RENEWAL_S else ""
+    left_s = (grid.read_membership() or member).expires_s - now_s
+    text = f"{record.name}, {grid.role.name.lower()}, for another {humanize.seconds(left_s)}"
+    if failure and left_s < WARNING_S:
+        return Finding("grid", f"{text}; not renewed: {failure}", f"start the owner's peer, or {again}")
+    return Finding("grid", text)
+
+
+def _check_options(grid: GridMembership) -> Iterator[Finding]:
+    """Check the remembered settings, and the options of the peer that was started last."""
+    record = grid.record
+    named = {*record.last_options, *([FUNCTIONS_FROM] if record.functions_from else [])}
+    is_public = not record.local or endpoints.needs_key(record.local)
+    for useless in find_useless_options(grid, named, is_public):
+        yield Finding("options", *useless, is_problem=True)
 
 
 def _check_peers(grid: GridMembership) -> Iterator[Finding]:
     """See who answers of those that this machine knows. Of several addresses of a machine one is enough."""
-    answering = {one.endpoint: one for one in survey(grid.peers, grid.state_dir)}
+    candidates = dict.fromkeys((*grid.peers, *list_owner_endpoints(grid.record), *locate_peers(grid)))
+    answering = {one.endpoint: one for one in survey(candidates, grid.state_dir)}
     reached = {endpoints.parse(one).key for one in answering}
-    for peer in grid.peers:
+    for peer in candidates:
         where = endpoints.shown(peer).removeprefix("tcp://")
         seen = answering.get(peer)
         if seen is not None:
             yield Finding("peer", f"{seen.node} answers at {where} in {humanize.seconds(seen.rtt_ns / 1e9)}")
         elif peer == grid.record.local:
-            yield Finding("peer", "none runs on this machine", "zlb-peer lends it to the grid")
-        elif endpoints.parse(peer).key not in reached:
+            yield Finding("peer", "none runs on this machine", "start one with zlb-peer")
+        elif peer in grid.peers and endpoints.parse(peer).key not in reached:
             yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
 
 
@@ -176,10 +191,11 @@ def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:
     except ConnectionRefusedError:
         return f"{where}: nobody listens there", "start zlb-peer on that machine"
     except OSError:
-        return f"{where} cannot be reached", f"let port {parts.port} through firewall and router there"
+        moved = "if its address has changed, run its peer with --beacon, or join with a new invitation"
+        return f"{where} cannot be reached", f"open port {parts.port} in the firewall and NAT there; {moved}"
     return (
-        f"{where} does not talk to this machine",
-        "zlb grid members on the owner's machine says whether it belongs",
+        f"{where} does not accept this machine",
+        "check with zlb grid members on the owner's machine that this one is a member",
     )
 
 
@@ -196,7 +212,7 @@ def _check_reach(grid: GridMembership) -> Finding:
     """Only others can tell whether they reach us: see whether any has, else ask them to try."""
     port = endpoints.parse(grid.record.local or grid.record.listen).port
     if port == "*":
-        return Finding("port", "another one each time", "--listen tcp://*:7401 gives it one that others know")
+        return Finding("port", "a different one at each start", "use a fixed one: --listen 'tcp://*:7401'")
     visitors = list_visitors(int(port))
     if visitors:
         return Finding("port", f"{port}: {', '.join(sorted(visitors))} came in")
@@ -212,8 +228,10 @@ def _check_reach(grid: GridMembership) -> Finding:
             return Finding("port", f"{port}: {by} reaches this machine at {reply.host}")
         text = f"{port}: {by} cannot connect to this machine at {reply.host}"
         return Finding(
-            "port", text, f"let port {port} through firewall and router here; jobs still come in", True
+            "port", text, f"open port {port} in the firewall and NAT here; jobs arrive without that too", True
         )
     return Finding(
-        "port", f"{port}: no other machine is connected, or could try to", "run zlb doctor on another one"
+        "port",
+        f"{port}: not tested, because no other member is reachable",
+        "run zlb doctor on another machine",
     )

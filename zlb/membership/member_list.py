@@ -18,8 +18,8 @@ from zlb.membership.grid_files import (
 )
 from zlb.membership.signing_key import Key, is_signed, known_key
 from zlb.protocols.membership.admission import read_payload
-from zlb.protocols.membership.certificate_authority import CertificateAuthority, Member
-from zlb.wire.membership_messages import Invitation, JoinReply, JoinRequest
+from zlb.protocols.membership.certificate_authority import NOT_OURS, CertificateAuthority, Member
+from zlb.wire.membership_messages import Invitation, JoinReply, JoinRequest, Membership
 
 log = logging.getLogger(__name__)
 Result = TypeVar("Result")
@@ -33,10 +33,14 @@ class MembersRecord(Struct):
 
 
 def admit(state_dir: Path, curve: bytes, request: JoinRequest) -> JoinReply | str:
-    """Answer the machine with that CURVE key, which asks to be let in."""
+    """Answer the machine with that CURVE key, which asks to be let in or to have its certificate renewed."""
     grid = known_key(state_dir, GRID_KEY_FILE)
-    if grid is None or read_payload(request.invitation, Invitation, grid.public, is_signed) is None:
-        return "this invitation is not from here"  # found out before the disk is touched
+    is_ours = grid is not None and (
+        read_payload(request.invitation, Invitation, grid.public, is_signed)
+        or read_payload(request.invitation, Membership, grid.public, is_signed)
+    )
+    if not is_ours:
+        return NOT_OURS  # found out before the disk is touched
     try:
         return change_members(state_dir, lambda authority: authority.admit(int(time.time()), curve, request))
     except ZlbError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -33,6 +33,7 @@ from zlb.membership.grid_membership import GridMembership
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
+from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
 from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.calls.peer import HostEvent
@@ -54,7 +55,7 @@ class PeerOptions:
     `functions_from`: fingerprints of keys whose Python functions run here, besides those of the same user.
     `policy`: which peer gets a single task; None is the usual one.
     `beacon`: whether peers of the grid on the local network find it, and it finds them, by UDP.
-    In a `grid`, the peer dials that grid's peers, too, and may listen beyond this machine.
+    In a `grid`, the peer uses the remembered settings, dials that grid's peers, and may listen beyond this machine.
     `insecure` (deprecated): it links with other machines without keys, and runs searches only.
     """
 
@@ -96,7 +97,7 @@ def run_peer(
     If another running node has the same name, go on under a new one. Raise `ZlbError`: BIND when an endpoint is taken,
     USAGE when it may not be bound.
     """
-    stop = stop or StopToken()
+    stop, options = stop or StopToken(), apply_settings(options)
     # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
     me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
     listened = _run_as(me, options, state, on_event, stop, gives_way=True)
@@ -228,12 +229,15 @@ def _run_as(
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
-    beacon = _make_beacon(reactor, options, bus.listen) if options.beacon else nullcontext()
-    with _rest_when_due(reactor, options.lending, on_event), reporter, beacon:
+    with (
+        _rest_when_due(reactor, options.lending, on_event),
+        reporter,
+        _discover_peers(reactor, options, bus.listen),
+    ):
         run_reactor(reactor, stop)
     refused = {code.name: bus.counts[code.name] for code in ErrorCode if bus.counts[code.name]}
     if refused:
-        on_event(Notice(f"refused messages of others: {refused}"))
+        on_event(Notice(f"rejected incoming messages: {refused}"))
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
 
@@ -276,21 +280,27 @@ def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:
         return options.advertise or (Endpoint("") if dials_out and endpoints.is_local(listen) else listen)
     if not endpoints.needs_key(listen):
         return Endpoint("")
-    advertised = options.advertise or options.grid.record.advertise
-    return endpoints.with_key(advertised, options.grid.curve.public) if advertised else listen
+    return endpoints.with_key(options.advertise, options.grid.curve.public) if options.advertise else listen
 
 
-def _make_beacon(reactor: Reactor, options: PeerOptions, listen: Endpoint) -> AbstractContextManager[object]:
-    """Have the peer of that reactor and others of its local network find each other."""
+def _discover_peers(
+    reactor: Reactor, options: PeerOptions, listen: Endpoint
+) -> AbstractContextManager[object]:
+    """Tell the peer of that reactor of others, from the grid file and from beacons, until the result is exited."""
     from zlb.membership.beacon import Beacon
 
-    peer, grid = reactor.node, options.grid.record.grid if options.grid is not None else b""
+    peer, grid, sources = reactor.node, options.grid, ExitStack()
     assert isinstance(peer, Peer)
 
-    def hear(endpoint: Endpoint) -> None:
+    def mention(endpoint: Endpoint) -> None:
         reactor.call(lambda now: peer.on_mentioned(now, endpoint))
 
-    return Beacon(_advertise_in(options, listen) or listen, grid, hear)
+    if grid is not None:
+        sources.enter_context(mention_known_peers(grid.state_dir, mention))
+    if options.beacon:
+        announced = _advertise_in(options, listen) or listen
+        sources.enter_context(Beacon(announced, grid.record.grid if grid else b"", mention))
+    return sources
 
 
 def _rest_when_due(

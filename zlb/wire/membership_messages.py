@@ -51,7 +51,10 @@ class Revocation(Struct, array_like=True, frozen=True, gc=False):
 
 
 class JoinRequest(Message, frozen=True):
-    """Asks for a certificate, by an invitation. It is for the CURVE key of this connection."""
+    """Asks for a certificate for the CURVE key of this connection.
+
+    A member asks for renewal by sending its current certificate as `invitation`.
+    """
 
     invitation: SignedByGrid
     name: GridName

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from zlb.cli.commands import peer
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
@@ -66,7 +68,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
     return lambda function: role_option(uses(expires(function)))
 
 
-@grid.command("create")
+@grid.command("create", common=("--name", "--open", "--role", "--slots", "--functions-from"))
 @_name_option
 @option(
     "--open",
@@ -76,30 +78,28 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
     help="Let anyone compute, and check what they find; only members submit jobs.",
 )
 @shared.listen_options(GRID, "Where other machines reach this one.", default=types.DEFAULT_OPEN_PEER)
-@_state_option
 @_invitation_options("submitter")
-@_json_option
-@shared.common_options(
-    OUTPUT, quiet="Print only warnings and errors.", verbose="Prefix each line with a UTC timestamp."
-)
 def create(**given: Any) -> None:
     """Create a grid, print the command that joins it, and run a peer.
 
-    The grid's key stays on this machine, so only this machine can invite and revoke members.
+    It takes the options of zlb peer, and saves --functions-from, --advertise and --beacon for later peers. The grid's
+    key stays on this machine, so only this machine can invite and revoke members.
     """
-    from zlb.cli.commands.peer import serve
     from zlb.membership.grid_owner import create_grid, require_usable_endpoint
-    from zlb.membership.signing_key import own_key
-    from zlb.peer.run_peer import PeerOptions
 
     state_dir: Path = given["state_dir"]
+    options = peer.read_options(given)
     require_usable_endpoint(given["listen"])
     made = create_grid(state_dir, given["listen"], given["advertise"], given["name"], given["is_open"])
+    peer.remember(made, options)
     _print_invitation(made, given)
-    if not (given["json"] or given["quiet"]):
-        key = own_key(state_dir).fingerprint
-        click.echo(f"add this if it may run your Python functions, too: --functions-from {key}", err=True)
-    serve(PeerOptions(given["listen"], grid=made), state_dir, given)
+    peer.serve(replace(options, grid=made), state_dir, given)
+
+
+_NOT_FOR_CREATE = {"join", "remember", "insecure", *(param.name for param in create.params)}
+create.params[-1:-1] = [
+    param for param in peer.peer.params if param.name not in _NOT_FOR_CREATE
+]  # before --version
 
 
 @grid.command("invite")
@@ -116,13 +116,18 @@ def invite(**given: Any) -> None:
 @_name_option
 @_state_option
 def join(**given: Any) -> None:
-    """Join a grid without running a peer, for example to submit jobs."""
+    """Join a grid without running a peer, for example to submit jobs.
+
+    On a member, a new invitation renews the membership, sets the role and updates the owner's address.
+    """
     from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import join_grid
 
     hide_argument(given["invitation"])
-    record = join_grid(given["invitation"], given["state_dir"], given["name"]).record
-    click.echo(f"this machine is now {record.name}")
+    joined = join_grid(given["invitation"], given["state_dir"], given["name"])
+    peer.warn_of_unused_name(given["name"], joined)
+    click.echo(f"this machine is now {joined.record.name}")
+    click.echo(f"its role is {joined.role.name.lower()}", err=True)
 
 
 @grid.command("leave")
@@ -138,8 +143,12 @@ def leave(**given: Any) -> None:
 @_state_option
 @_json_option
 def members(**given: Any) -> None:
-    """List current and revoked members."""
+    """List current and revoked members.
+
+    FINGERPRINT is the one that zlb keys show prints on that machine, and that --functions-from takes.
+    """
     from zlb.membership.grid_owner import list_members
+    from zlb.membership.signing_key import fingerprint
     from zlb.protocols.membership.admission import GridRole, fingerprint_of
 
     now_s, rows = int(time.time()), []
@@ -150,13 +159,12 @@ def members(**given: Any) -> None:
             fields: dict[str, Any] = {"event": "member", "name": one.name, "role": role, "state": state}
             fields |= {
                 "fingerprint": fingerprint_of(one.curve),
+                "signing_fingerprint": fingerprint(one.signing),
                 "joined_s": one.joined_s,
                 "expires_s": one.expires_s,
             }
             click.echo(shared.as_json(fields))
-        rows.append(
-            (one.name, role, state, humanize.seconds(now_s - one.joined_s), fingerprint_of(one.curve))
-        )
+        rows.append((one.name, role, state, humanize.seconds(now_s - one.joined_s), fingerprint(one.signing)))
     if not given["json"]:
         click.echo("\n".join(humanize.table(("NAME", "ROLE", "STATE", "JOINED", "FINGERPRINT"), rows)))
 
@@ -171,7 +179,7 @@ def revoke(**given: Any) -> None:
     told = grid_owner.revoke(_find(given), given["name"])
     click.echo(f"{given['name']} is removed from the grid")
     if not told:
-        click.echo("no peer answers: it is cut off as soon as one of this machine runs", err=True)
+        click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
 
 
 def _find(given: dict[str, Any]) -> GridMembership:
@@ -186,13 +194,22 @@ def _find(given: dict[str, Any]) -> GridMembership:
 
 def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
     from zlb.membership import grid_owner
-    from zlb.protocols.membership.admission import GridRole
+    from zlb.membership.signing_key import own_key
+    from zlb.protocols.membership.permissions import GridRole, Operation, permits
 
-    text = grid_owner.invite(made, GridRole[given["role"].upper()], given["uses"], given["expires"])
+    role = GridRole[given["role"].upper()]
+    text = grid_owner.invite(made, role, given["uses"], given["expires"])
     if given["json"]:
         click.echo(shared.as_json({"event": "invitation", "invitation": text}))
-    else:
-        if not given.get("quiet"):
-            others = "the other computer" if given["uses"] == 1 else f"up to {given['uses']} other computers"
-            click.echo(f"type this on {others}:", err=True)
+        return
+    if given.get("quiet"):
         click.echo(f"zlb-peer --join '{text}'")
+        return
+    others = "the other computer" if given["uses"] == 1 else f"up to {given['uses']} other computers"
+    click.echo(f"type this on {others}:", err=True)
+    click.echo(f"zlb-peer --join '{text}'")
+    if permits(role, Operation.RUN_FUNCTIONS):
+        key = own_key(made.state_dir).fingerprint
+        click.echo(f"add this if it may run your Python functions, too: --functions-from {key}", err=True)
+    else:
+        click.echo("a worker runs no Python functions; for those, invite with --role submitter", err=True)

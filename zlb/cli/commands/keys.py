@@ -12,14 +12,17 @@ from zlb.cli.options.command import option
 
 @shared.group("keys")
 def keys() -> None:
-    """The key this machine signs certificates with."""
+    """The key with which this machine signs Python functions and certificates."""
 
 
 @keys.command("show")
 @shared.state_dir_option("Key", "Where the key is kept.")
 @option("--json", heading="Output", is_flag=True, help="One JSON object.")
 def show(state_dir: Path, json: bool) -> None:
-    """Print the public key, for zlb verify --key, and its fingerprint; make the key if there is none."""
+    """Print the public key, for zlb verify --key, and its fingerprint, for --functions-from.
+
+    The key is created if there is none.
+    """
     from zlb.membership.signing_key import FILE, own_key
 
     key = own_key(state_dir)

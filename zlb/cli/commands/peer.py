@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,12 +21,17 @@ from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
-from zlb.core.events import DataFetched, Event, FalseResult, Notice, WorkerAccused
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, NeighbourUp, Notice, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
+from zlb.drivers.state_dir import is_peer_id
 
 if TYPE_CHECKING:
+    from zlb.membership.grid_membership import GridMembership
     from zlb.peer.run_peer import PeerOptions
+
+log = logging.getLogger(__name__)
 
 FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
@@ -56,6 +63,7 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 )
 @option(
     "--publish",
+    heading=WHERE,
     type=types.EndpointType(listening=True),
     show_default="a free port of the same host",
     help="Endpoint that publishes load reports.",
@@ -65,7 +73,13 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 @option(
     "--join",
     metavar="INVITATION",
-    help="Join a grid with an invitation from zlb grid invite; needed only once.",
+    help="Join a grid with an invitation from zlb grid invite; needed only once. It also saves --functions-from, "
+    "--advertise and --beacon for later peers.",
+)
+@option(
+    "--remember",
+    is_flag=True,
+    help="On a grid member: replace the saved --functions-from, --advertise and --beacon by those given now.",
 )
 @option(
     "--name",
@@ -146,14 +160,11 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
 
 def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
-    """Validate the options, and join the grid if they include an invitation."""
+    """Validate the options, join the grid if they include an invitation, and save what is to be remembered."""
     from zlb.drivers.system.this_process import hide_argument
-    from zlb.membership.grid_membership import find_grid, join_grid
-    from zlb.peer.run_peer import PeerOptions
-    from zlb.tasks.balancing_policies import load_policy
+    from zlb.membership.grid_membership import find_grid
 
-    state_dir = given["state_dir"]
-    invitation = given["join"]
+    state_dir, invitation = given["state_dir"], given["join"]
     if invitation:
         hide_argument(invitation)
     if given["insecure"]:
@@ -161,30 +172,83 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
             raise click.UsageError(
                 "--insecure cannot be combined with --join or --functions-from, which need keys"
             )
+        if given["publish"]:
+            log.warning("--publish has no effect with --insecure, where loads travel over links; drop it")
         require_no_grid(state_dir)
-    grid = join_grid(invitation, state_dir, given["name"]) if invitation else find_grid(state_dir)
-    listen, peers, functions_from = given["listen"], given["peer"], given["functions_from"]
-    if grid is not None and invitation:
-        grid.change(lambda record: setattr(record, "functions_from", functions_from))
-    elif grid is not None:
-        functions_from = functions_from or grid.record.functions_from
-    if ctx.get_parameter_source("listen") is ParameterSource.DEFAULT:
-        # functions come straight from the machine where their program runs
-        usual = types.DEFAULT_OPEN_PEER if grid is not None and functions_from else types.DEFAULT_PEER
-        listen = (grid is not None and Endpoint(grid.record.listen)) or find_free_port(Endpoint(usual))
-        if listen != types.DEFAULT_PEER and not (grid or peers or given["tracker"]):
-            # another peer of this machine: both are to find each other
-            peers = (Endpoint(types.DEFAULT_PEER),)
+    options = replace(read_options(given), insecure=given["insecure"])
+    grid = _join(invitation, state_dir, given["name"]) if invitation else find_grid(state_dir)
+    if grid is None and given["remember"]:
+        raise click.UsageError("--remember needs a grid: see zlb grid create, or use zlb service install")
+    warn_of_unused_name(given["name"], grid)
+    if grid is not None and (invitation or given["remember"]):
+        remember(grid, options, replace_all=given["remember"])
+    options = replace(options, grid=grid)
+    if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
+        return options
+    listen = choose_listen(grid, wants_visitors=bool(options.functions_from or options.advertise))
+    if listen != types.DEFAULT_PEER and not (grid or options.peers or options.trackers):
+        # another peer of this machine: both are to find each other
+        return replace(options, listen=listen, peers=(Endpoint(types.DEFAULT_PEER),))
+    return replace(options, listen=listen)
+
+
+def _join(invitation: str, state_dir: Path, name: str | None) -> GridMembership:
+    from zlb.membership.grid_membership import find_grid, join_grid
+
+    try:
+        return join_grid(invitation, state_dir, name)
+    except ZlbError as error:
+        # Releases before 0.3.0 did not record their invitation, so this may be the same line at each start.
+        grid = find_grid(state_dir)
+        if error.exit_code is not ExitCode.UNREACHABLE or grid is None or grid.record.invitations:
+            raise
+        log.warning("the invitation was not used, and the peer keeps its present membership: %s", error)
+        return grid
+
+
+def warn_of_unused_name(name: str | None, grid: GridMembership | None) -> None:
+    if name and grid is None:
+        log.warning("--name has no effect outside a grid: give it with --join or zlb grid create")
+    elif name and grid is not None and name != grid.record.name:
+        why = "a member keeps its name, and no two have the same"
+        log.warning("--name %s has no effect (%s): this machine is %s", name, why, grid.record.name)
+
+
+def remember(grid: GridMembership, options: PeerOptions, replace_all: bool = False) -> None:
+    """Save the options that later peers of this machine are to use."""
+    from zlb.membership.peer_settings import remember_settings
+
+    remember_settings(grid, options.functions_from, options.advertise or "", options.beacon, replace_all)
+
+
+def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> Endpoint:
+    """Return where a peer listens without --listen.
+
+    A member that runs functions listens publicly, so that calls need no relay. So does one that advertises an address.
+    """
+    if grid is not None and grid.record.listen:
+        return Endpoint(grid.record.listen)
+    is_public = grid is not None and bool(
+        wants_visitors or grid.record.functions_from or grid.record.advertise
+    )
+    return find_free_port(Endpoint(types.DEFAULT_OPEN_PEER if is_public else types.DEFAULT_PEER))
+
+
+def read_options(given: Mapping[str, Any]) -> PeerOptions:
+    """Return the options that `zlb peer` and `zlb grid create` share. Nothing is changed yet."""
+    from zlb.peer.run_peer import PeerOptions
+    from zlb.tasks.balancing_policies import load_policy
+
     try:
         policy = load_policy(given["policy"]) if given["policy"] else None
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     return PeerOptions(
         policy=policy,
-        listen=listen,
+        listen=given["listen"],
         advertise=given["advertise"],
         publish=given["publish"],
-        peers=peers,
+        peers=given["peer"],
         trackers=given["tracker"],
         slots=given["slots"] or None,
         lending=LendingPolicy(
@@ -195,11 +259,9 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
         ),
         rtt_ns_max=given["max_rtt"],
         idle_ns_max=given["exit_when_idle"],
-        functions_from=functions_from,
-        grid=grid,
+        functions_from=given["functions_from"],
         pay_to=given["pay_to"],
         beacon=given["beacon"],
-        insecure=given["insecure"],
     )
 
 
@@ -248,6 +310,8 @@ class PeerJournal(Journal):
     def __init__(self, as_json: bool, quiet: bool, verbose: bool, is_alone: bool) -> None:
         super().__init__(as_json, quiet, verbose)
         self._is_alone = is_alone
+        self._machine = ""
+        """The name of this machine in its grid."""
 
     def on_event(self, event: Event | Any) -> None:
         """Write what people or programs may want to know."""
@@ -256,6 +320,7 @@ class PeerJournal(Journal):
 
         match event:
             case PeerStarted():
+                self._machine = event.node.partition(".")[0]
                 slots = humanize.count(event.slots, "slot")
                 line = f"{event.node} listening on {event.endpoint}, {slots}"
                 self.write("listening", line, node=event.node, endpoint=event.endpoint, slots=event.slots)
@@ -279,8 +344,17 @@ class PeerJournal(Journal):
                     f"tried {humanize.number(integers)} numbers for {humanize.count(jobs, 'job')}. Thank you!"
                 )
                 self.write("worked", line, integers=str(integers), jobs=jobs)
+            case NeighbourUp(node) | NeighbourLost(node, _) if not self.as_json and _is_client(node):
+                if self.verbose or node.partition(".")[0] != self._machine:
+                    what = "connected" if isinstance(event, NeighbourUp) else f"left: {event.reason}"
+                    self.write("client", f"a client on {node} {what}")
             case _:
                 super().on_event(event)
+
+
+def _is_client(node: str) -> bool:
+    """Return whether it is a command or program of a grid member. Lines show only the name of the machine."""
+    return node.count(".") == 2 and not is_peer_id(node)
 
 
 def main() -> None:

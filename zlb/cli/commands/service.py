@@ -42,10 +42,12 @@ def install(ctx: click.Context, /, **given: Any) -> None:
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
     """
+    from zlb.peer.member_peer import apply_settings
+
     arguments = _repeat_options(ctx)
     if unusable := [word for word in arguments if not word.isprintable()]:
         raise click.UsageError(f"{unusable[0]!a} cannot be stored in a service definition")
-    make_options(ctx, given)  # reports mistakes while somebody is looking, and joins
+    apply_settings(make_options(ctx, given))  # reports mistakes while somebody is looking, and joins
     with _open_service() as login:
         login.install(arguments)
     click.echo(f"installed and started the {login.kind} {login.path}")
@@ -106,6 +108,8 @@ def _repeat_options(ctx: click.Context) -> list[str]:
         value = ctx.params.get(name)
         if isinstance(value, Path):
             arguments += spell_option(param, value.absolute())
-        elif name != "join" and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT:
+        elif (
+            name not in ("join", "remember") and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
+        ):
             arguments += spell_option(param, value if param.is_flag else ctx.meta[shared.RAW_VALUES][name])
     return arguments

@@ -21,14 +21,21 @@ from zlb.drivers.input_files import read_chunks
 @shared.command("record")
 @shared.tracker_option("Where", "A tracker of the cluster; repeatable.")
 @shared.keys_option("Where")
-@option("--clients", heading="What to do", type=types.CountType(), metavar="N", default=4, help="At once.")
+@option(
+    "--clients",
+    heading="What to do",
+    type=types.CountType(),
+    metavar="N",
+    default=4,
+    help="Number of concurrent clients.",
+)
 @option(
     "--duration",
     heading="What to do",
     type=types.DurationType(),
     metavar="DUR",
     default="10s",
-    help="Lifetime of the invitation.",
+    help="How long the clients run.",
 )
 @option(
     "--history",
@@ -36,7 +43,7 @@ from zlb.drivers.input_files import read_chunks
     type=click.Path(dir_okay=False, path_type=Path),
     required=True,
     metavar="FILE",
-    help="Where what they saw goes: JSON lines, see docs/internals/linearizability.md.",
+    help="File for the history, as JSON lines; see docs/internals/linearizability.md.",
 )
 def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: Path) -> None:
     """Record what concurrent clients see of an otherwise unused cluster.

@@ -151,6 +151,7 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
     from concurrent.futures import ThreadPoolExecutor
     from queue import SimpleQueue
 
+    from zlb.cli.commands.peer import choose_listen
     from zlb.core import endpoints
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
@@ -159,7 +160,7 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
     from zlb.peer.run_peer import PeerOptions, PeerStarted, run_peer
 
     grid, stop_peer = find_grid(target.state_dir), StopToken()
-    options = PeerOptions(Endpoint((grid.record.listen if grid else "") or types.DEFAULT_PEER), grid=grid)
+    options = PeerOptions(choose_listen(grid), grid=grid)
     started: SimpleQueue[Endpoint | None] = SimpleQueue()
 
     def on_event(event: object) -> None:

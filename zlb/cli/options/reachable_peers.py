@@ -40,7 +40,6 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         return found
     if peers:
         return peers
-    from zlb.membership.grid_membership import find_grid
+    from zlb.membership.grid_target import find_grid_peers
 
-    grid = find_grid(shared.chosen_state_dir())
-    return (grid.job_peers if grid is not None else ()) or (Endpoint(types.DEFAULT_PEER),)
+    return find_grid_peers(shared.chosen_state_dir()) or (Endpoint(types.DEFAULT_PEER),)

@@ -35,9 +35,9 @@ def hide_argument(text: str) -> None:
     with suppress(OSError):
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
         start, end = map(int, fields[45:47])  # arg_start and arg_end of proc(5)
-        at = ctypes.string_at(start, end - start).find(text.encode()) if start else -1
+        at = ctypes.string_at(start, end - start).find(os.fsencode(text)) if start else -1
         if at >= 0:
-            ctypes.memset(start + at, ord("*"), len(text.encode()))
+            ctypes.memset(start + at, ord("*"), len(os.fsencode(text)))
 
 
 class DirectoryReader:

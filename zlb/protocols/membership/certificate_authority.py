@@ -1,4 +1,4 @@
-"""The owner of a grid: invites machines, certifies those that come with an invitation, and revokes certificates."""
+"""The owner of a grid: invites machines, and issues, renews and revokes their certificates."""
 
 from __future__ import annotations
 
@@ -19,6 +19,13 @@ from zlb.wire.membership_messages import (
 
 MEMBERSHIP_S = 365 * 86_400
 """How long a certificate is valid. Forgotten machines lose access after a year."""
+RENEWAL_S = MEMBERSHIP_S - 30 * 86_400
+"""A certificate with less time left is renewed. That is early, so that one contact with the owner a year is enough."""
+WARNING_S = 30 * 86_400
+"""A member warns if its certificate has less time left and cannot be renewed."""
+NOT_OURS = "this invitation is not from here"
+"""Owners before 0.3.0 also answer this to a request for renewal."""
+EXPIRED = "the membership of this machine has expired: join with a new invitation from zlb grid invite"
 
 
 class Member(Struct):
@@ -32,6 +39,13 @@ class Member(Struct):
     expires_s: int
     invitation: bytes = b""
     is_revoked: bool = False
+    former_invitations: tuple[bytes, ...] = ()
+    """They stay used up, and repeating one does not bring its role back."""
+
+    @property
+    def invitations(self) -> tuple[bytes, ...]:
+        """The ids of all invitations that the machine has used."""
+        return (*self.former_invitations, self.invitation)
 
 
 class CertificateAuthority:
@@ -51,18 +65,23 @@ class CertificateAuthority:
         return sign_payload(Invitation(identifier, role, uses, expires_s), self._sign)
 
     def admit(self, now_s: int, curve: bytes, request: JoinRequest) -> JoinReply | str:
-        """Return a certificate for the machine with the CURVE key `curve`, or why not. Repeating it is harmless."""
-        invitation = read_payload(request.invitation, Invitation, self.grid, self._verify)
-        if invitation is None:
-            return "this invitation is not from here"
-        known = next((one for one in self.members if one.curve == curve), None)
+        """Return a certificate for the machine with the CURVE key `curve`, or why not. Repeating it is harmless.
+
+        A member that presents its certificate in place of an invitation has it renewed.
+        """
+        known = next((member for member in self.members if member.curve == curve), None)
         if known is not None and known.is_revoked:
             return "this machine was removed from the grid"
-        if known is not None and known.invitation == invitation.id:
-            return self._certify(known)
+        if known is not None and read_payload(request.invitation, Membership, self.grid, self._verify):
+            return self._renew(now_s, known)
+        invitation = read_payload(request.invitation, Invitation, self.grid, self._verify)
+        if invitation is None:
+            return NOT_OURS
+        if known is not None and (invitation.id in known.invitations or known.role == GridRole.OWNER):
+            return self._certify(known) if now_s < known.expires_s else EXPIRED
         if now_s >= invitation.expires_s:
             return "this invitation has expired: ask for another one"
-        if sum(one.invitation == invitation.id for one in self.members) >= invitation.uses:
+        if sum(invitation.id in member.invitations for member in self.members) >= invitation.uses:
             return "this invitation is used up: ask for another one"
         if known is None and len(self.members) >= MEMBERS_MAX:
             return f"the grid has {MEMBERS_MAX} members already"
@@ -71,7 +90,16 @@ class CertificateAuthority:
         name = self._find_free_name(request.name if known is None else known.name)
         role, expires_s = min(invitation.role, GridRole.TRACKER), now_s + MEMBERSHIP_S
         member = Member(name, role, curve, request.signing, now_s, expires_s, invitation.id)
+        member.former_invitations = () if known is None else known.invitations
         self.members.append(member)
+        return self._certify(member)
+
+    def _renew(self, now_s: int, member: Member) -> JoinReply | str:
+        """Extend a membership that has not expired. The role is the one on our list, not the one presented."""
+        if now_s >= member.expires_s:
+            return EXPIRED
+        if member.expires_s - now_s < RENEWAL_S:
+            member.expires_s = now_s + MEMBERSHIP_S
         return self._certify(member)
 
     def certify_owner(self, now_s: int, name: str, curve: bytes, signing: bytes) -> SignedByGrid:

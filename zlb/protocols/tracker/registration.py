@@ -71,7 +71,7 @@ class Registration(Core):
             self._tracker = self._rng.choice(others) if others else self._tracker
         self._beat_at = now + HEARTBEAT_NS if self._trackers else NEVER
         if not self._trackers:
-            self._emit(NoTracker("no tracker answers yet; we go on trying"))
+            self._emit(NoTracker("no tracker answers yet; still trying"))
         if self._tracker is not None:
             version = 0 if self.roster is None else self.roster.version
             self._send(self._tracker, Heartbeat(self.incarnation, self.listen, self.slots, version))

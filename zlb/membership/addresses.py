@@ -1,0 +1,124 @@
+"""Remembers where the peers of other members listen, and finds the grid again after addresses have changed.
+
+An invitation names the owner's address, which DHCP may change. A member is identified by its key, so any address at
+which that key has been proved is as good: each greeting of a member's peer updates the grid file. One address that
+still answers, or one beacon, then leads back to all others, because peers name their neighbours.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from zlb.core import endpoints
+from zlb.core.ids import Endpoint
+from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX
+from zlb.membership.beacon import PERIOD_S, Beacon
+from zlb.membership.grid_files import GridRecord
+from zlb.membership.grid_membership import GridMembership
+from zlb.protocols.membership.permissions import Operation, permits
+
+SAVES_MAX, SAVES_WINDOW_S = 16, 600.0
+"""One bus stores at most this many addresses in this time, so that no member can keep the disks of others busy."""
+USUAL_S = 0.3
+"""If none of the usual peers has accepted a connection by then, others are looked for as well."""
+SEARCH_S = PERIOD_S + 0.3
+"""Long enough to hear a beacon."""
+
+
+def store_address(record: GridRecord, endpoint: str) -> None:
+    """Record that a peer has proved its key at `endpoint`."""
+    new = endpoints.parse(endpoint)
+    moved = [known for known in record.peers if _has_moved(endpoints.parse(known), new)]
+    if moved:
+        record.peers = (endpoint, *(known for known in record.peers if known not in (*moved, endpoint)))
+    kept = [
+        known
+        for known in record.addresses
+        if (old := endpoints.parse(known)).key != new.key and old.address != new.address
+    ]
+    addresses = kept if moved else [endpoint, *kept]
+    owner = _find_owner_key(record)
+    addresses.sort(
+        key=lambda known: endpoints.parse(known).key != owner
+    )  # renewal needs it, so it stays first
+    record.addresses = tuple(addresses[:ADDRESSES_KEPT_MAX])
+
+
+def _has_moved(old: endpoints.Parts, new: endpoints.Parts) -> bool:
+    """Return whether `new` is the same peer in the same IPv4 /24. Names and other networks may still be valid."""
+    network = old.host.rpartition(".")[0]
+    is_same_network = network.replace(".", "").isdigit() and network == new.host.rpartition(".")[0]
+    return is_same_network and (old.key, old.port) == (new.key, new.port)
+
+
+def _find_owner_key(record: GridRecord) -> bytes:
+    return endpoints.parse(record.peers[0]).key if record.peers else b""
+
+
+def list_owner_endpoints(record: GridRecord) -> list[Endpoint]:
+    """Return all endpoints at which the owner's peer may listen."""
+    owner = _find_owner_key(record)
+    return [known for known in list_remote_endpoints(record) if endpoints.parse(known).key == owner]
+
+
+def list_remote_endpoints(record: GridRecord) -> list[Endpoint]:
+    """Return where to look for peers of other machines, the owner's first."""
+    return [*map(Endpoint, record.peers + record.addresses[:ADDRESSES_DIALLED_MAX])]
+
+
+class AddressBook:
+    """Stores the addresses that one bus learns, at a bounded rate. Times are monotonic, in seconds."""
+
+    def __init__(self) -> None:
+        self._saved_at: dict[str, float] = {}
+        """An endpoint is stored once per window, or two peers of one machine would keep replacing each other."""
+
+    def note(self, now_s: float, grid: GridMembership, endpoint: str) -> None:
+        """Store the endpoint of another member's peer, if it is news."""
+        record = grid.record
+        if endpoint in record.peers or endpoint in record.addresses:
+            return
+        self._saved_at = {known: at for known, at in self._saved_at.items() if now_s - at < SAVES_WINDOW_S}
+        keys = {endpoints.parse(known).key for known in record.peers + record.addresses}
+        evicts = len(record.addresses) >= ADDRESSES_KEPT_MAX and endpoints.parse(endpoint).key not in keys
+        if endpoint not in self._saved_at and len(self._saved_at) < (1 if evicts else SAVES_MAX):
+            self._saved_at[endpoint] = now_s
+            grid.change(lambda record: store_address(record, endpoint))
+
+
+def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
+    """Return the peers to which this machine's jobs go.
+
+    If none of the usual ones accepts a connection, return another member's peer that does, or that sends a beacon.
+    That is only a hint: the link with it checks its key and certificate.
+    """
+    usual = grid.job_peers
+    if not list_remote_endpoints(grid.record) or not permits(grid.role, Operation.SUBMIT):
+        return usual
+    found: SimpleQueue[Endpoint] = SimpleQueue()
+
+    def knock(endpoint: Endpoint) -> None:
+        parts = endpoints.parse(endpoint)
+        with suppress(OSError, UnicodeError):  # nobody is there, which is the answer
+            if parts.transport == "tcp":
+                socket.create_connection((parts.host.strip("[]"), int(parts.port)), SEARCH_S).close()
+                found.put(endpoint)
+
+    def search(candidates: list[Endpoint], patience_s: float) -> Endpoint | None:
+        for candidate in candidates:
+            threading.Thread(target=knock, args=(candidate,), name="locate peer", daemon=True).start()
+        try:
+            return found.get(timeout=patience_s)
+        except Empty:
+            return None
+
+    peer = search(list(usual), USUAL_S)
+    if peer is None:
+        with Beacon(None, grid.record.grid, found.put):
+            peer = search(
+                [known for known in list_remote_endpoints(grid.record) if known not in usual], SEARCH_S
+            )
+    return usual if peer is None or peer in usual else (peer,)

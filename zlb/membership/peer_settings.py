@@ -1,0 +1,50 @@
+"""What a member remembers for its peers, and which of their options its role or address makes useless.
+
+`zlb.peer.run_peer` applies the remembered settings, so they hold whichever command starts the peer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from zlb.membership.grid_files import GridRecord
+from zlb.membership.grid_membership import GridMembership
+from zlb.protocols.membership.permissions import Operation, permits
+
+FUNCTIONS_FROM, ADVERTISE = "--functions-from", "--advertise"
+
+
+class UselessOption(NamedTuple):
+    text: str
+    remedy: str
+
+
+def remember_settings(
+    grid: GridMembership, functions_from: tuple[str, ...], advertise: str, beacon: bool, replace: bool
+) -> None:
+    """Store the settings that are given. With `replace`, forget the others. Raise `ZlbError` if that fails."""
+
+    def change(record: GridRecord) -> None:
+        if replace:
+            record.functions_from, record.advertise, record.beacon = (), "", False
+        record.functions_from = functions_from or record.functions_from
+        record.advertise = advertise or record.advertise
+        record.beacon = beacon or record.beacon
+
+    grid.change(change, must_save=True)
+
+
+def find_useless_options(
+    grid: GridMembership, options: Collection[str], is_public: bool
+) -> list[UselessOption]:
+    """Check the named `options` of a peer, which `is_public` if it listens beyond loopback."""
+    useless = []
+    if FUNCTIONS_FROM in options and not permits(role := grid.role, Operation.RUN_FUNCTIONS):
+        text = f"{FUNCTIONS_FROM} has no effect: the role {role.name.lower()} may not run functions of other members"
+        remedy = "run zlb grid invite --role submitter on the owner's machine, and zlb grid join with the result here"
+        useless.append(UselessOption(text, remedy))
+    if ADVERTISE in options and not is_public:
+        text = f"{ADVERTISE} has no effect: the peer listens on loopback only"
+        useless.append(UselessOption(text, "start it with --listen 'tcp://*:7401'"))
+    return useless

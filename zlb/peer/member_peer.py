@@ -1,0 +1,71 @@
+"""What a peer does as a member of a grid: it uses the remembered settings, and dials the remembered addresses."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from zlb.core import endpoints
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint
+from zlb.membership.addresses import list_remote_endpoints
+from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
+from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, find_useless_options
+
+if TYPE_CHECKING:
+    from zlb.peer.run_peer import PeerOptions
+
+log = logging.getLogger(__name__)
+
+REREAD_S = 3.0
+"""How often a running peer looks for new addresses in the grid file, such as those of a new invitation."""
+
+
+def apply_settings(options: PeerOptions) -> PeerOptions:
+    """Fill in what the grid file remembers and `options` leave open. Warn of options that cannot take effect."""
+    if options.grid is None:
+        return options
+    record = options.grid.record
+    options = replace(
+        options,
+        functions_from=options.functions_from or record.functions_from,
+        beacon=options.beacon or record.beacon,
+    )
+    assert options.grid is not None
+    named = tuple(
+        name
+        for name, value in ((FUNCTIONS_FROM, options.functions_from), (ADVERTISE, options.advertise))
+        if value
+    )
+    for useless in find_useless_options(options.grid, named, endpoints.needs_key(options.listen)):
+        log.warning("%s; %s", *useless)
+    if record.last_options != named:
+        options.grid.change(lambda record: setattr(record, "last_options", named))
+    return replace(options, advertise=options.advertise or Endpoint(record.advertise) or None)
+
+
+@contextmanager
+def mention_known_peers(state_dir: Path, mention: Callable[[Endpoint], None]) -> Iterator[None]:
+    """Meanwhile call `mention` with the remembered addresses, again and again: a peer forgets those that are silent."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.is_set():
+            with suppress(ZlbError):  # the bus reads the same file, and reports damage
+                record = read_record(state_dir / GRID_FILE, GridRecord)
+                for endpoint in list_remote_endpoints(record) if record else ():
+                    mention(endpoint)
+            ended.wait(REREAD_S)
+
+    thread = threading.Thread(target=repeat, name="known peers", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
