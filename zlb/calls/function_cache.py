@@ -10,14 +10,14 @@ import operator
 import sys
 from collections.abc import Callable
 from functools import lru_cache
-from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType
+from itertools import chain
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 from zlb.calls.pickled_calls import PackedFunction, is_importable, pack_function
+from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
-IMMUTABLE = frozenset((NoneType, bool, int, float, complex, str, bytes, range, object))
 REFERENCES_MAX = 256
 FUNCTIONS_MAX = 32
-UNDEFINED = object()
 
 
 class FunctionCache:
@@ -55,8 +55,11 @@ def _collect(value: object, references: list[object]) -> bool:
         except ValueError:  # an empty cell
             return False
         parts += [value.__globals__.get(name, UNDEFINED) for name in _list_names(value.__code__)]
-        parts += value.__defaults__, *(value.__kwdefaults__ or {}).values(), *vars(value).values()
-        references.append(value.__code__)
+        parts.append(value.__defaults__)
+        if value.__kwdefaults__ or vars(value):
+            parts += chain(*(value.__kwdefaults__ or {}).items(), [UNDEFINED], *vars(value).items())
+        references += value.__code__, value.__name__, value.__qualname__, value.__doc__
+        references += value.__annotations__.values()
         if IMMUTABLE.issuperset(map(type, parts)):
             references += parts
             return True

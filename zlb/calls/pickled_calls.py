@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import logging
+import os
 import pickle
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,9 +22,10 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from zlb.calls.blobs import Blob, intern
 from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
-from zlb.calls.worker.loading import ClassUnpickler, open_pickle
 from zlb.calls.worker.results import SCALARS
+from zlb.calls.worker.unpickling import IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
+from zlb.core.humanize import escape_controls
 from zlb.core.limits import BATCH_BUFFERS_MAX
 
 HEAD_STEP = 128 * 1024
@@ -42,6 +45,10 @@ _by_value = {b"__main__"}
 
 _sent: WeakValueDictionary[str, type] = WeakValueDictionary()
 """Classes that other processes have copies of, by cloudpickle's name for each."""
+if hasattr(os, "register_at_fork"):  # a fork's classes are copies
+    os.register_at_fork(after_in_child=_sent.clear)
+
+_warned: set[str] = set()
 
 
 class PackedFunction(NamedTuple):
@@ -66,6 +73,11 @@ class _FutureBuffer(bytearray):
     """Keeps a place among the buffers for the pickled result of a future."""
 
     future: Future[Any]
+
+
+def was_sent(name: str) -> bool:
+    """Return whether this process has pickled the class that cloudpickle knows under this name."""
+    return name in _sent
 
 
 def is_importable(value: Any) -> bool:
@@ -137,6 +149,7 @@ def _load_pickler() -> type[pickle.Pickler]:
         )
 
         reducers: Reducers
+        classes: list[type]
 
         def reducer_override(self, value: object) -> Any:
             if type(value) in self.reducers:
@@ -151,34 +164,48 @@ def _load_pickler() -> type[pickle.Pickler]:
             if reduced is NotImplemented:
                 return reduce_singleton(value)
             if isinstance(value, FunctionType):
-                _, _, (_, slots), *_ = reduced
+                _, (_, namespace, *_), (_, slots), *_ = reduced
+                if value.__globals__ is getattr(sys.modules.get(namespace.get("__name__")), "__dict__", None):
+                    namespace[IS_MODULE] = True
                 refer_to_libraries(value, slots)
             if isinstance(value, type):
                 # it travels by its name, or a newer cloudpickle does it in another way
                 with suppress(TypeError, ValueError):
-                    _, (_, _, _, attributes, *_, name, _), (state, _), *_ = reduced
+                    _, (_, _, bases, attributes, *_, name, _), (state, _), *_ = reduced
                     _sent[name] = value
-                    if "__slots__" in vars(value) and not isinstance(value, EnumType):
-                        attributes["__slots__"] = state.pop("__slots__")
+                    self.classes.append(value)
+                    # The metaclasses of enums and named tuples set the slots themselves.
+                    if "__slots__" in vars(value) and not (
+                        isinstance(value, EnumType) or NamedTuple in bases
+                    ):
+                        attributes["__slots__"] = state.pop("__slots__", vars(value)["__slots__"])
             return reduced
 
     return Pickler
 
 
-class _ResultUnpickler(ClassUnpickler):
+class _ResultUnpickler(pickle.Unpickler):
     """Reads what another process has pickled with its copies of our classes, and leaves these as they are here."""
 
     def __init__(self, packed: bytes | memoryview, buffers: Sequence[memoryview]) -> None:
         super().__init__(open_pickle(packed), buffers=buffers)
         self._ours: set[type] = set()
 
-    def make_class(self, make: Callable[..., type], *given: Any) -> type:
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if name in ("_make_skeleton_class", "_make_skeleton_enum"):
+            return partial(self._make_class, found)
+        return partial(self._set_class_state, found) if name == "_class_setstate" else found
+
+    def _make_class(self, make: Callable[..., type], *given: Any) -> type:
         if (ours := _sent.get(given[-2])) is None:
             return make(*given)
         self._ours.add(ours)
         return ours
 
-    def set_class_state(self, set_state: Callable[[type, object], object], kind: type, state: object) -> None:
+    def _set_class_state(
+        self, set_state: Callable[[type, object], object], kind: type, state: object
+    ) -> None:
         if kind not in self._ours:
             set_state(kind, state)
 
@@ -197,10 +224,12 @@ def pack(
     buffers: list[pickle.PickleBuffer],
     smallest: int = BUFFER_BYTES_MIN,
     reducers: Reducers | None = None,
+    classes: list[type] | None = None,
 ) -> bytes:
     """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
 
     Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
+    Classes that travel by value are added to `classes`.
     """
 
     def stays_inside(buffer: pickle.PickleBuffer) -> bool:
@@ -225,7 +254,7 @@ def pack(
     buffers.clear()
     packed_by_value = io.BytesIO()
     by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
-    by_value.reducers = reducers or {}
+    by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
     by_value.dump(value)
     return packed_by_value.getvalue()
 
@@ -235,10 +264,11 @@ def pack_value(
     buffers: list[pickle.PickleBuffer],
     smallest: int = BUFFER_BYTES_MIN,
     reducers: Reducers | None = None,
+    classes: list[type] | None = None,
 ) -> bytes:
     """Like `pack`, but without futures. Raises a `TypeError` that names the part which cannot be pickled."""
     try:
-        packed = pack(value, buffers, smallest, reducers)
+        packed = pack(value, buffers, smallest, reducers, classes)
     except Exception as error:
         what = _find_unpicklable(value) or str(error)
         raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
@@ -373,12 +403,21 @@ def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], di
 
     Exceptions say `where` they were raised, if that is a peer.
     """
-    values, errors, each = _unpack(packed)
+    values, errors, each, *notices = _unpack(packed)
+    for topic, text in notices:
+        warn_once(topic, text)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
     return values, errors and {
         index: _revive(error, trace, where) for index, (error, trace) in errors.items()
     }
+
+
+def warn_once(topic: str, text: str) -> None:
+    """Log a warning, unless this program has already had one on that topic."""
+    if topic not in _warned:
+        _warned.add(topic)
+        logging.getLogger("zlb").warning("%s", escape_controls(text))
 
 
 def _revive(packed: bytes, trace: str, where: str) -> BaseException:

@@ -62,6 +62,7 @@ class ProgramTracker:
             sys.getrecursionlimit(),
             capture_settings(),
             BATCH_NS_MAX,
+            True,  # takes_notices
         )
         if has_new_modules or state != self._settings:
             settings = self._settings = Settings(*state)

@@ -27,7 +27,8 @@ class Shared(Generic[T]):
         buffers: list[pickle.PickleBuffer] = []
         numpy = sys.modules.get("numpy")
         reducers: Reducers = {numpy.ndarray: _reduce_array, numpy.memmap: _reduce_array} if numpy else {}
-        packed = pack_value(value, buffers, 0, reducers)
+        self._classes: list[type] = []
+        packed = pack_value(value, buffers, 0, reducers, self._classes)
         self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
         self._parts = list(locate_parts(self._blob.view()))
         self._type = type(value).__name__
@@ -36,7 +37,11 @@ class Shared(Generic[T]):
         # Only names of the standard library, so that engines and legacy peers can load it too.
         view = CallOnLoad(memoryview, pickle.PickleBuffer(self._blob.lend()))
         packed, *buffers = (CallOnLoad(operator.getitem, view, part) for part in self._parts)
-        return partial(pickle.loads, buffers=buffers), (packed,)
+        load = partial(pickle.loads, buffers=buffers)
+        if not self._classes:
+            return load, (packed,)
+        # The snapshot is of the object. Its classes go along, with the attributes that they have now.
+        return operator.getitem, ((self._classes, CallOnLoad(load, packed)), 1)
 
     def __deepcopy__(self, memo: object) -> Shared[T]:
         return self

@@ -1,172 +1,388 @@
-"""Unpickles functions and arguments in a worker process, and keeps those that are used again."""
+"""Loads functions and arguments in a worker, so that every call starts from the state of its `submit`.
+
+cloudpickle sends a script's functions and classes by value. Loading them naively gives wrong answers: a class exists
+once per process but each pickle overwrites its attributes, each pickle has its own copy of the globals, and a cached
+function keeps what earlier calls did to it. So a call's state is put together from these layers; the first that has a
+variable or a class wins:
+
+1. What the initializer has set. It belongs to the process.
+2. The function's pickle. It is cached, and loaded again if a call has changed it (`snapshots.py`).
+3. The pickle of the arguments.
+4. Pickles within these: the results of futures, and objects from `Grid.put`, which were made at another time.
+"""
 
 from __future__ import annotations
 
-import io
+import copy
 import os
 import pickle
 import sys
-from collections.abc import Callable, Sequence
-from functools import partial
-from types import FunctionType
-from typing import IO, Any
-from weakref import WeakValueDictionary
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from types import CodeType, FunctionType
+from typing import IO, Any, NamedTuple
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, SHARED_MARK, MappedFile, Source, open_source
+from zlb.calls.worker.buffers import SHARED_MARK, MappedFile, Source, open_source
+from zlb.calls.worker.initializer import InitializedState
+from zlb.calls.worker.results import notices
+from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, Snapshot
+from zlb.calls.worker.unpickling import IS_MODULE, open_pickle
 
 FUNCTIONS_MAX = 32
 """Functions that a worker keeps, with whatever they have cached."""
 SHARED_MAX = 16
 """Objects from `Grid.put` that a worker keeps unpickled."""
+ADVICE = "Set up state that should last in Grid(initializer=...) or with functools.cache."
+
+Arguments = tuple[Sequence[Source], bytes, Sequence[Source]]
+"""The head, tail and buffers of `pickled_calls.PackedArguments`."""
+Calls = tuple[Any, Sequence[Sequence[Any]], dict[str, Any]]
+"""A function, a row of arguments for each call, and the keywords of all."""
 
 
-class _PartsReader(io.RawIOBase):
-    def __init__(self, parts: Sequence[bytes | memoryview]) -> None:
-        self._parts = [memoryview(part) for part in reversed(parts) if part]
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, target: Any) -> int:
-        if not self._parts:
-            return 0
-        part = self._parts.pop()
-        size = min(len(part), len(target))
-        target[:size] = part[:size]
-        if size < len(part):
-            self._parts.append(part[size:])
-        return size
+class _ClassState(NamedTuple):
+    set_state: Callable[[type, Any], object]
+    state: tuple[dict[str, Any], object]
 
 
-def open_pickle(*parts: bytes | memoryview) -> IO[bytes]:
-    """Return a file that reads the parts in turn, without copying large ones first."""
-    if sum(map(len, parts)) < BUFFER_BYTES_MIN:
-        return io.BytesIO(b"".join(parts))
-    return io.BufferedReader(_PartsReader(parts))
+class _Loaded:
+    """A pickle's value and the state that came with it. This is a `snapshots.Scope`."""
+
+    def __init__(self, loader: CallLoader, function: _Function | None = None) -> None:
+        self.loader = loader
+        self.value: Any = None
+        self.function = function
+        """For arguments: the function whose globals they share, and whose classes they leave alone."""
+        self.modules: dict[str, dict[str, Any]] = dict(function.modules) if function else {}
+        """The globals of the submitter's modules, by name."""
+        self.functions: list[FunctionType] = []
+        self.classes: dict[type, _ClassState] = {}
+        self.caches: list[Any] = []
+        """The functions with `functools.cache`, in the order of the pickle."""
+        self.reused_caches: Mapping[int, Any] = {}
+        self.is_loading = True
+        self.copies = loader.copies
+        self.process_objects: dict[int, object] = {}
+        """Library state and shared objects that the pickle refers to, by id."""
+
+    @property
+    def kept(self) -> Mapping[int, object]:
+        return self.process_objects | self.loader.initialized.read_values()
+
+    def load(self, parts: Sequence[Source], buffers: Sequence[Source]) -> None:
+        file = open_pickle(*map(open_source, parts))
+        self.value = _Unpickler(self, file, is_nested=False, buffers=map(open_source, buffers)).load()
+        self.is_loading = False
+
+    # The pickle gets the following methods instead of the library functions that it names. A call that uses such a
+    # function itself gets them too, so they must behave like the originals once loading is over.
+
+    def load_nested(self, data: Any, **options: Any) -> Any:
+        if not self.is_loading:
+            return pickle.loads(data, **options)
+        file = getattr(data, "obj", None)
+        if not (isinstance(file, MappedFile) and file[: len(SHARED_MARK)] == SHARED_MARK):
+            return _Unpickler(self, open_pickle(data), is_nested=True, **options).load()
+        shared = self.loader.load_shared(file.path, self, data, options)
+        for kind, state in shared.classes.items():
+            self.set_class_state(kind, state, is_nested=True)
+        self.process_objects[id(shared.value)] = shared.value
+        return shared.value
+
+    def resolve_name(self, resolve: Callable[[str], object], name: str) -> object:
+        value = resolve(name)
+        if self.is_loading:
+            self.process_objects[id(value)] = value
+        return value
+
+    def make_cache(self, *parameters: Any, **options: Any) -> Any:
+        def decorate(function: Callable[..., object]) -> object:
+            self.caches.append(self.reused_caches.get(len(self.caches)) or lru_cache(*parameters)(function))
+            return self.caches[-1]
+
+        return decorate if self.is_loading else lru_cache(*parameters, **options)
+
+    def set_class_state(self, kind: type, state: _ClassState, is_nested: bool) -> None:
+        if not ((self.function and kind in self.function.classes) or (is_nested and kind in self.classes)):
+            self.classes[kind] = state
+            self.loader.apply_class_state(kind, state)
 
 
-class ClassUnpickler(pickle.Unpickler):
-    """Lets subclasses choose what becomes of the classes that cloudpickle sends whole, each under a name of its own."""
+class _Function(_Loaded):
+    """A cached function. It is *stale* once a call has changed its state, and must then be loaded again."""
 
-    def find_class(self, module: str, name: str) -> Any:
-        found = super().find_class(module, name)
-        if name in ("_make_skeleton_class", "_make_skeleton_enum"):
-            return partial(self.make_class, found)
-        return partial(self.set_class_state, found) if name == "_class_setstate" else found
+    def __init__(self, loader: CallLoader, code: Sequence[Source], stale: _Function | None) -> None:
+        super().__init__(loader)
+        self.reused_caches = stale.reused_caches if stale else {}
+        self.checks_always: bool = stale is not None and stale.checks_always
+        self.is_stale = False
+        self.load(code[:1], code[1:])
+        self.variables = {name: dict(namespace) for name, namespace in self.modules.items()}
+        """The content of `modules` before any arguments have added to it."""
+        self.helpers = _list_helpers(self.functions)
+        self.snapshot = Snapshot([self.value], self)
+        self._cache_snapshots = [Snapshot([cache], self) for cache in self.caches]
 
-    def make_class(self, make: Callable[..., type], *given: Any) -> type:
-        """Return a class without attributes yet: `make(*given)`, or another one. Its name is `given[-2]`."""
-        raise NotImplementedError
+    def check_variables(self) -> None:
+        if not self.is_stale and self.snapshot.is_rebound():
+            pinned = self.loader.initialized.list_names()
+            if names := [name for name in self.snapshot.list_filled_variables() if name not in pinned]:
+                notices.add(
+                    f"a call assigned {names[0]}, but each call starts with its value at submit. {ADVICE}"
+                )
+            self._make_stale()
 
-    def set_class_state(self, set_state: Callable[[type, object], object], kind: type, state: object) -> None:
-        """Give a class its attributes: `set_state(kind, state)`."""
-        raise NotImplementedError
+    def check_data(self, bytes_max: int) -> None:
+        if self.is_stale or not self.snapshot.is_modified(sys.maxsize if self.checks_always else bytes_max):
+            return
+        if self.snapshot.has_skipped_checks:
+            self.checks_always = True
+            notices.add(
+                "a call modified large data among its function's globals, and some later calls may have seen the "
+                "change. Copy the data before you modify it."
+            )
+        self._make_stale()
+
+    def _make_stale(self) -> None:
+        """Keep the caches whose functions have no part in the change: a cache hit would not repeat a side effect."""
+        self.is_stale = True
+        self.reused_caches = {
+            index: self.caches[index]
+            for index, snapshot in enumerate(self._cache_snapshots)
+            if not (snapshot.is_rebound() or snapshot.is_modified())
+        }
 
 
 class CallLoader:
-    def __init__(self) -> None:
+    """For each batch, call `load_function` and then `load_calls`.
+
+    In another program's process, such as an engine's, `owns_process` is False and `__main__` stays as it is. Such a
+    process may be the submitter itself: `is_original` tells its own classes by cloudpickle's name, to leave them alone.
+    """
+
+    def __init__(self, owns_process: bool = True, is_original: Callable[[str], bool] | None = None) -> None:
+        self._owns_process, self.is_original = owns_process, is_original
+        self.initialized = InitializedState()
+        self.copies: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        """Functions and classes that came by value, by id."""
         self.classes: WeakValueDictionary[str, type] = WeakValueDictionary()
-        """Classes that came by value, by cloudpickle's id."""
-        self._functions: dict[int, Any] = {}
-        self._script_functions: dict[str, FunctionType] = {}
-        """Functions of the submitter's script that the latest pickle has brought."""
-        self._shared: dict[str, Any] = {}
-        self._initialized: dict[str, dict[str, Any]] = {}
-        """The globals of the initializer and its helpers, by module."""
+        """Classes that came by value, by cloudpickle's name for each."""
+        self.own_attributes: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
+        """What each of these classes had when it was created, and no pickle will bring."""
+        self._main = vars(sys.modules["__main__"]) if owns_process else {}
+        self._functions: dict[int, _Function] = {}
+        self._shared: dict[str, _Loaded] = {}
+        self._initial_classes: dict[type, _ClassState] = {}
         self._is_initialized = False
+        self._current: _Function | None = None
+        self._source: tuple[int, Sequence[Source]] = 0, ()
+        self._is_disturbed = False
+        """Whether the latest arguments have brought classes or globals."""
 
     def initialize(self, initializer: Sequence[Source]) -> None:
         """Call the initializer, if there is one and it has not succeeded yet."""
         if initializer and not self._is_initialized:
-            self._initialized.clear()
+            loaded = _Loaded(self)
             try:
-                self._load(initializer[:1], initializer[1:])()
+                loaded.load(initializer[:1], initializer[1:])
+                self._main.update(_list_helpers(loaded.functions))
+                self.initialized.run(loaded.value, loaded.functions, loaded.classes)
             except Exception as error:
                 from zlb.core.grid_errors import WorkerLost
 
                 raise WorkerLost(f"the initializer failed: {type(error).__name__}: {error}") from error
+            self._initial_classes = loaded.classes
         self._is_initialized = True
 
-    def load_function(self, key: int, code: Sequence[Source]) -> Any:
-        """Also put its helpers into `__main__`, where pickle looks for them if the call uses `multiprocessing`."""
-        function, helpers = _use(
-            self._functions,
-            key,
-            FUNCTIONS_MAX,
-            lambda: (self._load(code[:1], code[1:]), self._script_functions),
+    def load_function(
+        self, key: int, code: Sequence[Source], checked_bytes: int = BATCH_CHECK_BYTES_MAX
+    ) -> Any:
+        previous, self._current, self._source = self._current, None, (key, code)
+        self.initialized.take_back()
+        if previous is not None:
+            previous.check_variables()
+        function = self._functions.pop(key, None)
+        if function is not previous or self._is_disturbed or not self._owns_process:
+            self._restore(function)
+        if function is not None:
+            if self.initialized.has_globals:  # another function may have assigned one of them
+                for namespace in function.modules.values():
+                    self.initialized.lend(namespace)
+                function.check_variables()
+            function.check_data(checked_bytes)
+        if function is None or function.is_stale:
+            function = _Function(self, code, function)
+            self._main.update(function.helpers)
+        self._current = self._functions[key] = function
+        if len(self._functions) > FUNCTIONS_MAX:
+            del self._functions[next(iter(self._functions))]
+        return function.value
+
+    def load_calls(self, *arguments: Any) -> Calls:
+        """Take `Arguments`. If one call could affect the next, the function is a guard that prevents it."""
+        assert self._current is not None
+        rows, keywords, snapshot = self._load_arguments(arguments)
+        if len(rows) == 1 or not (snapshot or self._current.snapshot.may_change):
+            return self._current.value, rows, keywords
+
+        def call(index: int) -> object:
+            nonlocal rows, keywords, snapshot
+            if index and self._has_changed(snapshot):
+                self.load_function(*self._source, CALL_CHECK_BYTES_MAX)
+                if snapshot:
+                    rows, keywords, snapshot = self._load_arguments(arguments)
+            assert self._current is not None
+            result = self._current.value(*rows[index], **keywords)
+            if self._current.snapshot.is_part_of(result) or (snapshot and snapshot.is_part_of(result)):
+                with suppress(Exception):  # then it cannot be sent back either, which is reported
+                    return copy.deepcopy(result)
+            return result
+
+        return call, [(index,) for index in range(len(rows))], {}
+
+    def load_shared(self, path: str, user: _Loaded, data: Any, options: dict[str, Any]) -> _Loaded:
+        """Return an object from `Grid.put`. Its functions keep their own globals, as it outlives this call."""
+        shared = self._shared.pop(path, None)
+        if shared is None:  # first free those whose handles were dropped
+            self._shared = {path: value for path, value in self._shared.items() if os.path.exists(path)}
+            shared = _Loaded(self)
+            shared.value = _Unpickler(shared, open_pickle(data), is_nested=False, **options).load()
+            shared.is_loading = False
+            in_use = (user.function.classes if user.function else {}) | user.classes
+            for kind in shared.classes.keys() & in_use.keys():
+                self.apply_class_state(kind, in_use[kind])
+        self._shared[path] = shared
+        if len(self._shared) > SHARED_MAX:
+            del self._shared[next(iter(self._shared))]
+        return shared
+
+    def apply_class_state(self, kind: type, class_state: _ClassState) -> None:
+        """Give a class exactly the attributes of one pickle, apart from those that the initializer has set."""
+        if (own := self.own_attributes.get(kind)) is None:
+            return
+        attributes, slots = class_state.state
+        pinned = self.initialized.class_attributes.get(kind, set())
+        for name in vars(kind).keys() - attributes.keys() - own - pinned:
+            type.__delattr__(kind, name)
+        class_state.set_state(kind, ({k: v for k, v in attributes.items() if k not in pinned}, slots))
+        if kind.__module__ == "__main__" and kind.__qualname__ == kind.__name__:
+            self._main[kind.__name__] = kind  # where pickle looks for it, if a call pickles an instance
+
+    def _restore(self, function: _Function | None) -> None:
+        """Undo what other functions and arguments have done to the classes and globals of a function."""
+        self._is_disturbed = False
+        for kind, state in (self._initial_classes | (function.classes if function else {})).items():
+            self.apply_class_state(kind, state)
+        if function is None or function.is_stale:
+            return
+        self._main.update(function.helpers)
+        for name, variables in function.variables.items():
+            namespace = function.modules[name]
+            for added in namespace.keys() - variables.keys():
+                del namespace[added]
+            namespace.update(variables)
+
+    def _load_arguments(self, arguments: Arguments) -> tuple[Any, dict[str, Any], Snapshot | None]:
+        head, tail, buffers = arguments
+        if not (head or buffers or b"cloudpickle" in tail):
+            rows, keywords = pickle.loads(tail)
+            return rows, keywords, None
+        loaded = _Loaded(self, self._current)
+        self._is_disturbed = True  # also if loading fails halfway
+        loaded.load([*head, tail], buffers)
+        (rows, keywords), loaded.value = loaded.value, None
+        self._is_disturbed = bool(loaded.classes or loaded.functions)
+        self._main.update(_list_helpers(loaded.functions))
+        if len(rows) == 1 or not self._is_disturbed:
+            return rows, keywords, None
+        # Rows share only classes and globals, and functions with the same code use the same globals.
+        distinct = {function.__code__: function for function in loaded.functions}
+        return rows, keywords, Snapshot([*loaded.classes, *distinct.values()], loaded)
+
+    def _has_changed(self, arguments: Snapshot | None) -> bool:
+        assert self._current is not None
+        self._current.check_variables()
+        self._current.check_data(CALL_CHECK_BYTES_MAX)
+        return self._current.is_stale or (
+            arguments is not None and (arguments.is_rebound() or arguments.is_modified(CALL_CHECK_BYTES_MAX))
         )
-        vars(sys.modules["__main__"]).update(helpers)
-        return function
-
-    def load_arguments(self, head: Sequence[Source], tail: bytes, buffers: Sequence[Source]) -> Any:
-        if head or buffers or b"cloudpickle" in tail:
-            return self._load([*head, tail], buffers)
-        return pickle.loads(tail)
-
-    def load_nested(self, data: Any, **options: Any) -> Any:
-        """Stand in for `pickle.loads` within a pickle, which is how futures and shared objects arrive."""
-
-        def load() -> Any:
-            return _Unpickler(self, open_pickle(data), **options).load()
-
-        file = getattr(data, "obj", None)
-        if isinstance(file, MappedFile) and file[: len(SHARED_MARK)] == SHARED_MARK:
-            if file.path not in self._shared:  # first free those whose handles were dropped
-                self._shared = {path: value for path, value in self._shared.items() if os.path.exists(path)}
-            return _use(self._shared, file.path, SHARED_MAX, load)
-        return load()
-
-    def set_function_state(
-        self, set_state: Callable[..., None], function: FunctionType, state: object
-    ) -> None:
-        """Let a function see the globals that the initializer has set up, instead of the submitter's values."""
-        set_state(function, state)
-        module = function.__globals__.get("__name__", "")
-        if module == "__main__" and function.__qualname__.isidentifier():
-            self._script_functions[function.__qualname__] = function
-        if not self._is_initialized:
-            self._initialized.setdefault(module, function.__globals__)
-        elif module in self._initialized:
-            function.__globals__.update(self._initialized[module])
-
-    def _load(self, parts: Sequence[Source], buffers: Sequence[Source]) -> Any:
-        self._script_functions = {}
-        return _Unpickler(
-            self, open_pickle(*map(open_source, parts)), buffers=map(open_source, buffers)
-        ).load()
 
 
-def _use(cache: dict[Any, Any], key: object, size_max: int, load: Callable[[], Any]) -> Any:
-    """Look up a value in an LRU cache."""
-    value = cache[key] = cache.pop(key) if key in cache else load()
-    if len(cache) > size_max:
-        del cache[next(iter(cache))]
-    return value
+def _list_helpers(functions: list[FunctionType]) -> dict[str, FunctionType]:
+    """Return the script's functions. Pickle looks for them in `__main__` if a call uses `multiprocessing`."""
+    return {
+        function.__qualname__: function
+        for function in functions
+        if function.__module__ == "__main__" and function.__qualname__.isidentifier()
+    }
 
 
-class _Unpickler(ClassUnpickler):
-    """Makes each class once: cloudpickle would make it again for each reference, and its base would note all of them.
+class _Unpickler(pickle.Unpickler):
+    """Records a pickle's functions and classes in `loaded`, and applies the layers of the module's docstring."""
 
-    Also puts classes of the caller's script into `__main__`, where a call looks for them that pickles an object.
-    """
-
-    def __init__(self, loader: CallLoader, file: IO[bytes], **options: Any) -> None:
+    def __init__(self, loaded: _Loaded, file: IO[bytes], is_nested: bool, **options: Any) -> None:
         super().__init__(file, **options)
-        self._loader = loader
+        self._hooks = _CodeHooks(loaded, is_nested)
+        self._loaded = loaded
 
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
-        if name == "_function_setstate":
-            return partial(self._loader.set_function_state, found)
-        return self._loader.load_nested if found is pickle.loads else found
+        if module.startswith("cloudpickle") and name in _HOOKS:
+            return partial(_HOOKS[name], self._hooks, found)
+        if (module, name) == ("pkgutil", "resolve_name"):
+            return partial(self._loaded.resolve_name, found)
+        if found is lru_cache:
+            return self._loaded.make_cache
+        return self._loaded.load_nested if found is pickle.loads else found
+
+
+class _CodeHooks(NamedTuple):
+    """Each method gets the function of cloudpickle that it replaces, and then its arguments."""
+
+    loaded: _Loaded
+    is_nested: bool
+
+    def make_function(
+        self, make: Callable[..., FunctionType], code: CodeType, namespace: dict[str, Any], *rest: object
+    ) -> FunctionType:
+        if IS_MODULE in namespace:
+            namespace = self.loaded.modules.setdefault(namespace["__name__"], namespace)
+        function = make(code, namespace, *rest)
+        self.loaded.functions.append(function)
+        self.loaded.copies[id(function)] = function
+        return function
+
+    def set_function_state(self, set_state: Callable[..., None], function: FunctionType, state: Any) -> None:
+        namespace, slots = function.__globals__, state[1]
+        taken: Mapping[str, object] = namespace if self.is_nested else {}
+        if not self.is_nested and self.loaded.function and IS_MODULE in namespace:
+            taken = self.loaded.function.variables.get(namespace["__name__"], {})
+        slots["__globals__"] = {
+            name: value for name, value in slots["__globals__"].items() if name not in taken
+        }
+        set_state(function, state)
+        self.loaded.loader.initialized.lend(namespace)
 
     def make_class(self, make: Callable[..., type], *given: Any) -> type:
-        known = self._loader.classes
-        if (kind := known.get(given[-2])) is None:
-            kind = known[given[-2]] = make(*given)
+        """Make each class once: cloudpickle would make it for each reference, and its base would note all of them."""
+        loader, name = self.loaded.loader, given[-2]
+        if (kind := loader.classes.get(name)) is None:
+            kind = loader.classes[name] = make(*given)
+            if not (loader.is_original and loader.is_original(name)):
+                loader.copies[id(kind)] = kind
+                loader.own_attributes[kind] = {*vars(kind), "__slotnames__", "__annotations__"}
         return kind
 
-    def set_class_state(self, set_state: Callable[[type, object], object], kind: type, state: object) -> None:
-        set_state(kind, state)
-        if kind.__module__ == "__main__" and kind.__qualname__ == kind.__name__:
-            setattr(sys.modules["__main__"], kind.__name__, kind)
+    def set_class_state(self, set_state: Callable[[type, object], object], kind: type, state: Any) -> None:
+        self.loaded.set_class_state(kind, _ClassState(set_state, state), self.is_nested)
+
+
+_HOOKS: dict[str, Callable[..., object]] = {
+    "_make_function": _CodeHooks.make_function,
+    "_function_setstate": _CodeHooks.set_function_state,
+    "_make_skeleton_class": _CodeHooks.make_class,
+    "_make_skeleton_enum": _CodeHooks.make_class,
+    "_class_setstate": _CodeHooks.set_class_state,
+}

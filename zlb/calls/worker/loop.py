@@ -133,7 +133,7 @@ class WorkerLoop:
                 self._setup = None
             function = self._loader.load_function(key, code)
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
-            rows, keywords = self._loader.load_arguments(*arguments)
+            function, rows, keywords = self._loader.load_calls(*arguments)
             self._memory_limit = memory
             if memory:
                 limit_memory(memory)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
 from zlb.calls.worker.numeric_settings import apply_settings
+from zlb.calls.worker.results import notices
 from zlb.drivers.system.workers.child import identify_machine
 
 
@@ -27,6 +28,7 @@ class Settings(NamedTuple):
     numeric: bytes = b""
     batch_ns: int = 0
     """After this long a worker returns the results that it has, and the submitter sends the other calls again."""
+    takes_notices: bool = False
 
 
 def _is_valid_path(path: str) -> bool:
@@ -59,6 +61,7 @@ class WorkerProgram:
             return
         fields = pickle.loads(open_source(pickled_settings))
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
+        notices.are_understood = settings.takes_notices
         if settings.machine == identify_machine() and os.access(settings.directory, os.X_OK):
             directory = settings.directory
             sys.path[:] = dict.fromkeys((*settings.path, *sys.path))

@@ -14,14 +14,37 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 SCALARS = frozenset((int, float, bool, type(None)))
 
 
+class Notices:
+    """Warnings for the submitter, which follow the next results. It logs one for each topic."""
+
+    def __init__(self) -> None:
+        self.are_understood = False
+        """Submitters before release 0.3.0 could not unpack results with notices."""
+        self._pending: list[tuple[str, str]] = []
+        self._topics: set[str] = set()
+
+    def add(self, text: str, topic: str = "") -> None:
+        if self.are_understood and (topic := topic or text) not in self._topics:
+            self._topics.add(topic)
+            self._pending.append((topic, text))
+
+    def take(self) -> list[tuple[str, str]]:
+        taken, self._pending = self._pending, []
+        return taken
+
+
+notices = Notices()
+
+
 def pack_values(
     values: list[Any], errors: dict[int, tuple[bytes, str]], large: list[memoryview] | None = None
 ) -> bytes:
-    """Pickle `(values, errors by index, whether each value is a pickle)`. Large buffers go to `large`, if given."""
+    """Pickle `(values, errors by index, whether each value is a pickle, *notices)`. Large buffers go to `large`."""
+    news = notices.take()
     if len(values) == 1 and type(values[0]) in SCALARS:
-        return pickle.dumps((values, errors, False), 5)
+        return pickle.dumps((values, errors, False, *news), 5)
     with suppress(Exception):  # it needs cloudpickle
-        together, buffers = _dump(pickle.dumps, (values, errors, False), large is not None)
+        together, buffers = _dump(pickle.dumps, (values, errors, False, *news), large is not None)
         if b"__main__" not in together:
             if large is not None:
                 large += buffers
@@ -29,7 +52,7 @@ def pack_values(
     import cloudpickle
 
     with suppress(Exception):  # some value cannot be pickled at all
-        together, buffers = _dump(cloudpickle.dumps, (values, errors, False), large is not None)
+        together, buffers = _dump(cloudpickle.dumps, (values, errors, False, *news), large is not None)
         if large is not None:
             large += buffers
         return together
@@ -43,7 +66,7 @@ def pack_values(
             )
             errors[index] = describe_error(TypeError(why))
             packed.append(None)
-    return pickle.dumps((packed, errors, True), 5)
+    return pickle.dumps((packed, errors, True, *news), 5)
 
 
 def _dump(dumps: Callable[..., bytes], value: object, splits: bool) -> tuple[bytes, list[memoryview]]:
