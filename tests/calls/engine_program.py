@@ -4,6 +4,7 @@ import decimal
 import os
 import signal
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -38,6 +39,23 @@ def die_once(log):
     return len(log.read_text())
 
 
+def meet(directory, name, count):
+    """Return only when `count` calls run at once."""
+    (directory / name).touch()
+    while len(os.listdir(directory)) < count:
+        time.sleep(0.01)
+
+
+def check_resizing(grid, client, directory):
+    directory.mkdir()
+    futures = [grid.submit(meet, directory, name, 3) for name in "abc"]
+    client.cluster.scale(3)
+    assert [future.result(120) for future in futures] == [None] * 3
+    client.cluster.scale(1)
+    while grid.count_slots() != 1:
+        time.sleep(0.05)
+
+
 def main():
     home = Path.home()
     with {"dask": start_dask, "ray": start_ray}[sys.argv[1]]() as engine:
@@ -59,6 +77,9 @@ def main():
 
             [hit] = grid.search("sha256", range(2**20), difficulty=20, until="lowest").result()
             assert hit.n == 828028
+
+            if sys.argv[1] == "dask":
+                check_resizing(grid, engine, home / "met")
 
 
 if __name__ == "__main__":

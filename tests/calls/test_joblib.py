@@ -26,3 +26,8 @@ def test_joblib_runs_its_calls_on_the_grid():
         with pytest.raises(ZeroDivisionError):
             joblib.Parallel()(joblib.delayed(divmod)(1, n) for n in (1, 0, 1))
         assert grid.submit(abs, -1).result() == 1
+
+
+def test_an_initializer_of_parallel_is_refused_with_the_remedy():
+    with zlb.Grid(1) as grid, grid.joblib(), pytest.raises(ValueError, match=r"initargs to zlb\.Grid"):
+        joblib.Parallel(initializer=print)(joblib.delayed(abs)(n) for n in range(3))

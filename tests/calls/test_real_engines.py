@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 import zlb
+from zlb.calls import pickled_calls
 from zlb.drivers.extras import describe_missing
 
 pytestmark = pytest.mark.slow
@@ -63,3 +64,19 @@ def test_a_grid_is_a_scheduler_for_dask(peer, environment, tmp_path):
         assert dask.array.arange(1000, chunks=500).sum().compute(scheduler=grid) == 499_500
         with pytest.raises(ZeroDivisionError):
             dask.compute(dask.delayed(divmod)(1, 0), scheduler=grid)
+
+
+def test_no_step_of_a_disk_shuffle_runs_on_a_peer(peer, environment, tmp_path, caplog, monkeypatch):
+    """On two machines, each would find only its own rows in the files."""
+    require("dask")
+    import dask.bag
+
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+    (tmp_path / "partd.py").write_text("raise ImportError('a shuffle has reached the peer')")
+    endpoint = peer(more={"PYTHONPATH": str(tmp_path)}).endpoint
+    groups = (
+        dask.bag.from_sequence(range(100), npartitions=4).groupby(lambda n: n % 5).map(lambda g: len(g[1]))
+    )
+    with zlb.Grid(endpoint, state_dir=environment["ZLB_STATE_DIR"]) as grid:
+        assert groups.compute(scheduler=grid) == [20] * 5
+    assert caplog.text.count('"dataframe.shuffle.method": "tasks"') == 1

@@ -6,6 +6,7 @@ import copy
 import logging
 import os
 import sys
+import threading
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from zlb.calls.call_batch import NextBatch, OnOutput
 from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
+from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
@@ -29,7 +31,7 @@ from zlb.calls.single_call import SingleCall
 from zlb.core.ids import JobId
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
-from zlb.tasks.named_calls import find_name, start_task, submit_task
+from zlb.tasks.named_calls import find_name, start_task
 from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
+    from zlb.tasks.task_queue import TaskQueue
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -117,8 +120,13 @@ class Grid(Executor):
         """
         self._check_process()
         if (task := find_name(fn)) is not None:
-            return submit_task(self._start_task(task, [[argument] for argument in args], kwargs, None))
+            self._calls.check_open()
+            return self._owner.open_task_queue().submit(
+                self._find_target(), task, args, kwargs, self._options
+            )
         self._refuse_verify()
+        if is_disk_shuffle(fn, args) and ((target := self._find_target()).endpoints or target.engine):
+            return run_shuffle_here(fn, args)
         return SingleCall(self._calls, self._options, fn, args, kwargs).future
 
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
@@ -170,7 +178,8 @@ class Grid(Executor):
                 log.warning(
                     "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
                 )
-            return self._start_task(task, iterables, {}, timeout)
+            self._calls.check_open()
+            return start_task(self._find_target(), task, iterables, {}, self._options, timeout)
         self._refuse_verify()
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
@@ -284,7 +293,10 @@ class Grid(Executor):
             )
         if numbers is None:
             raise ValueError("what is searched? Give a range of integers, or words=FILE")
-        request = make_request(self._find_target(), kernel, numbers, until, rules, params)
+        target = self._find_target()
+        if target.engine is not None:  # a cluster may have grown or shrunk
+            target = target._replace(slots=self.count_slots())
+        request = make_request(target, kernel, numbers, until, rules, params)
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)
 
@@ -316,13 +328,21 @@ class Grid(Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Take no more calls. Those that were submitted are done first, or cancelled if they have not begun."""
-        self._calls.shutdown(wait, cancel_futures)
+        self._shut_down(wait, cancel_futures, cancel_running=False)
+
+    def _shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
+        tasks = self._owner.task_queue if os.getpid() == self._pid else None
+        if tasks is not None:  # cancel them before waiting for anything
+            tasks.shutdown(False, cancel_waiting, cancel_running)
+        self._calls.shutdown(wait, cancel_waiting, cancel_running)
+        if tasks is not None:
+            tasks.shutdown(wait, cancel_waiting, cancel_running)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Finish what was submitted; after an exception cancel all of it, also what runs."""
-        self._calls.shutdown(True, kind is not None, cancel_running=kind is not None)
+        self._shut_down(True, kind is not None, cancel_running=kind is not None)
 
     async def __aenter__(self) -> Grid:
         return self
@@ -350,7 +370,7 @@ class Grid(Executor):
         if target.engine is not None:
             from zlb.calls.engine_runs import EngineRunner
 
-            return EngineRunner(target.engine, target.slots, feed)
+            return EngineRunner(target.engine, self._worker_limit, feed)
         if target.endpoints:
             from zlb.calls.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
             from zlb.core.grid_errors import Refused, Unreachable
@@ -370,12 +390,6 @@ class Grid(Executor):
                     raise
                 log.warning("running all calls on this machine, because no peer takes them: %s", error)
         return LocalRunner(target.slots, feed, on_output)
-
-    def _start_task(
-        self, task: str, iterables: Iterable[Iterable[Any]], keywords: dict[str, Any], timeout: float | None
-    ) -> TaskJob:
-        self._calls.check_open()
-        return start_task(self._find_target(), task, iterables, keywords, self._options, timeout)
 
     def _refuse_verify(self) -> None:
         if self._options.verify is not None:
@@ -429,3 +443,14 @@ def _track_program(
 
 class _Owner:
     """Shared by a grid and what `options` returns: when it is gone, all of them are."""
+
+    def __init__(self) -> None:
+        self.task_queue: TaskQueue | None = None
+        self._lock = threading.Lock()
+
+    def open_task_queue(self) -> TaskQueue:
+        from zlb.tasks.task_queue import TaskQueue  # most programs need none of what it imports
+
+        with self._lock:
+            self.task_queue = self.task_queue or TaskQueue()
+            return self.task_queue

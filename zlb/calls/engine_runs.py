@@ -7,6 +7,7 @@ that is stopped ends with its slice.
 from __future__ import annotations
 
 import itertools
+import logging
 import pickle
 import threading
 import time
@@ -18,7 +19,9 @@ from typing import Any
 from zlb.calls.call_batch import Batch, NextBatch, Returned
 from zlb.calls.call_queue import DEFAULT_OPTIONS
 from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
+from zlb.calls.pickled_calls import was_sent
 from zlb.calls.resources import cores_here
+from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.ids import RunId
@@ -27,8 +30,13 @@ from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
 from zlb.wire.call_messages import Died, NotRun
 
-FUNCTIONS_MAX = 32
-"""Functions, and kernels, that a process of an engine keeps ready."""
+KERNELS_MAX = 32
+"""Kernels that a process of an engine keeps ready."""
+RECOUNT_S = 0.5
+"""How often a cluster is asked for its size while it has calls."""
+
+_thread = threading.local()
+"""Has the `loader` of one thread of an engine."""
 
 
 def count_workers(engine: Any) -> int:
@@ -89,18 +97,38 @@ class EngineRuns(RunExecutor):
 
 
 class EngineRunner:
-    """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`."""
+    """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`.
+
+    Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
+    the engine's own threads.
+    """
 
     is_remote = False
 
-    def __init__(self, engine: Any, slots: int, feed: NextBatch) -> None:
-        self.slots = slots
+    def __init__(self, engine: Any, slots: int | None, feed: NextBatch) -> None:
+        self.slots = slots or count_workers(engine)
         self._engine, self._feed = engine, feed
         self._running: dict[Batch, Any] = {}
         self._numbers = itertools.count()
+        self._feed_lock = threading.RLock()
+        self._closed = threading.Event()
+        self._is_elastic = slots is None and isinstance(engine, DaskEngine | RayEngine)
+        if self._is_elastic:
+            threading.Thread(target=self._follow_cluster, name="zlb-engine-size", daemon=True).start()
 
     def discover(self) -> None:
-        """All slots are known from the start."""
+        if self._is_elastic:
+            self.slots = count_workers(self._engine)
+
+    def _follow_cluster(self) -> None:
+        while not self._closed.wait(RECOUNT_S):
+            if not self._running:
+                continue
+            try:
+                self.discover()
+            except Exception:  # any error of any engine; if the cluster is gone, its calls say so
+                logging.getLogger("zlb").debug("cannot count the engine's workers", exc_info=True)
+            self.kick()
 
     def fill_slots(self) -> None:
         """Calls that have not reached the engine count as waiting."""
@@ -108,7 +136,8 @@ class EngineRunner:
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
         while (room := 2 * self.slots - len(self._running)) > 0:
-            batch = self._feed(PREFETCHED_CALL_NS_MAX if room <= self.slots else 0)
+            with self._feed_lock:
+                batch = self._feed(PREFETCHED_CALL_NS_MAX if room <= self.slots else 0)
             if batch is None:
                 return
             calls, batch.started = batch.flatten(), True
@@ -128,7 +157,8 @@ class EngineRunner:
             future.cancel()
 
     def close(self) -> None:
-        """Cancel all batches. The engine stays open."""
+        """The engine stays open."""
+        self._closed.set()
 
     def _on_done(self, batch: Batch, future: Any) -> None:
         self._running.pop(batch, None)
@@ -178,7 +208,7 @@ def search_slice(
     return found.stopped_at, tuple(map(tuple, found.hits)), time.perf_counter_ns() - began, found.samples
 
 
-@lru_cache(FUNCTIONS_MAX)
+@lru_cache(KERNELS_MAX)
 def _prepare(kernel: str, params: bytes) -> Any:
     from zlb.kernels import load_kernel
     from zlb.wire import values
@@ -186,24 +216,26 @@ def _prepare(kernel: str, params: bytes) -> Any:
     return load_kernel(kernel).prepare(values.unpack(params))
 
 
-@lru_cache(FUNCTIONS_MAX)
-def _load(function: bytes) -> Any:
-    return pickle.loads(function)
-
-
 def call_all(
     number: int, settings: bytes, function: bytes, calls: bytes, buffers: Sequence[bytes]
 ) -> tuple[bytes, int]:
     """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
-    apply_settings(settings)
-    began = time.perf_counter_ns()
-    rows, keywords = pickle.loads(calls, buffers=map(bytearray, buffers))
+    if not hasattr(_thread, "loader"):
+        _thread.loader = CallLoader(owns_process=False, is_original=was_sent)
     values: list[Any] = []
     errors: dict[int, tuple[bytes, str]] = {}
+    began = time.perf_counter_ns()
+    try:
+        apply_settings(settings)
+        _thread.loader.load_function(hash(function), [function])
+        began = time.perf_counter_ns()
+        call, rows, keywords = _thread.loader.load_calls((), calls, buffers)
+    except Exception as error:  # noqa: BLE001 - raised in the submitter
+        return pack_values([], {-1: describe_error(error)}), time.perf_counter_ns() - began
     for row in rows:
         try:
-            values.append(_load(function)(*row, **keywords))
-        except Exception as error:  # noqa: BLE001 - it is the caller's
+            values.append(call(*row, **keywords))
+        except Exception as error:  # noqa: BLE001 - raised in the submitter
             errors[len(values)] = describe_error(error)
             values.append(None)
     return pack_values(values, errors), time.perf_counter_ns() - began

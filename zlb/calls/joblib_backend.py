@@ -33,6 +33,19 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._futures: set[Future[Any]] = set()
         self._context = copy_context()
 
+    def configure(self, n_jobs: int = 1, parallel: object = None, **options: Any) -> int:
+        """Refuse the options of joblib's own backends that a call could depend on."""
+        if options.get("initializer") is not None:
+            raise ValueError(
+                "Parallel(initializer=...) cannot set up the workers of a grid, which may be running already: "
+                "pass initializer and initargs to zlb.Grid"
+            )
+        return int(super().configure(n_jobs, parallel))
+
+    def terminate(self) -> None:
+        """The next `Parallel` may have calls of another length."""
+        self.reset_batch_stats()
+
     def start_call(self) -> None:
         """Remember the caller's decimal and NumPy settings: joblib submits later batches from another thread."""
         self._context = copy_context()

@@ -7,7 +7,9 @@ kernel `task:NAME`: every integer is a hit, and in place of a digest it has the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import deepcopy
 from functools import lru_cache
+from itertools import repeat
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
@@ -83,13 +85,18 @@ def load_task(name: str) -> Callable[..., Any]:
     return function  # type: ignore[no-any-return]
 
 
-def pack_iterables(iterables: Iterable[Iterable[Any]], keywords: Mapping[str, Any]) -> dict[str, object]:
-    """Return the parameters of a job that calls a task with each row of arguments. A range stays short."""
+def pack_iterables(
+    iterables: Iterable[Iterable[Any]], keywords: dict[str, Any] | list[dict[str, Any]]
+) -> dict[str, object]:
+    """Return the parameters of a job that calls a task with each row of arguments. A range stays short.
+
+    `keywords` are those of all calls, or a list with those of each call.
+    """
     columns: list[object] = []
     for one in iterables:
         short = isinstance(one, range)
         columns.append({"range": [one.start, one.stop, one.step]} if short else list(one))  # type: ignore[attr-defined]
-    return {"columns": columns, "keywords": dict(keywords)}
+    return {"columns": columns, "keywords": keywords}
 
 
 class Arguments:
@@ -97,16 +104,19 @@ class Arguments:
 
     def __init__(self, params: Mapping[str, object]) -> None:
         columns, keywords = params.get("columns"), params.get("keywords")
-        if not isinstance(columns, list) or not isinstance(keywords, dict):
+        each = keywords if isinstance(keywords, list) else [keywords]
+        if not isinstance(columns, list) or not all(isinstance(names, dict) for names in each):
             raise KernelError("a task needs columns of arguments, and keywords")
         self._columns = [_read_column(column) for column in columns]
-        self.keywords = keywords
-        self.count = min(map(len, self._columns), default=1)
-        """The number of calls: one if there are only keywords."""
+        self._keywords: Any = keywords
+        self.count = min(map(len, [*self._columns, each] if each is keywords else self._columns), default=1)
+        """The number of calls: one if there are only common keywords."""
 
     def rows(self, start: int, stop: int) -> Iterable[tuple[Any, ...]]:
-        """Return the arguments of the calls `[start, stop)`."""
-        return zip(*(column[start:stop] for column in self._columns), strict=False) if self._columns else [()]
+        """Return the keywords, followed by the other arguments, of each of the calls `[start, stop)`."""
+        stop, keywords = min(stop, self.count), self._keywords
+        each = keywords[start:stop] if isinstance(keywords, list) else repeat(keywords, stop - start)
+        return zip(each, *(column[start:stop] for column in self._columns), strict=False)
 
 
 def _read_column(column: object) -> Sequence[Any]:
@@ -176,8 +186,10 @@ class TaskSearch:
 
     def _call(self, row: tuple[Any, ...]) -> bytes:
         """Return the packed result, or what was raised."""
+        # The arguments stay cached for the job's other calls, and for repeats of this one.
+        keywords, *arguments = (deepcopy(part) if type(part) in (list, dict) else part for part in row)
         try:
-            packed = values.pack({"value": self._function(*row, **self._arguments.keywords)})
+            packed = values.pack({"value": self._function(*arguments, **keywords)})
             if len(packed) > TASK_RESULT_BYTES_MAX:
                 raise ValueError(
                     f"a result of {len(packed):,} bytes, at most {TASK_RESULT_BYTES_MAX:,} are kept"

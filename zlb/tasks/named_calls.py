@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_queue import DEFAULT_OPTIONS, Options
-from zlb.calls.future import Future
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
@@ -26,32 +25,43 @@ def find_name(function: object) -> str | None:
     return str(function.__name__)  # type: ignore[attr-defined]
 
 
+def check_call(target: GridTarget, name: str, params: dict[str, object], options: Options) -> bytes:
+    """Return the packed parameters. Raise `TypeError` for arguments that are not plain data, or too large.
+
+    Raise `ValueError` for options that do not apply, or if the task has to run here and is not installed.
+    """
+    from zlb.calls.named_tasks import is_installed, load_task
+    from zlb.wire import values
+
+    if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
+        raise ValueError(
+            "timeout, retries, memory and cores are not for named tasks: only priority and verify are"
+        )
+    if not (target.endpoints or is_installed(name)):
+        load_task(name)
+    try:
+        return values.pack(params)
+    except ValueError as error:
+        raise TypeError(f"cannot call the task {name} with that: {error}") from None
+
+
 def start_task(
     target: GridTarget,
     name: str,
     iterables: Iterable[Iterable[Any]],
-    keywords: dict[str, Any],
+    keywords: dict[str, Any] | list[dict[str, Any]],
     options: Options,
     timeout: float | None,
 ) -> TaskJob:
-    """Call a task with each row of arguments. Raise `TypeError` for arguments that are no plain data, or too many.
-
-    Raise `ValueError` if the task has to run here and is not installed.
-    """
+    """Call a task with each row of arguments. Raise what `check_call` does."""
     from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
     from zlb.search.grid_search import make_request, start_job
     from zlb.search.job import TaskJob
-    from zlb.wire import values
 
-    if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
-        raise ValueError("timeout, retries and memory are not for named tasks: only priority and verify are")
+    params = pack_iterables(iterables, keywords)
+    check_call(target, name, params, options)
     if not target.endpoints:
         load_task(name)
-    params = pack_iterables(iterables, keywords)
-    try:
-        values.pack(params)
-    except ValueError as error:
-        raise TypeError(f"cannot call the task {name} with that: {error}") from None
     count = Arguments(params).count
     if not count:
         ended = JobEnded(JobId(""), "complete", "", 0, 0, 0, 0, 0, ())
@@ -62,18 +72,3 @@ def start_task(
         target, f"task:{name}", range(count), "all", options._replace(timeout=timeout), params
     )
     return start_job(request, TaskJob)
-
-
-def submit_task(job: TaskJob) -> Future[Any]:
-    """Return the future of a job with a single call."""
-    future: Future[Any] = Future(lambda _: job.cancel())
-    future.begin()
-
-    def finish() -> None:
-        try:
-            future.finish(job.result()[0], None)
-        except BaseException as error:  # noqa: BLE001 - raised to whoever asks for the result
-            future.finish(None, error)
-
-    job.on_end(finish)
-    return future

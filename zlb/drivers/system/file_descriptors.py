@@ -40,6 +40,16 @@ def raise_limit() -> None:
         wanted //= 2  # macOS refuses more than kern.maxfilesperproc, whatever the hard limit
 
 
+def read_limit() -> int:
+    """Return how many files this process may open now."""
+    if sys.platform == "win32":
+        return DESCRIPTORS_MAX
+    import resource
+
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return DESCRIPTORS_MAX if soft == resource.RLIM_INFINITY else soft
+
+
 class ConnectionLimiter:
     """While entered, closes incoming connections of `listeners` that take one of the last file descriptors."""
 

@@ -1,0 +1,240 @@
+"""Queues the calls that `Grid.submit` makes of named tasks, and runs many of them as one job.
+
+A job has a thread, a bus and several file descriptors, and takes some round trips to start, so a job for each call
+would exhaust the process after a hundred calls. Here a call starts at once only if no job is running. Otherwise it
+waits a moment for more calls, the longer the more jobs there are, and at the limit until one of them ends.
+
+`submit` runs in the program's threads, a dispatcher thread starts jobs while calls are waiting, and each job has a
+thread that passes its results to the futures. `_changed` guards all state; futures are finished outside it.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Sequence
+from concurrent.futures import CancelledError
+from functools import partial
+from typing import Any, NamedTuple
+
+from zlb.calls.call_queue import Options, was_interrupted
+from zlb.calls.future import Future
+from zlb.calls.named_tasks import pack_iterables, read_result
+from zlb.core.grid_errors import JobFailed
+from zlb.core.limits import PARAMS_BYTES_MAX
+from zlb.drivers.system.file_descriptors import read_limit
+from zlb.drivers.system.signals import wait_interruptibly
+from zlb.membership.grid_target import GridTarget
+from zlb.search.job import Job, TaskJob
+from zlb.tasks.named_calls import check_call, start_task
+from zlb.wire import values
+
+DESCRIPTORS_PER_JOB = 64
+"""A job takes about 7 and one or two for each peer. The rest is left to the program."""
+JOBS_MAX = 64
+LINGER_S, LINGER_MAX_S = 0.02, 1.0
+"""How long calls wait for others while one job runs. Each further job makes it four times as long."""
+KEYWORD_JOBS_MAX = 100
+"""Peers before release 0.3.0 need the same keywords for all calls of a job. Beyond this backlog, speed counts more."""
+SPLIT_FAILURES = ("ended its process", "MB of results")
+"""These failures of a job come from some of its calls, so the others must get another chance."""
+
+
+class _Kind(NamedTuple):
+    """Calls of one kind can share a job."""
+
+    target: GridTarget
+    name: str
+    argument_count: int
+    options: Options
+
+
+class _Call(NamedTuple):
+    future: Future[Any]
+    arguments: list[Any]
+    keywords: dict[str, Any]
+    size: int
+
+
+class TaskQueue:
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._waiting: dict[_Kind, deque[_Call]] = {}
+        self._running: Counter[str] = Counter()
+        """Jobs by task, including those that are being started."""
+        self._unfinished: dict[Future[Any], None] = {}
+        self._jobs_max = max(2, min(JOBS_MAX, read_limit() // DESCRIPTORS_PER_JOB))
+        self._last_start = 0.0
+        self._has_dispatcher = False
+
+    def submit(
+        self,
+        target: GridTarget,
+        name: str,
+        arguments: Sequence[Any],
+        keywords: dict[str, Any],
+        options: Options,
+    ) -> Future[Any]:
+        """Raise what `check_call` does. If no job is running, also raise why none can be started."""
+        params = pack_iterables([[argument] for argument in arguments], keywords)
+        packed = check_call(target, name, params, options)
+        copy = values.unpack(packed)  # the program may change the arguments
+        future: Future[Any] = Future(lambda _: None)
+        call = _Call(future, [value for [value] in copy["columns"]], copy["keywords"], len(packed))
+        kind = _Kind(target, name, len(arguments), options)
+        with self._changed:
+            self._unfinished[future] = _open[self] = None
+            future.add_done_callback(self._forget)
+            if self._running or self._waiting:
+                self._waiting.setdefault(kind, deque()).append(call)
+                if not self._has_dispatcher:
+                    self._has_dispatcher = True
+                    threading.Thread(target=self._dispatch, name="zlb-task-queue", daemon=True).start()
+                elif len(self._waiting[kind]) == 1:
+                    self._changed.notify_all()
+                return future
+            self._count_start(kind)
+        try:
+            job = self._start_job(kind, [call])
+        except BaseException:
+            future.cancel()
+            self._count_end(kind)
+            raise
+        self._run_in_background(kind, [call], job)
+        return future
+
+    def shutdown(self, wait: bool, cancel_waiting: bool, cancel_running: bool = False) -> None:
+        with self._changed:
+            futures = list(self._unfinished)
+        for future in reversed(futures):
+            if cancel_running or (cancel_waiting and not future.running()):
+                future.cancel()
+        with self._changed:
+            if wait:
+                wait_interruptibly(partial(self._changed.wait_for, lambda: not self._unfinished))
+
+    def _forget(self, future: Any) -> None:
+        with self._changed:
+            del self._unfinished[future]
+            if not self._unfinished:
+                del _open[self]
+                self._changed.notify_all()
+
+    def _count_start(self, kind: _Kind) -> None:
+        self._running[kind.name] += 1
+        self._last_start = time.monotonic()
+
+    def _count_end(self, kind: _Kind) -> None:
+        with self._changed:
+            self._running -= Counter([kind.name])
+            self._changed.notify_all()
+
+    def _dispatch(self) -> None:
+        with self._changed:
+            while self._waiting:
+                count = self._running.total()
+                # A task without a job always gets one: the other jobs may wait for a peer that has their task.
+                kinds = [
+                    kind for kind in self._waiting if count < self._jobs_max or not self._running[kind.name]
+                ]
+                linger_s = min(LINGER_MAX_S, LINGER_S * 4.0 ** (count - 1)) if count else 0
+                left_s = self._last_start + linger_s - time.monotonic()
+                if not kinds or left_s > 0:
+                    self._changed.wait(left_s if kinds else None)
+                    continue
+                kind = max(kinds, key=lambda kind: kind.options.priority)
+                if calls := self._take(kind):
+                    self._count_start(kind)
+                    self._run_in_background(kind, calls, None)
+            self._has_dispatcher = False
+
+    def _take(self, kind: _Kind) -> list[_Call]:
+        """Remove the calls for one job from the queue."""
+        queue, calls, room = self._waiting.pop(kind), list[_Call](), PARAMS_BYTES_MAX
+        mixes_keywords = len(queue) > KEYWORD_JOBS_MAX
+        while queue and queue[0].size <= room:
+            if calls and not mixes_keywords and not _has_same_keywords(calls[0], queue[0]):
+                break
+            call = queue.popleft()
+            if not call.future.cancelled():
+                calls.append(call)
+                room -= call.size
+                if not (kind.argument_count or mixes_keywords):  # a job counts its calls by their arguments
+                    break
+        if queue:
+            self._waiting[kind] = queue  # behind the other kinds
+        return calls
+
+    def _start_job(self, kind: _Kind, calls: list[_Call]) -> TaskJob:
+        is_uniform = all(_has_same_keywords(calls[0], call) for call in calls)
+        shares_keywords = len(calls) == 1 or (is_uniform and kind.argument_count > 0)
+        keywords = calls[0].keywords if shares_keywords else [call.keywords for call in calls]
+        columns = zip(*(call.arguments for call in calls), strict=True)
+        for call in calls:
+            call.future.begin()
+        return start_task(kind.target, kind.name, columns, keywords, kind.options, None)
+
+    def _run_in_background(self, kind: _Kind, calls: list[_Call], job: TaskJob | None) -> None:
+        threading.Thread(
+            target=self._run, args=(kind, calls, job), name="zlb-task-calls", daemon=True
+        ).start()
+
+    def _run(self, kind: _Kind, calls: list[_Call], job: TaskJob | None) -> None:
+        """Finish all futures of `calls`. If some calls make their job fail, find them by bisection."""
+        parts = [calls]
+        while parts:
+            calls = [call for call in parts.pop() if job or not call.future.done()]
+            try:
+                if calls:
+                    _deliver(job or self._start_job(kind, calls), calls)
+            except CancelledError:
+                for call in calls:
+                    call.future.cancel()
+            except BaseException as error:  # noqa: BLE001 - raised to whoever asks for the results
+                if len(calls) > 1 and any(text in str(error) for text in SPLIT_FAILURES):
+                    left = [call for call in calls if not call.future.done()]
+                    parts += left[len(left) // 2 :], left[: len(left) // 2]
+                else:
+                    for call in calls:
+                        call.future.finish(None, error)
+            job = None
+        self._count_end(kind)
+
+
+def _has_same_keywords(one: _Call, other: _Call) -> bool:
+    return repr(one.keywords) == repr(other.keywords)  # `==` would take 1 for 1.0
+
+
+def _deliver(job: TaskJob, calls: list[_Call]) -> None:
+    """Pass on each result when it arrives. Cancel the job once nobody waits for the rest."""
+    wanted = {call.future for call in calls}
+
+    def on_done(future: Any) -> None:
+        wanted.discard(future)
+        if not wanted and job.running() and any(call.future.cancelled() for call in calls):
+            job.cancel()
+
+    for call in calls:
+        call.future.add_done_callback(on_done)
+    for number, packed in Job.__iter__(job):
+        value, error = read_result(packed)
+        failure = JobFailed(f"call {number} of {job.id} raised {error}") if error else None
+        calls[number].future.finish(value, failure)
+
+
+_open: dict[TaskQueue, None] = {}
+"""The queues that have unfinished calls."""
+
+
+def _finish_all() -> None:
+    """Before the interpreter ends, finish all calls, or after a Ctrl-C cancel them."""
+    for queue in list(_open):
+        queue.shutdown(True, was_interrupted(), was_interrupted())
+
+
+# These run in reverse order, so this precedes the hook of `search.job`, which was imported above.
+threading._register_atexit(_finish_all)  # type: ignore[attr-defined]
+if hasattr(os, "register_at_fork"):  # the calls belong to the parent
+    os.register_at_fork(after_in_child=_open.clear)
