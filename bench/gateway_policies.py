@@ -2,6 +2,9 @@
 
 1, 4 and 16 gateways gossip and share serial backends at 80 % load. Arrivals are Poisson and service times exponential,
 as in `zlb sim gateways`. Both policies get the same requests at the same times. Latency is in mean service times.
+
+Gossip grows with the square of the number of gateways, and all of them share this machine. So with more than four,
+requests are slower, which changes loads less often; otherwise the run would measure a saturated CPU.
 """
 
 from __future__ import annotations
@@ -25,7 +28,9 @@ from rivals import free_ports
 from zlb.protocols.gateway.policies import DEFAULT_POLICY
 
 POLICIES = DEFAULT_POLICY, "least-loaded"
-SERVICE_S, LOAD = 0.04, 0.8
+LOAD = 0.8
+FAST, SLOW = (0.04, 1), (0.2, 3)
+"""The mean service time in seconds, and a factor for the length of the run."""
 WARM_UP = 0.15
 """The part of the requests that is not measured."""
 
@@ -48,7 +53,7 @@ async def serve(ports: list[int]) -> None:
 
 
 async def ask(port: int, takes_s: float) -> float:
-    """Return the latency of one request, in mean service times."""
+    """Return the latency of one request in seconds."""
     began = time.perf_counter()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(f"GET / HTTP/1.1\r\nHost: a\r\nTakes: {takes_s:f}\r\nConnection: close\r\n\r\n".encode())
@@ -56,16 +61,17 @@ async def ask(port: int, takes_s: float) -> float:
     writer.close()
     if b" 200 " not in answer[:20]:
         raise click.ClickException(f"a gateway answered {answer[:60]!r}")
-    return (time.perf_counter() - began) / SERVICE_S
+    return time.perf_counter() - began
 
 
-async def drive(ports: list[int], per_s: float, seconds: float, seed: int) -> list[float]:
+async def drive(ports: list[int], servers: int, service_s: float, seconds: float, seed: int) -> list[float]:
     """Send requests to random gateways, without waiting for responses. Return the latencies after the warm-up."""
     rng, at, asked = random.Random(seed), time.perf_counter(), []
+    per_s = LOAD * servers / service_s
     for _ in range(round(per_s * seconds)):
         at += rng.expovariate(per_s)
         await asyncio.sleep(at - time.perf_counter())
-        asked.append(asyncio.create_task(ask(rng.choice(ports), rng.expovariate(1 / SERVICE_S))))
+        asked.append(asyncio.create_task(ask(rng.choice(ports), rng.expovariate(1 / service_s))))
     return (await asyncio.gather(*asked))[int(WARM_UP * len(asked)) :]
 
 
@@ -85,12 +91,14 @@ def measure(gateways: int, policy: str, backends: list[int], seconds: float, see
             if time.monotonic() > until:
                 raise click.ClickException(f"the gateways did not start within {START_S} s")
             time.sleep(0.1)
-        latencies = asyncio.run(drive(listen, LOAD * len(backends) / SERVICE_S, seconds, seed))
+        service_s, longer = FAST if gateways <= 4 else SLOW
+        took_s = asyncio.run(drive(listen, len(backends), service_s, longer * seconds, seed))
+    latencies = [one / service_s for one in took_s]
     return {"mean": fmean(latencies), "p99": quantiles(latencies, n=100)[98]}
 
 
 @click.command()
-@common.options(1, 13.0, "Length of each measurement.")
+@common.options(1, 8.0, "Length of each measurement.")
 @click.option("--gateways", multiple=True, default=(1, 4, 16), type=click.IntRange(1), help="Repeatable.")
 @click.option("--servers", default=24, show_default=True, type=click.IntRange(1), help="Number of backends.")
 def main(rounds: int, seconds: float, save: bool, gateways: tuple[int, ...], servers: int) -> None:

@@ -57,11 +57,9 @@ class GatewayLink:
         self._thread = ReactorThread(self._reactor, "gateway link")
 
     def tell(self) -> None:
-        """Send our loads to all gateways."""
-        if not self.node.neighbours.linked:
-            return
-        load = self._router.describe()
-        self._reactor.call(lambda _now: self.node.on_load(load))
+        """Send our loads to all gateways, if they need to hear them."""
+        if self.node.neighbours.linked and (load := self._router.report(time.monotonic_ns())) is not None:
+            self._reactor.call(lambda _now: self.node.on_load(load))
 
     def try_dialling(self, endpoint: Endpoint) -> None:
         """Connect with another gateway that may listen there."""

@@ -172,7 +172,8 @@ def test_weights_follow_a_server_that_ends_nothing_but_no_single_long_request() 
             router.backends[address].observe(now, 1, served * now // (SECOND // 10), 10 * MS, 1.0)
         weights.append(router.find_weights(now)[SERVERS[0]])
     assert weights[:10] == 10 * [100] and weights[-1] < 10
-    assert router.describe().works[0].work_ns > 100 * router.describe().works[1].work_ns
+    stuck, working = router.report(now).works
+    assert stuck.work_ns > 100 * working.work_ns
 
 
 def test_if_most_servers_fail_all_are_used() -> None:

@@ -60,7 +60,7 @@ def test_a_long_response_counts_as_a_request_but_not_as_slowness():
     router, hour = Router(SERVERS[:1], 1, random.Random(1)), 3600 * SECOND
     backend, route = router.backends[BROKEN], router.begin(0, "GET", "/events")
     router.begin_body(2 * MS, route)
-    assert router.begin(hour, "GET", "/") is None and router.describe().works
+    assert router.begin(hour, "GET", "/") is None and router.report(hour).works
     assert backend.find_slowness(hour) == 1
     router.end(hour, route, Verdict.OK)
     assert (backend.in_flight, backend.work_ns, router.classes.estimate("GET /events")) == (0, 0, 2 * MS)
@@ -91,3 +91,17 @@ def test_the_only_idle_server_of_many_is_found():
     servers = [f"s{number}" for number in range(100)]
     router = Router(servers, 256, random.Random(1))
     assert {router.begin(0, "GET", "/").address for _ in servers} == set(servers)
+
+
+def test_loads_are_reported_when_they_change_or_would_fade():
+    router = Router(SERVERS, 256, random.Random(1))
+    router.classes.set_average(80 * MS)
+
+    def list_reports(start_ms, stop_ms):
+        return [ms for ms in range(start_ms, stop_ms, 20) if router.report(ms * MS) is not None]
+
+    assert list_reports(0, 300) == [0, 200]
+    route = router.begin(290 * MS, "GET", "/")
+    assert list_reports(300, 400) == [300, 340, 380]
+    router.end(390 * MS, route, None)
+    assert list_reports(400, 700) == [400, 600]

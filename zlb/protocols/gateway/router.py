@@ -21,7 +21,9 @@ from zlb.protocols.gateway.verdicts import Verdict
 from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
 
 PERIOD_NS = 20 * MS
-"""The time between two messages to other gateways. They help if it is at most some two service times."""
+"""The shortest time between two reports to other gateways. They help if it is at most about two service times."""
+REPEAT_NS_MAX = 200 * MS
+"""An unchanged report is repeated after this time at the latest, for gateways that are new or have missed it."""
 CPU_LOOK_NS = SECOND
 """The time between two readings of a machine's CPU time: most requests begin and end within it."""
 RETRIES = 0.2
@@ -64,6 +66,8 @@ class Router:
         self._rng, self._policy = rng, policy
         self._count = 0
         self._reports = 0
+        self._reported: tuple[BackendWork, ...] = ()
+        self._repeat_at = 0
         self._heard: dict[str, int] = {}
         """The number of the last message of each gateway."""
         self._busy: dict[str, tuple[str, ...]] = {}
@@ -226,11 +230,17 @@ class Router:
         self._retries -= 1
         return True
 
-    def describe(self) -> GatewayLoad:
-        """Return our loads for other gateways."""
-        self._reports += 1
-        works = [BackendWork(address, one.work_ns) for address, one in self.backends.items() if one.work_ns]
-        return GatewayLoad(self._reports, tuple(works), self.classes.describe())
+    def report(self, now: int) -> GatewayLoad | None:
+        """Return our loads for other gateways, or None if they know them: n gateways exchange n² messages a round.
+
+        Receivers discount work by the age of its report, so work that lasts is reported again before it fades.
+        """
+        works = tuple(BackendWork(one.address, one.work_ns) for one in self._all if one.work_ns)
+        if works == self._reported and now < self._repeat_at:
+            return None
+        self._reports, self._reported = self._reports + 1, works
+        self._repeat_at = now + (min(self.classes.lasting_ns // 2, REPEAT_NS_MAX) if works else REPEAT_NS_MAX)
+        return GatewayLoad(self._reports, works, self.classes.describe())
 
     def hear(self, now: int, gateway: str, message: GatewayLoad) -> None:
         """Take in the loads of another gateway."""

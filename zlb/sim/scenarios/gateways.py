@@ -106,12 +106,13 @@ class GatewayModel:
 
     def _tell(self) -> None:
         self._tell_at = self.now + self.period_ns
-        loads = [router.describe() for router in self.routers]
-        self.messages += len(loads) * (len(loads) - 1)
-        for one, router in enumerate(self.routers):
-            for other, load in enumerate(loads):
-                if one != other:
-                    router.hear(self.now, f"g{other}", load)
+        for sender, load in enumerate([router.report(self.now) for router in self.routers]):
+            if load is None:
+                continue
+            self.messages += len(self.routers) - 1
+            for receiver, router in enumerate(self.routers):
+                if receiver != sender:
+                    router.hear(self.now, f"g{sender}", load)
 
     def _report(self) -> None:
         """Report to all gateways how much CPU time each server has used."""
