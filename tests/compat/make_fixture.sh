@@ -31,6 +31,23 @@ if has tasks; then
     await test -s state/feeds/prices -a -s grid/grid.json
     "$zlb" grid invite --state-dir grid | grep -om1 'zlb1:[A-Za-z0-9_-]*' >invitation
 fi
+if has mine; then
+    await "$zlb" grid join "$(cat invitation)" --name member --state-dir member
+    "$zlb" submit --local 1 -d 16 -r :1Mi --prefix a --lowest --checkpoint checkpoint >checkpoint.hits
+    "$(dirname "$zlb")/python" -P - <<'LEDGER' # mining itself would need a Bitcoin node
+from pathlib import Path
+from zlb.mining.store import MiningStore
+from zlb.protocols.mining.accounts import MinedBlock, Settlement
+
+store = MiningStore(Path("state"), "regtest")
+store.accounts.add_work("worker", "volunteer", 1 << 32)
+settlement = Settlement("operator", {"volunteer": {"worker": 5000}}, {"volunteer": 4700})
+store.add_block(block := MinedBlock("11" * 32, "00" * 32, 1, settlement, "accepted"), "00")
+store.accounts.set_in_chain(block, True)
+store.save()
+LEDGER
+    "$zlb" credit --mining --json >credit
+fi
 job=$("$zlb" submit "${tracker[@]}" --detach --name paused -d 200)
 "$zlb" pause "${tracker[@]}" "$job"
 "$zlb" jobs "${tracker[@]}" --json >jobs

@@ -54,8 +54,6 @@ with zlb.Grid(endpoint) as grid:
 
     if hasattr(grid, "put"):
         assert grid.submit(np.take, grid.put(array), grid.submit(abs, -5)).result() == 5
-        error = grid.options(retries=0).submit(abs, 1).exception()
-        assert "retries=0 needs a newer peer: upgrade zlb on " in str(error), repr(error)
 
     # Pickles name the modules that define zlb's public classes.
     assert grid.submit(lambda hit: hit, zlb.Hit(1, b"a")).result() == zlb.Hit(1, b"a")

@@ -12,6 +12,7 @@ from tests.compat.releases import (
     CURRENT,
     FIRST,
     PREVIOUS,
+    SECOND,
     Installation,
     Releases,
     declare_kernel,
@@ -62,34 +63,36 @@ def run_every_kind_of_job(client: Installation, peer: str, tmp_path: Path) -> No
     assert answer.out == "passed\n", answer.err
 
 
-@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT)])
-class TestPreviousRelease:
-    def test_without_keys(self, releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
-        client, server = releases.install(ours), releases.install(theirs)
-        tracker = client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap")
-        peer = server.serve("peer", "--functions-from", fingerprint_of(client), "--tracker", tracker.endpoint)
-        run_every_kind_of_job(client, peer.endpoint, tmp_path)
-        assert server.run(*SEARCH, "--tracker", tracker.endpoint).integers == HITS
+# Each pair costs several processes, so the two tests share out the releases and directions between them.
+@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, SECOND), (PREVIOUS, CURRENT)])
+def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
+    client, server = releases.install(ours), releases.install(theirs)
+    tracker = client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap")
+    peer = server.serve("peer", "--functions-from", fingerprint_of(client), "--tracker", tracker.endpoint)
+    run_every_kind_of_job(client, peer.endpoint, tmp_path)
+    assert server.run(*SEARCH, "--tracker", tracker.endpoint).integers == HITS
 
-    def test_with_keys(self, releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
-        with network(2) as net:
-            client = releases.install(ours, prefix=("ip", "netns", "exec", net.namespace(0)))
-            server = releases.install(theirs, prefix=("ip", "netns", "exec", net.namespace(1)))
-            founder = client.serve("grid", "create", listen="tcp://*:7401")
-            invitation = client.run("grid", "invite", "--role", "submitter", "--json").events[0]["invitation"]
-            server.run("grid", "join", invitation)
-            founder.end(signal.SIGTERM)  # only the other release is to do the work
-            client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap", listen="tcp://*:7101")
-            tracker = "--tracker", f"tcp://{net.hosts[0]}:7101"
-            allowed = "--functions-from", fingerprint_of(client)
-            peer = server.serve("peer", "--json", *allowed, *tracker, listen=f"tcp://{net.hosts[1]}:7401")
-            assert "@" in peer.endpoint
-            run_every_kind_of_job(client, peer.endpoint, tmp_path)
-            assert server.run(*SEARCH, *tracker).integers == HITS
+
+@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (SECOND, CURRENT)])
+def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
+    with network(2) as net:
+        client = releases.install(ours, prefix=("ip", "netns", "exec", net.namespace(0)))
+        server = releases.install(theirs, prefix=("ip", "netns", "exec", net.namespace(1)))
+        founder = client.serve("grid", "create", listen="tcp://*:7401")
+        invitation = client.run("grid", "invite", "--role", "submitter", "--json").events[0]["invitation"]
+        server.run("grid", "join", invitation)
+        founder.end(signal.SIGTERM)  # only the other release is to do the work
+        client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap", listen="tcp://*:7101")
+        tracker = "--tracker", f"tcp://{net.hosts[0]}:7101"
+        allowed = "--functions-from", fingerprint_of(client)
+        peer = server.serve("peer", "--json", *allowed, *tracker, listen=f"tcp://{net.hosts[1]}:7401")
+        assert "@" in peer.endpoint
+        run_every_kind_of_job(client, peer.endpoint, tmp_path)
+        assert server.run(*SEARCH, *tracker).integers == HITS
 
 
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
-    old, new = releases.install(PREVIOUS), releases.install(CURRENT)
+    old, previous, new = map(releases.install, (SECOND, PREVIOUS, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     cluster = ",".join(f"{name}={endpoint}" for name, endpoint in endpoints.items())
     at = [word for endpoint in endpoints.values() for word in ("--tracker", endpoint)]
@@ -106,7 +109,7 @@ def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_pa
             for _ in range(2):  # the second job was certainly submitted after this call
                 client.wait_for("^result")
 
-    trackers = {name: start_tracker(old, name) for name in endpoints}
+    trackers = {name: start_tracker(previous if name == "c" else old, name) for name in endpoints}
     for release in (old, new):
         release.serve("peer", *at)
     paused = old.run("submit", "-d", "200", "-r", ":2**60", "--all", "--detach", *at).out.strip()
@@ -158,7 +161,7 @@ for future in (*futures, grids[-1].submit(abs, 1)):
 
 def test_calls_with_new_guarantees_name_the_old_peer_to_upgrade(releases):
     client = releases.install(CURRENT)
-    peer = releases.install(PREVIOUS).serve("peer", "--functions-from", fingerprint_of(client))
+    peer = releases.install(SECOND).serve("peer", "--functions-from", fingerprint_of(client))
     size, *errors = client.python("-c", NEWER_FEATURES, peer.endpoint).out.splitlines()
     assert size == "100000"
     for feature, error in zip(

@@ -23,18 +23,21 @@ from zlb.drivers.state_dir import State
 from zlb.feeds.feed_records import FeedRecord
 from zlb.files.numbered_files import NumberedFiles
 from zlb.membership.grid_membership import find_grid
+from zlb.membership.member_list import admit
 from zlb.protocols.files.directory_format import Directory, DirectoryEntry, pack_entry
 from zlb.protocols.membership.invitation_text import read_invitation
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker.registry import Registry
 from zlb.sim.scenarios.recorded_run import read_run
 from zlb.tracker.raft_store import Store
+from zlb.wire.membership_messages import JoinRequest
 
 RELEASES = Path(__file__).with_name("releases")
 TRACKER = "tcp://127.0.0.1:7101"
 CLUSTER = "zlb"
 first_release = pytest.mark.parametrize("data", ["1415f22"], indirect=True)
-second_release = pytest.mark.parametrize("data", ["6cafd2f"], indirect=True)
+later_releases = pytest.mark.parametrize("data", ["6cafd2f", "d1581b6"], indirect=True)
+last_release = pytest.mark.parametrize("data", ["d1581b6"], indirect=True)
 
 
 @pytest.fixture(params=sorted(path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")))
@@ -100,6 +103,7 @@ Store(Path("tracker"), sys.argv[1], "a").close()
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("data", ["1415f22", "6cafd2f"], indirect=True)
 def test_the_migration_of_a_remounted_tracker_survives_a_kill_at_any_statement(data: Path) -> None:
     log = data / "tracker/log.sqlite3"
     with closing(sqlite3.connect(log, isolation_level=None)) as db:  # as if it had been written here, on XFS
@@ -147,19 +151,19 @@ def test_judge_reads_a_history(data: Path) -> None:
     assert "deprecated" in result.stderr
 
 
-@second_release
+@later_releases
 def test_a_grid_keeps_its_members_and_invitations(data: Path) -> None:
-    assert json.loads(run("grid members --json --state-dir grid").stdout)["name"] == "owner"
+    assert json.loads(run("grid members --json --state-dir grid").stdout.splitlines()[0])["name"] == "owner"
     assert read_invitation((data / "invitation").read_text()).grid == find_grid(data / "grid").record.grid
 
 
-@second_release
+@later_releases
 def test_feed_records_and_recorded_runs_open(data: Path) -> None:
     assert FeedRecord("prices", data / "state").read()[1] == "tcp://127.0.0.1:7002"
     assert sorted(read_run((data / "run").read_text().splitlines()).done) == [1, 2]
 
 
-@second_release
+@later_releases
 def test_numbered_files_keep_their_names_and_content(data: Path) -> None:
     with closing(NumberedFiles(data / "blocks")) as storage:
 
@@ -171,13 +175,41 @@ def test_numbered_files_keep_their_names_and_content(data: Path) -> None:
         assert read(entry.handle) == (data / "certificate").read_bytes()
 
 
+@last_release
+def test_a_member_is_renewed_by_its_owner(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    member = find_grid(data / "member")
+    before = member.read_membership()
+    monkeypatch.setattr("time.time", lambda: before.expires_s - 86_400)
+    request = JoinRequest(member.record.certificate, before.name, before.signing)
+    after = member.read_certificate(admit(data / "grid", member.curve.public, request).certificate)
+    assert (after.name, after.role, after.expires_s) == (
+        "member",
+        before.role,
+        before.expires_s + 364 * 86_400,
+    )
+
+
+@last_release
+def test_a_mining_ledger_keeps_what_is_owed_and_paid(data: Path) -> None:
+    printed = json.loads((data / "credit").read_text())
+    assert printed.items() <= json.loads(run("credit --mining --json").stdout).items()
+
+
+@pytest.mark.slow
+@last_release
+def test_a_checkpoint_spares_the_work_that_was_done(data: Path) -> None:
+    resumed = run("submit --local 1 -d 16 -r :1Mi --prefix a --lowest --checkpoint checkpoint --json")
+    *_, hit, done = map(json.loads, resumed.stdout.splitlines())
+    assert (hit["n"], done["tested"]) == ((data / "checkpoint.hits").read_text().split()[0], "0")
+
+
 def test_snapshots_keep_the_shape_that_old_trackers_require() -> None:
     _, _, registry = msgspec.msgpack.decode(Sessions(Registry()).snapshot())
     assert msgspec.msgpack.decode(registry) == [0, 0, {}, {}, {}, {}, {}, "", {}, {}]
 
 
 @pytest.mark.slow
-@second_release
+@last_release
 @pytest.mark.parametrize(
     ("file", "command"),
     [
