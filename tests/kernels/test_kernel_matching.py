@@ -94,7 +94,7 @@ def test_parts_of_a_digest_as_people_write_them(text: str, wins: str, loses: str
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("e7b0", 'not 4; digests that begin so are "e7b0..."'),
+        ("e7b0", 'not 4; to match a prefix, write "e7b0..."'),
         (65 * "0", "64 hex digits, not 65"),
         ("bits:12...", "after bits: come the digits 0 and 1"),
         ("a...b...", "written in hex digits"),

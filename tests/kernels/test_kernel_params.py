@@ -37,7 +37,7 @@ REFUSED: list[tuple[Any, str]] = [
     ({"target": 5, "match": "leading"}, "32 bytes"),
     ({"digest": bytes(31)}, "32 bytes"),
     ({"digest": bytes(32), "match": "leading"}, "match cannot go with digest"),
-    ({"digest": "e7b0"}, "digests that begin so"),
+    ({"digest": "e7b0"}, "to match a prefix"),
     ({"digest": 5}, "32 bytes"),
     ({"at_least": bytes(31)}, "32 bytes"),
     ({"at_least": bytes(32), "match": "leading"}, "match cannot go with at_least"),

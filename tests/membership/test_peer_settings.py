@@ -66,6 +66,7 @@ def test_create_takes_and_remembers_the_options_of_a_peer(start, tmp_path):
     assert start("grid", "create", "--policy", "best").exit_code == 2 and not find_grid(tmp_path / "lab")
     created = start("grid", "create", "--slots", "3", "--beacon", "--functions-from", KEY, "--idle-only")
     assert (created.options.slots, created.options.lending.idle_only) == (3, True)
+    assert "' --beacon\n" in created.stdout
     assert settings(created) == settings(start("peer")) == ((KEY,), None, True)
 
 

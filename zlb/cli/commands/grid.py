@@ -202,12 +202,13 @@ def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
     if given["json"]:
         click.echo(shared.as_json({"event": "invitation", "invitation": text}))
         return
+    line = f"zlb-peer --join '{text}'" + " --beacon" * made.record.beacon  # a peer hears beacons only with it
     if given.get("quiet"):
-        click.echo(f"zlb-peer --join '{text}'")
+        click.echo(line)
         return
     others = "the other computer" if given["uses"] == 1 else f"up to {given['uses']} other computers"
     click.echo(f"type this on {others}:", err=True)
-    click.echo(f"zlb-peer --join '{text}'")
+    click.echo(line)
     if permits(role, Operation.RUN_FUNCTIONS):
         key = own_key(made.state_dir).fingerprint
         click.echo(f"add this if it may run your Python functions, too: --functions-from {key}", err=True)

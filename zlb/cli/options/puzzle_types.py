@@ -59,7 +59,7 @@ class DigestType(TextType[bytes | str]):
         if _PART.search(text):
             return text
         if len(text) % 2 and _HEX.fullmatch(text):
-            hint = f"digests that begin so are {text[:16]}..."
+            hint = f"to match a prefix, write {text[:16]}..."
             raise ValueError(f"an odd number of hex digits ({len(text)}); {hint}")
         return HexType().parse(text)
 

@@ -300,7 +300,7 @@ def _require_lengths(flags: SubmitFlags, kernel: Kernel) -> None:
             fitting = _FUNCTION_OF_LENGTH.get(len(value))
             hint = f": for {fitting[0]} add --algo {fitting[1]}" if fitting else ""
             if not fitting and key == "digest" and len(value) < length:
-                hint = f"; digests that begin so are {value.hex()[:16]}..."
+                hint = f"; to match a prefix, write {value.hex()[:16]}..."
             wanted = f"{kernel.name} needs {2 * length} hex digits"
             raise click.UsageError(f"--{key}: {wanted}, not {2 * len(value)}{hint}")
     if flags.nbits is not None and length != _NBITS_TARGET_BYTES:

@@ -179,14 +179,14 @@ class SubmitFlags:
         help="Print example puzzles with their commands, and exit.",
     )
 
-    first: bool = flag(heading=STOP, is_flag=True, help="At any hit; the default of long searches.")
+    first: bool = flag(heading=STOP, is_flag=True, help="Stop at any hit; the default of long searches.")
     lowest: bool = flag(
-        is_flag=True, help="At the smallest hit: always the same answer. The default up to 24 bits."
+        is_flag=True, help="Stop at the smallest hit: always the same answer. The default up to 24 bits."
     )
-    count: int | None = flag("-n", type=types.CountType(), help="After N hits.")
-    all: bool = flag(is_flag=True, help="At the end of the range, with every hit.")
+    count: int | None = flag("-n", type=types.CountType(), help="Stop after N hits.")
+    all: bool = flag(is_flag=True, help="Search the whole range, and report every hit.")
     timeout: int | None = flag(
-        type=types.DurationType(), help="After 90, 90s, 5m or 1h30m; the job is cancelled."
+        type=types.DurationType(), help="Cancel the job after this time: 90, 90s, 5m or 1h30m."
     )
 
     chunk: tuple[int, int] | None = flag(

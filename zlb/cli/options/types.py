@@ -55,6 +55,10 @@ class FiniteRange(click.FloatRange):
             self.fail(f"{value!r} is not a finite number", param, ctx)
         return float(number)
 
+    def _describe_range(self) -> str:
+        """Click would write 1e14 with all its zeros."""
+        return f"{self.min:g}<=x<={self.max:g}"
+
 
 class TextType(click.ParamType[T]):
     """Takes text. `parse` makes a value of it, or raises `ValueError` with one clear line."""

@@ -138,7 +138,7 @@ def rule_for_part(text: str, bits: int) -> Rule:
     digit_bits = 1 if binary else 4
     length, given = bits // digit_bits, len(head + tail)
     if given > length or (given < length and not rest):
-        hint = "" if given > length else f'; digests that begin so are "{text[:16]}..."'
+        hint = "" if given > length else f'; to match a prefix, write "{text[:16]}..."'
         raise KernelError(f"digests have {length} {'bits' if binary else 'hex digits'}, not {given}{hint}")
     digits = head + "?" * (length - given) + tail
     if binary and re.search("[^01?]", digits):
