@@ -28,7 +28,7 @@ def test_results_beyond_the_limit_and_false_signatures_are_refused_in_a_line(
     monkeypatch.setattr(legacy, "TASK_DATA_BYTES_MAX", 5_000)
     key = own_key(tmp_path)
     calls = encode(PythonCalls(pickle.dumps(bytes), pickle.dumps(([(5_000,)], {})), 0, 0))
-    runs = FunctionRuns(Workers(1), 1, FunctionOwners((tmp_path,)), 0)
+    runs = FunctionRuns(Workers(1), 1, FunctionOwners((tmp_path,)))
     done = threading.Event()
     runs.wake = done.set
     signature = key.sign(calls if signed else b"other calls")

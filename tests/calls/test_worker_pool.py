@@ -10,11 +10,14 @@ from contextlib import closing
 from queue import SimpleQueue
 from unittest.mock import Mock
 
+import psutil
 import pytest
 
 from zlb.calls.call_batch import NO_PROGRAM, Batch
 from zlb.calls.pickled_calls import PackedArguments, pack_function, unpack_results
-from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.calls.worker_group import WorkerGroup
+from zlb.calls.worker_pool import WorkerPool
+from zlb.drivers.lending import LendingPolicy
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
 pytestmark = pytest.mark.slow
@@ -109,13 +112,38 @@ def test_batches_behind_a_crash_are_unaffected(pool):
     assert calls[1].result() == 2
 
 
-def test_a_run_is_told_why_it_waits_and_gets_the_slot_of_a_detached_run(pool):
-    reasons = SimpleQueue()
-    pool.submit(first := WorkerGroup(), [Call(signal.pause)])
-    pool.submit(WorkerGroup(on_wait=reasons.put), [call := Call(abs, -1)])
-    assert reasons.get(timeout=DEADLINE_S) == "its slots are busy with other programs"
-    first.is_detached = True
-    assert call.result() == 1
+def test_a_suspended_group_is_frozen_and_does_not_time_out(pool):
+    worker = psutil.Process(run(pool, group := WorkerGroup(), os.getpid))
+    pool.suspend(group, True)
+    while worker.status() != psutil.STATUS_STOPPED:
+        time.sleep(0.01)
+    call = Call(abs, -1)
+    call.timeout_ns = 10**9
+    pool.submit(group, [call])
+    time.sleep(1.2)
+    assert call.ends.empty()
+    pool.suspend(group, False)
+    assert (call.result(), call.expired) == (1, False)
+
+
+def test_workers_keep_to_the_cpu_share():
+    def spin():
+        began, used = time.monotonic(), time.process_time()
+        while time.monotonic() < began + 1:
+            pass
+        return (time.process_time() - used) / (time.monotonic() - began)
+
+    with closing(WorkerPool(1, LendingPolicy(share=0.2, nice=0))) as pool:
+        assert run(pool, WorkerGroup(), spin) < 0.5
+
+
+def test_an_interrupted_worker_is_replaced(pool):
+    pid = run(pool, group := WorkerGroup(), os.getpid)
+    call = Call(signal.pause)
+    call.timeout_ns = 10**8
+    pool.submit(group, [call])
+    call.wait()
+    assert run(pool, group, os.getpid) != pid
 
 
 def test_the_pool_survives_a_callback_that_exits(pool, caplog):

@@ -8,13 +8,16 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial
 
+from tests.simulated.fault_mixes import draw_faults
+from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, UpdateBlobs
+from zlb.protocols.calls.admission import choose_slots_percent
+from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
 from zlb.protocols.calls.session import CallAttempt
-from zlb.protocols.calls.submitter import AttemptEnded, CallsWait, DataReceived, RunSigner
+from zlb.protocols.calls.submitter import AttemptEnded, CallsNotice, CallsWait, DataReceived, RunSigner
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
@@ -28,11 +31,13 @@ from zlb.wire.call_messages import (
     Died,
     Finished,
     Recalled,
+    ReleaseBlobs,
     RunSetup,
 )
 
 SLOTS = 2
-SETUP = RunSetup()
+MEMORY = 1000
+SETUPS = RunSetup(), RunSetup(depth=1)
 SIGNER = RunSigner(bytes(32), lambda data: bytes(64), "3.11")
 
 
@@ -56,6 +61,14 @@ class Call:
     retries: int
     argument: Data = FUNCTION
     result_bytes: int = 0
+    cores: int = 0
+    memory: int = 0
+    uses: int = 0
+    """The memory that it really takes. It is killed if that is not free."""
+    expected_ns: int = 0
+    """What the program expects instead of `duration_ns`."""
+    deaths: tuple[tuple[str, Died], ...] = ()
+    where: str = ""
     attempts: int = 0
     starts: int = 0
     outcome: object = None
@@ -69,12 +82,53 @@ class Pool:
     waiting: list[tuple[int, int]] = field(default_factory=list)
     running: list[tuple[int, int]] = field(default_factory=list)
     blobs: dict[tuple[int, int], bytes] = field(default_factory=dict)
+    suspended: set[int] = field(default_factory=set)
+    depths: dict[int, int] = field(default_factory=dict)
+    """By run."""
+
+
+def draw_calls(rng: random.Random, count: int) -> list[Call]:
+    arguments = [FUNCTION] * 8 + [Data(2, 70_000), Data(3, 1_200_000)]
+    return [
+        Call(
+            rng.choice([1, 20, 20, 500, 9000]) * MS,
+            rng.choice([0, 1, 99]),
+            rng.choice(arguments),
+            rng.choice([0, 0, 0, 20_000]),
+        )
+        for _ in range(count)
+    ]
+
+
+def run(seed: int) -> ScenarioOutcome:
+    """Simulate one program under faults. Raises `ScenarioFailure` if a check fails."""
+    calls = draw_calls(random.Random(seed), 60)
+    scenario = CallsScenario(seed, calls, draw_faults(seed), siblings=seed % 4)
+    with report_failure(scenario.world):
+        scenario.cause_chaos()
+        scenario.finish()
+        assert all(isinstance(call.outcome, Finished) for call in calls if call.retries == 99)
+    return ScenarioOutcome.from_world(scenario.world)
 
 
 class CallsScenario:
+    """The program "s" runs `calls`. Programs that are added later take from the same list."""
+
     def __init__(
-        self, seed: int, calls: list[Call], faults: Faults | None = None, peers: int = 3, siblings: int = 0
+        self,
+        seed: int,
+        calls: list[Call],
+        faults: Faults | None = None,
+        peers: int = 3,
+        siblings: int = 0,
+        slots: int = SLOTS,
     ) -> None:
+        self.slots = slots
+        self.slowness: dict[str, int] = {}
+        """How many times as long calls take on these peers."""
+        self.memory: dict[str, int] = {}
+        """Of the peers that have not `MEMORY`. Set it before the first step."""
+        self.full_disks: list[str] = []
         self.calls, self.world = calls, World(seed, faults, self._on_event)
         self.pools: dict[str, Pool] = {}
         self.broken: list[str] = []
@@ -89,16 +143,36 @@ class CallsScenario:
         self._attempts: dict[int, Call] = {}
         self._counts: Counter[tuple[str, int]] = Counter()
         self.peers = [f"p{number}" for number in range(peers)]
-        endpoints = [f"tcp://{name}:1" for name in self.peers]
-        cpu = partial(Cpu, SLOTS, 1.0, {})
+        self.endpoints = endpoints = [f"tcp://{name}:1" for name in self.peers]
         for name, endpoint in zip(self.peers, endpoints, strict=True):
-            self.world.add(name, partial(self._boot, name, endpoint, endpoints[:1]), cpu, endpoint)
-        self.world.add(
-            "s",
-            lambda incarnation, _, rng: CallSubmitter("s", incarnation, endpoints, SIGNER, self._feed, rng),
-            cpu,
-            crashes=False,
-        )
+            self.world.add(name, partial(self._boot, name, endpoint, endpoints[:1]), self._make_cpu, endpoint)
+        self.add_program("s")
+
+    def add_program(self, name: str, depth: int = 0) -> None:
+        def boot(incarnation: int, _: object, rng: random.Random) -> CallSubmitter:
+            return CallSubmitter(
+                name, incarnation, self.endpoints, SIGNER, partial(self._feed, SETUPS[depth]), rng
+            )
+
+        self.world.add(name, boot, self._make_cpu, crashes=False)
+
+    def submit(self, calls: list[Call]) -> None:
+        self.calls += calls
+        self._queue += calls
+        self._left += len(calls)
+        self.world.call(self.world.now, "s", CallSubmitter.dispatch)
+
+    def list_running(self, name: str, depth: int = 0) -> list[Call]:
+        """Return the calls that use the cores of a peer now."""
+        pool = self.pools[name]
+        return [
+            self._attempts[number]
+            for run, number in pool.running
+            if run not in pool.suspended and pool.depths[run] == depth
+        ]
+
+    def _make_cpu(self) -> Cpu:
+        return Cpu(self.slots, 1.0, {})
 
     def finish(self) -> None:
         """Heal all faults, and check that every call ends and that no attempt went uncounted."""
@@ -132,40 +206,58 @@ class CallsScenario:
     def _boot(
         self, name: str, listen: str, others: list[str], incarnation: int, _: object, rng: random.Random
     ) -> Peer:
-        config = PeerConfig(worker=WorkerConfig(slots=SLOTS), measure_kernel="")
+        config = PeerConfig(
+            worker=WorkerConfig(slots=self.slots), measure_kernel="", memory=self.memory.get(name, MEMORY)
+        )
         node = Peer(name, incarnation, listen, "", others, config, rng, {})
         node.calls.check_opening = lambda request, signed: ""
         node.calls.machine = b"shared" if name in self.peers[: self.siblings] else b""
         self.pools[name] = Pool(node)
         return node
 
-    def _feed(self, ahead_ns: int) -> CallAttempt | None:
+    def _feed(self, setup: RunSetup, ahead_ns: int) -> CallAttempt | None:
         if not self._queue:
             return None
         call = self._queue[0]
-        cost_ns = call.duration_ns if call.retries and not call.attempts else 0
+        may_prefetch = call.retries and not (call.attempts or call.cores or call.memory)
+        cost_ns = (call.expected_ns or call.duration_ns) if may_prefetch else 0
         if ahead_ns and not 0 < cost_ns <= ahead_ns:
             return None
         number = next(self._numbers)
         self._attempts[number] = self._queue.popleft()
-        batch = CallBatch(number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), cost_ns=cost_ns)
-        return CallAttempt(batch, (FUNCTION, call.argument), SETUP, (), call.attempts == call.retries)
+        is_last, died_on = call.attempts == call.retries, tuple(where for where, _ in call.deaths)
+        needs = (
+            call.memory,
+            0,
+            cost_ns,
+            call.cores,
+            choose_slots_percent((died for _, died in call.deaths), is_last),
+        )
+        batch = CallBatch(number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), *needs)
+        return CallAttempt(
+            batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), died_on
+        )
 
     def _on_event(self, name: str, event: object) -> None:
         pool = self.pools.get(name)
         match event:
-            case AttemptEnded(_, ended):
-                self._on_ended(ended.number, ended.outcome)
+            case AttemptEnded(node, ended):
+                self._on_ended(node, ended.number, ended.outcome)
             case DataReceived(_, CallOutput(number)):
                 self._count_once("printed", number)
             case DataReceived(_, piece):
                 self._counts["received", piece.blob] += len(piece.data)
-            case CallsWait(reason):
+            case CallsWait(reason) | CallsNotice(reason):
                 self.reasons.append(reason)
+            case UpdateBlobs(_, ReleaseBlobs()):
+                pass
             case UpdateBlobs(run, change):
                 self._store(name, run, change)
             case StartBatches(run, batches):
                 pool.waiting += [(run, batch.number) for _, batch in batches]
+                pool.depths[run] = batches[0][0].depth
+            case ThrottleRun(run, is_suspended):
+                (pool.suspended.add if is_suspended else pool.suspended.discard)(run)
             case StopBatches(run, recall):
                 for key in ((run, number) for number in recall.numbers):
                     if key in pool.waiting:
@@ -194,13 +286,19 @@ class CallsScenario:
         self.world.call(
             self.world.now,
             name,
-            lambda node, now: node.calls.on_reports(now, [(run, stored, None)]) if node is pool.node else [],
+            lambda node, now: node.on_call_reports(now, [(run, stored, None)]) if node is pool.node else [],
         )
 
     def _start_waiting(self, name: str, pool: Pool) -> None:
-        while pool.waiting and len(pool.running) < SLOTS:
-            pool.running.append(key := pool.waiting.pop(0))
+        """Like the real pool, bound each run by the slots, but not their sum."""
+        busy = Counter(run for run, _ in pool.running)
+        for key in list(pool.waiting):
             run, number = key
+            if busy[run] >= self.slots:
+                continue
+            busy[run] += 1
+            pool.waiting.remove(key)
+            pool.running.append(key)
             call = self._attempts[number]
             assert pool.blobs[run, call.argument.id] == call.argument.to_bytes()
             if name in self.broken:
@@ -208,20 +306,26 @@ class CallsScenario:
                 continue
             self._count_once("started", number)
             call.starts += 1
+            if sum(self._attempts[other].uses for _, other in pool.running) > self.memory.get(name, MEMORY):
+                pool.running.remove(key)
+                self._end_after(MS, name, key, Died("SIGKILL"))
+                continue
+            busy_ns = call.duration_ns * self.slowness.get(name, 1)
+            results = number if call.result_bytes else b"%d" % number
             self._end_after(
-                call.duration_ns,
-                name,
-                key,
-                Finished(number if call.result_bytes else b"%d" % number, call.duration_ns),
+                busy_ns, name, key, Finished(results, busy_ns, done=1, store_failed=name in self.full_disks)
             )
 
     def _end_after(
-        self, delay_ns: int, name: str, key: tuple[int, int], outcome: Finished | Recalled
+        self, delay_ns: int, name: str, key: tuple[int, int], outcome: Finished | Died | Recalled
     ) -> None:
         pool, (run, number) = self.pools[name], key
 
         def report(node: Peer, now: int) -> list:
             if node is not pool.node or (isinstance(outcome, Finished) and key not in pool.running):
+                return []
+            if run in pool.suspended and isinstance(outcome, Finished) and not outcome.interrupted:
+                self._end_after(100 * MS, name, key, outcome)
                 return []
             output, blob = [], None
             if isinstance(outcome, Finished):
@@ -231,15 +335,16 @@ class CallsScenario:
                 blob = (
                     Data(number, self._attempts[number].result_bytes) if outcome.results == number else None
                 )
-            return node.calls.on_reports(now, [*output, (run, BatchEnded(number, outcome), blob)])
+            return node.on_call_reports(now, [*output, (run, BatchEnded(number, outcome), blob)])
 
         self.world.call(self.world.now + delay_ns, name, report)
 
-    def _on_ended(self, number: int, outcome: object) -> None:
+    def _on_ended(self, node: str, number: int, outcome: object) -> None:
         self._count_once("ended", number)
         call = self._attempts[number]
         call.attempts += isinstance(outcome, Finished | Died)
         if isinstance(outcome, Died) and call.attempts <= call.retries:
+            call.deaths += ((node, outcome),)
             self._queue.appendleft(call)
             return
         if isinstance(outcome, Finished) and not outcome.load_failed:
@@ -248,7 +353,7 @@ class CallsScenario:
                 1,
                 call.result_bytes,
             )
-        call.outcome = outcome
+        call.outcome, call.where = outcome, node
         self._left -= 1
         if not self._left:
             self.world.halt()

@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from tests.simulated import founders, grid, raft, tracker, two_clusters
+from tests.simulated import calls, founders, grid, mixed_work, raft, tracker, two_clusters
 from tests.simulated.fault_mixes import (
     FAULT_MIX,
     LEASE_FAULTS,
@@ -19,6 +19,8 @@ SCENARIOS = {
     "tracked": tracker,
     "clusters": two_clusters,
     "founders": founders,
+    "calls": calls,
+    "mixed": mixed_work,
 }
 GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 
@@ -42,8 +44,8 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
     "-v", "--verbose", is_flag=True, help="Write a line for each seed: digest, number of effects, results."
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
-    """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, or founders with different
-    lists. Each seed has other faults, and everything is checked."""
+    """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
+    Python calls, or calls mixed with searches and tasks. Each seed has other faults, and everything is checked."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     options = {} if faults == "seed" else {"faults": GRID_FAULTS[faults]}

@@ -19,6 +19,8 @@ def peer_fields(peer: PeerWatched) -> dict[str, Any]:
         "node": peer.node,
         "endpoint": peer.endpoint or None,
         "slots": load.slots,
+        "busy_slots": load.busy_slots,
+        "state": load.state,
         "hashrate": load.rate * load.slots,
         "load_s": load.left_ns / SECOND,
         "tasks_s": load.tasks_ns / SECOND,

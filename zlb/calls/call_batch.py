@@ -33,6 +33,7 @@ class Returned(NamedTuple):
     done: int = 0
     failed: int = 0
     last_error: str = ""
+    store_failed: bool = False
 
 
 BatchEnd = Returned | Died | NotRun | Recalled

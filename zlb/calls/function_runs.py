@@ -9,11 +9,13 @@ from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Returned
 from zlb.calls.function_owners import FunctionOwners
 from zlb.calls.named_tasks import read_found, search_in_child
 from zlb.calls.pickled_calls import PackedArguments, pack_function
-from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.calls.worker_group import WorkerGroup
+from zlb.calls.worker_pool import WorkerPool
 from zlb.core.ids import RunId
 from zlb.core.limits import WORKER_IDLE_NS
 from zlb.core.work import TASK_FAMILY, CallFunctions, Failed, Outcome, Searched, SearchRange, Work
 from zlb.drivers.kernel_threads import Workers
+from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
 from zlb.wire.call_messages import NotRun, Recalled
 
@@ -21,20 +23,22 @@ from zlb.wire.call_messages import NotRun, Recalled
 class FunctionRuns(RunExecutor):
     """Performs the runs of a node: Python functions in up to `slots` child processes, everything else by `kernels`."""
 
-    def __init__(self, kernels: Workers, slots: int, owners: FunctionOwners, nice: int) -> None:
+    def __init__(
+        self, kernels: Workers, slots: int, owners: FunctionOwners, lending: LendingPolicy = DEFAULT_LENDING
+    ) -> None:
         super().__init__()
         self.kernels = kernels
         kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
-        self._slots, self._owners, self._nice = slots, owners, nice
+        self._slots, self._owners, self._lending = slots, owners, lending
         self._batches: dict[RunId, tuple[WorkerGroup, Batch]] = {}
-        self._named_tasks = WorkerGroup(level=-1)  # calls may wait for named tasks
+        self._named_tasks = WorkerGroup()
         self._legacy_groups: dict[object, WorkerGroup] = {}
         self._pool: WorkerPool | None = None
 
     def get_pool(self) -> WorkerPool:
         """Return the pool, which is started on first use."""
         if self._pool is None:
-            self._pool = WorkerPool(self._slots, self._nice, WORKER_IDLE_NS)
+            self._pool = WorkerPool(self._slots, self._lending, WORKER_IDLE_NS)
         return self._pool
 
     def run(self, run_id: RunId, work: Work) -> None:

@@ -11,14 +11,15 @@ from zlb.calls.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.scratch import find_scratch_parent
-from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.calls.worker_group import WorkerGroup
+from zlb.calls.worker_pool import WorkerPool
 from zlb.core.effects import Effect
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.drivers.system.workers.child import identify_machine
+from zlb.nodes.peer import Peer
 from zlb.protocols.calls.peer import (
     BlobChange,
-    CallHost,
     DiscardRun,
     HostEvent,
     Report,
@@ -57,9 +58,10 @@ class _RunResources:
 class HostedRuns:
     """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
 
-    def __init__(self, host: CallHost, get_pool: Callable[[], WorkerPool], reactor: Reactor) -> None:
-        self._host, self._get_pool, self._reactor = host, get_pool, reactor
-        host.machine = derive_token(f"{identify_machine()} {find_scratch_parent()}".encode(errors="replace"))
+    def __init__(self, peer: Peer, get_pool: Callable[[], WorkerPool], reactor: Reactor) -> None:
+        self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
+        machine = f"{identify_machine()} {find_scratch_parent()}"
+        peer.calls.machine = derive_token(machine.encode(errors="replace"))
         self._runs: dict[int, _RunResources] = {}
         self._reports: deque[Report] = deque()
         self._is_due = False
@@ -86,7 +88,7 @@ class HostedRuns:
             case StopBatches(_, recall):
                 pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
             case ThrottleRun():
-                run.group.is_detached = event.is_detached
+                pool.suspend(run.group, event.is_suspended)
                 pool.mute(run.group, event.is_congested)
             case DiscardRun():
                 pool.close_group(self._runs.pop(number).group)
@@ -96,7 +98,6 @@ class HostedRuns:
         try:
             if setup is not run.program.setup:
                 run.program = Program(setup, {blob: find(blob) for blob in setup.blobs})
-                run.group.level = setup.depth
             function = PackedFunction(sent.function_key, tuple(map(find, sent.function)))
             arguments = PackedArguments(
                 tuple(map(find, sent.head)), sent.tail, tuple(map(find, sent.buffers))
@@ -111,7 +112,7 @@ class HostedRuns:
             return None
         on_end = partial(self._on_end, number, run.batches)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
-        batch.number = sent.number
+        batch.number, batch.cores = sent.number, sent.cores
         run.batches[sent.number] = batch
         return batch
 
@@ -142,7 +143,7 @@ class HostedRuns:
 
     def _deliver(self, now: int) -> list[Effect]:
         self._is_due = False
-        return self._host.on_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
+        return self._peer.on_call_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
 
 
 def _update_blobs(run: _RunResources, change: BlobChange) -> None:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import logging
 
 from zlb.calls.call_batch import Batch, NextBatch, OnOutput
-from zlb.calls.worker_pool import WorkerGroup, WorkerPool
+from zlb.calls.worker_group import WorkerGroup
+from zlb.calls.worker_pool import WorkerPool
+from zlb.core.capacity import Capacity
+from zlb.drivers.system.memory import memory_here
 
 
 class LocalRunner:
@@ -16,6 +19,7 @@ class LocalRunner:
     def __init__(self, slots: int, feed: NextBatch, on_output: OnOutput) -> None:
         self.slots = slots
         self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), _report_wait)
+        self._group.capacity = Capacity(slots, memory_here())
         self._pool = WorkerPool(slots)
         self._pool.submit(self._group, ())
         self._group.feed = feed

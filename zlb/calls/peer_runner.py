@@ -10,7 +10,7 @@ import time
 import weakref
 from collections import deque
 from functools import partial
-from itertools import count, islice
+from itertools import count
 from pathlib import Path
 
 import zmq
@@ -35,9 +35,12 @@ from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter
+from zlb.protocols.calls.admission import choose_slots_percent
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import (
     AttemptEnded,
+    AttemptStarted,
+    CallsNotice,
     CallsWait,
     DataReceived,
     ResultsDropped,
@@ -195,15 +198,23 @@ class PeerRunner:
             return None
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
-        batch.started = not ahead_ns and self._calls.has_slots()
         (key, code), (head, tail, buffers) = batch.function, batch.arguments
         blobs, setup_blobs = code + head + buffers, batch.program.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
         data = _list_ids(code), _list_ids(head), tail, _list_ids(buffers)
-        sent = CallBatch(number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns)
-        return CallAttempt(sent, blobs, batch.program.setup, setup_blobs, not batch.retries_left, batch.needs)
+        is_last, died_on, percent = not batch.retries_left, (), 0
+        if batch.deaths:
+            died_on, deaths = zip(*batch.deaths, strict=True)
+            percent = choose_slots_percent(deaths, is_last)
+        sent = CallBatch(
+            number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns, batch.cores, percent
+        )
+        needs = "cores=" if batch.cores else batch.needs
+        return CallAttempt(
+            sent, blobs, batch.program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
+        )
 
     def _release(self, blob: int, _reference: object) -> None:
         """Tell the peers about a blob that was garbage collected, in whichever thread."""
@@ -225,6 +236,8 @@ class PeerRunner:
         match event:
             case AttemptEnded():
                 self._on_ended(event.node, event.ended)
+            case AttemptStarted(number):
+                self._batches[number].started = True
             case DataReceived(node, BlobPiece() as piece):
                 _store_piece(self._results.setdefault(node, {}), piece)
             case DataReceived(_, CallOutput(number, stream, data)):
@@ -237,6 +250,8 @@ class PeerRunner:
                 del self._results[node][blob]
             case CallsWait(reason):
                 log.warning("calls are waiting for %s", reason)
+            case CallsNotice(text):
+                log.warning("%s", text)
             case FunctionsAnswered(node, _, why):
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
@@ -276,8 +291,8 @@ class PeerRunner:
         batch, outcome = self._batches.pop(ended.number), ended.outcome
         batch.where, batch.expired = node, ended.expired
         if (session := self._calls.sessions.get(node)) and session.attempts:
-            for number in islice(session.attempts, session.slots):
-                self._batches[number].started = True
+            for attempt in session.list_running():
+                self._batches[attempt.batch.number].started = True
         if isinstance(outcome, Finished):
             packed = outcome.results
             data = packed if isinstance(packed, bytes) else self._results[node][packed]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from zlb.core.limits import JOB_DEPTH_MAX
 from zlb.drivers.system.cores import count_cores
 
 THREAD_VARIABLES = (
@@ -26,17 +27,23 @@ def call_depth() -> int:
     return int(os.environ.get(DEPTH_VARIABLE) or 0)
 
 
-def make_worker_environment(slots: int, depth: int, python: str) -> dict[str, str]:
+def job_depth() -> int:
+    """Return `SearchOptions.depth` for jobs that this process submits."""
+    return min(call_depth(), JOB_DEPTH_MAX)
+
+
+def make_worker_environment(slots: int, cores: int, depth: int, python: str) -> dict[str, str]:
     """Return the environment variables for one of `slots` workers of a submitter at that call depth.
 
-    If `python` is that of a virtual environment, its commands come first on the path.
+    `cores` overrides the machine's own thread counts, unless it is 0. If `python` is that of a virtual environment,
+    its commands come first on the path.
     """
     path = os.pathsep.join([os.path.dirname(python), *os.get_exec_path()])
-    cores = str(max(1, cores_here() // slots))
+    threads = str(cores or max(1, cores_here() // slots))
+    counts = dict.fromkeys(THREAD_VARIABLES, threads)
     return (
-        dict.fromkeys(THREAD_VARIABLES, cores)
-        | os.environ
-        | {CORES_VARIABLE: cores, DEPTH_VARIABLE: str(depth + 1)}
+        (dict(os.environ) | counts if cores else counts | os.environ)
+        | {CORES_VARIABLE: threads, DEPTH_VARIABLE: str(depth + 1)}
         | ({"PATH": path} if python else {})
     )
 

@@ -36,11 +36,11 @@ _tickets = itertools.count(1)
 class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
-    def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, nice: int) -> None:
+    def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, cores: int, nice: int) -> None:
         # Without -u, C libraries buffer their output until exit.
         command = [python or sys.executable, "-Pu", start.__file__]
-        super().__init__(command, make_worker_environment(slots, setup.depth, python))
-        self.generation = setup.generation
+        super().__init__(command, make_worker_environment(slots, cores, setup.depth, python))
+        self.generation, self._cores = setup.generation, cores
         self.batches: deque[Batch] = deque()
         """The running one first."""
         self.since = time.monotonic_ns()
@@ -49,6 +49,7 @@ class WorkerHandle(WorkerProcess):
         self.answered = 0
         self.is_ready = False
         """Whether its set-up, including the initializer, is done."""
+        self.is_frozen = False
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
         self._tasks_max = setup.max_tasks_per_child or NEVER
@@ -68,6 +69,10 @@ class WorkerHandle(WorkerProcess):
     def overdue_at(self) -> int:
         """When the running batch has turned out to be too slow for others to wait behind it."""
         return self.since + 2 * self.batches[0].cost_ns + OVERDUE_NS
+
+    def suits(self, batch: Batch) -> bool:
+        """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
+        return batch.program.setup.generation == self.generation and batch.cores == self._cores
 
     def has_room(self, now: int) -> bool:
         """Return whether another batch may wait behind the running one."""
@@ -141,9 +146,12 @@ class WorkerHandle(WorkerProcess):
                 flags & loop.LOAD_FAILED > 0,
                 flags & loop.IMPORT_FAILED > 0,
             )
-            on_end(batch, Returned(results, busy_ns, *failures, done, failed, error))
+            on_end(
+                batch,
+                Returned(results, busy_ns, *failures, done, failed, error, flags & loop.STORE_FAILED > 0),
+            )
             self.answered += 1
-            self.is_retired |= flags & loop.GROWN > 0 or self.answered >= self._tasks_max
+            self.is_retired |= flags & (loop.GROWN | loop.INTERRUPTED) > 0 or self.answered >= self._tasks_max
             self.since, self.kill_at = time.monotonic_ns(), NEVER
         if self.batches:
             self.batches[0].started = True

@@ -1,7 +1,25 @@
 """Runs batches of calls in worker processes, for a local `Grid` and for a peer alike.
 
-Each run of a program has its own group of workers, so no state leaks from one run to the next. The groups share the
-slots. One thread watches the workers and makes the callbacks, but see `is_direct`. Nothing is unpickled here.
+A call may crash, hang, leak or print without end, and most calls take less time than it takes to wake a thread. A
+thread per worker that sends one call and waits would be simple, but a worker would idle for two wake-ups per call, and
+a blocked thread cannot enforce a timeout. So one thread polls all workers, and short batches are queued in busy
+workers ahead of time, from where they can be taken back (see `worker/loop.py`).
+
+```
+ owner's thread                      the pool's thread                    worker processes
+ submit ──────────► group.queue ──┐                                       ┌──────────────────────┐
+ (local) call queue ── group.feed ┴─► _dispatch ── requests, tickets ───► │ running batch        │
+ stop, close_group ─► flags ────────► _check ───── SIGINT, SIGKILL ─────► │ batches sent ahead   │
+ on_end, on_output ◄─ _callbacks ◄─── _read ◄───── output, exit ───────── │                      │
+                                            ◄──┬── replies ────────────── └──────────────────────┘
+ collect ◄─── (direct groups, on a peer) ──────┘
+```
+
+One lock guards all state. `submit` and `collect` dispatch in the caller's thread, which saves a wake-up. Callbacks run
+in the pool's thread without the lock, except those of direct groups. Nothing is unpickled here.
+
+Each run has its own `WorkerGroup`, so no state leaks from one program to the next. A group runs at most `slots` batches
+at once. How groups share the machine is not decided here, but by the `Capacity` of whoever submits.
 """
 
 from __future__ import annotations
@@ -12,28 +30,31 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from operator import attrgetter
 from typing import Any, cast
 
-from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch
+from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.environments import InstallFailed, RunEnvironment
 from zlb.calls.scratch import scratch_directory
+from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_handle import WorkerHandle
 from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKER_QUEUE_MAX, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
+from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import ProcessEvents
-from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+from zlb.wire.call_messages import Died, NotRun, Recalled
 
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
 GATHER_S = 0.0004
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 OUTDATED_IDLE_NS = 2 * SECOND
-SLOW_START_NS = 5 * SECOND
+DUTY_NS = 100 * MS
+"""With a CPU share, workers are frozen for the rest of each such period."""
+UNRESTRICTED = LendingPolicy(nice=0)
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
 DISPATCH_WAIT_S = 2.0
@@ -45,45 +66,11 @@ log = logging.getLogger("zlb")
 _get_batches, _get_queue = attrgetter("batches"), attrgetter("queue")
 
 
-@dataclass(eq=False)
-class WorkerGroup:
-    """The workers and waiting batches of one run."""
-
-    on_output: Callable[[Batch | None, int, bytes], None] = lambda batch, stream, data: None
-    on_wait: Callable[[str], None] = lambda reason: None
-    """Told why batches cannot start, and an empty text when they can again."""
-    feed: NextBatch = lambda ahead_ns: None
-    """Asked for batches when `queue` is empty."""
-    level: int = 0
-    """Each level has its own slots, so that calls which wait for nested calls cannot starve these."""
-    is_direct: bool = False
-    """The pool's owner reads its replies with `collect`, which saves a thread switch per call. To stay in order, its
-    output and results are passed on under the pool's lock, so their callbacks must not block. A direct
-    group has no `feed`."""
-    is_detached: bool = False
-    """Its submitter is silent and may never return, so its calls do not keep other runs waiting."""
-    is_muted: bool = False
-    is_closed: bool = False
-    queue: deque[Batch] = field(default_factory=deque)
-    workers: list[WorkerHandle] = field(default_factory=list)
-    scratch: str = ""
-    environment: RunEnvironment | None = None
-    served_at: int = field(default_factory=time.monotonic_ns)
-    wait_reason: str = ""
-
-    @property
-    def is_preparing(self) -> bool:
-        return self.environment is not None and not self.environment.python.done()
-
-    def count_busy(self) -> int:
-        return len([worker for worker in self.workers if worker.batches])
-
-
 class WorkerPool:
-    """Runs `slots` batches at once. Workers get the nice value `nice`, and end after `idle_ns` without work."""
+    """Workers keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work."""
 
-    def __init__(self, slots: int, nice: int = 0, idle_ns: int = NEVER) -> None:
-        self.slots, self._nice, self._idle_ns = slots, nice, idle_ns
+    def __init__(self, slots: int, lending: LendingPolicy = UNRESTRICTED, idle_ns: int = NEVER) -> None:
+        self.slots, self._nice, self._share, self._idle_ns = slots, lending.nice, lending.share, idle_ns
         self._lock = threading.RLock()
         self._groups: dict[WorkerGroup, None] = {}
         self._workers: dict[WorkerHandle, WorkerGroup] = {}
@@ -155,6 +142,18 @@ class WorkerPool:
                 (self._events.ignore if is_muted else self._events.watch)(worker, STDOUT, STDERR)
         self.wake()
 
+    def suspend(self, group: WorkerGroup, is_suspended: bool) -> None:
+        """Freeze or thaw a group's workers. The time between does not count towards timeouts."""
+        with self._lock:
+            now = time.monotonic_ns()
+            if is_suspended:
+                group.suspended_at = group.suspended_at or now
+            elif group.suspended_at:
+                for worker in group.workers:
+                    worker.since = min(now, worker.since + now - group.suspended_at)
+                group.suspended_at = 0
+            self._check_by(0)
+
     def close_group(self, group: WorkerGroup) -> None:
         """Kill its workers and remove its files."""
         with self._lock:
@@ -181,12 +180,10 @@ class WorkerPool:
     # -- starting batches
 
     def _dispatch(self) -> None:
-        groups = [group for group in self._groups if not group.is_closed]
-        while any(map(self._fill_slot, groups if len(groups) < 2 else sorted(groups, key=_rank))):
-            pass
-        for group in groups:
-            if len(groups) < 2 or not any(other.queue for other in groups if other is not group):
-                self._send_ahead(group)
+        for group in [group for group in self._groups if not group.is_closed]:
+            while self._fill_slot(group):
+                pass
+            self._send_ahead(group)
         for worker in self._workers:
             if worker.unsent:
                 worker.flush()
@@ -196,13 +193,16 @@ class WorkerPool:
 
     def _fill_slot(self, group: WorkerGroup) -> bool:
         """Start or fail one batch if the group has a free slot. Return whether to go on."""
-        if self._count_busy(group) >= self.slots or group.is_closed:
+        if group.count_busy() >= self.slots or group.is_closed:
             return False
         batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
         if batch is None:
             return False
+        if (batch.cores or batch.memory) and (why := group.explain_misfit(batch)):
+            self._end(batch, NotRun(f"it does not fit this grid: {why}"))
+            return True
         try:
-            worker = self._find_worker(group, batch.program.setup)
+            worker = self._find_worker(group, batch)
         except InstallFailed as error:
             error.__traceback__ = None  # it is raised again for each batch
             self._end(batch, NotRun(str(error)))
@@ -213,22 +213,13 @@ class WorkerPool:
                 self._end(batch, NotRun(f"no process could be started: {why}"))
                 return True
             worker = None  # until a busy one is free
-        if worker is None:
+        if worker is None or not group.acquire(worker, batch):
             group.queue.appendleft(batch)
             self._check_by(time.monotonic_ns() + SECOND)
             return False
         self._give(worker, batch)
-        group.served_at = worker.since
-        self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND))
+        self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND) if self._share == 1 else 0)
         return True
-
-    def _count_busy(self, group: WorkerGroup) -> int:
-        """Return how many of the slots that `group` could use are taken."""
-        count = 0
-        for worker, other in self._workers.items():
-            if worker.batches and other.level == group.level and (group.is_detached or not other.is_detached):
-                count += 1
-        return count
 
     def _steal(self, group: WorkerGroup) -> Batch | None:
         for worker in group.workers:
@@ -237,10 +228,11 @@ class WorkerPool:
                 break
         return group.queue.popleft() if group.queue else None
 
-    def _find_worker(self, group: WorkerGroup, setup: RunSetup) -> WorkerHandle | None:
+    def _find_worker(self, group: WorkerGroup, batch: Batch) -> WorkerHandle | None:
         """Return an idle or new worker; None while the interpreter is being prepared."""
+        setup = batch.program.setup
         for worker in group.workers:
-            if not (worker.batches or worker.is_retired) and worker.generation == setup.generation:
+            if not (worker.batches or worker.is_retired) and worker.suits(batch):
                 return worker
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
@@ -254,7 +246,7 @@ class WorkerPool:
         idle = [worker for worker in alive if not worker.batches]
         if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
             self._retire(min(idle, key=lambda worker: worker.since))
-        worker = WorkerHandle(python, setup, group.scratch, self.slots, self._nice)
+        worker = WorkerHandle(python, setup, group.scratch, self.slots, batch.cores, self._nice)
         self._workers[worker] = group
         group.workers.append(worker)
         if group.is_direct:
@@ -272,7 +264,7 @@ class WorkerPool:
                 if batch is None:
                     return
                 is_short = 0 < batch.cost_ns <= PREFETCHED_CALL_NS_MAX
-                if not is_short or batch.program.setup.generation != worker.generation:
+                if not is_short or not worker.suits(batch):
                     group.queue.appendleft(batch)
                     return
                 self._give(worker, batch)
@@ -375,8 +367,8 @@ class WorkerPool:
         self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
         died = Died(*worker.reap(), memory_here())
         worker.remove_unreported_result()
-        for batch in worker.batches:
-            self._end(batch, INTERRUPTED_END if group.is_closed else died)
+        while worker.batches:
+            self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
         self._check_at = 0
 
     def _retire(self, worker: WorkerHandle) -> None:
@@ -393,6 +385,7 @@ class WorkerPool:
         self._check_at = NEVER
         for worker, group in self._workers.items():
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
+        self._check_by(self._freeze_workers(now))
         for group in list(self._groups):
             if group.is_closed and not group.workers:
                 del self._groups[group]
@@ -402,7 +395,7 @@ class WorkerPool:
                     group.environment.close()
                 if group.scratch:
                     self._callbacks.append((shutil.rmtree, group.scratch, True))
-            elif (reason := self._explain_wait(now, group)) != group.wait_reason:
+            elif (reason := group.explain_wait(now)) != group.wait_reason:
                 group.wait_reason = reason
                 self._callbacks.append((group.on_wait, reason))
 
@@ -420,7 +413,7 @@ class WorkerPool:
             return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
         batch = worker.batches[0]
         began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
-        expires_at = began + batch.timeout_ns if batch.timeout_ns else NEVER
+        expires_at = began + batch.timeout_ns if batch.timeout_ns and not group.suspended_at else NEVER
         if now >= expires_at and not batch.stopped:
             batch.expired = batch.stopped = True
         if not batch.stopped:
@@ -429,22 +422,20 @@ class WorkerPool:
         if now >= worker.kill_at:
             self._retire(worker)
         else:
+            worker.is_retired = (
+                True  # the signal also hits its helper processes, and may leave any state behind
+            )
             worker.interrupt()  # repeatedly, because a worker ignores it before the call begins
         return now + CHECK_NS
 
-    def _explain_wait(self, now: int, group: WorkerGroup) -> str:
-        if group.is_preparing:
-            return "it is installing the requirements"
-        if any(
-            worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
-            for worker in group.workers
-        ):
-            return "a worker process is still being set up"
-        is_stalled = (group.queue or group.wait_reason) and now - group.served_at > SECOND
-        if is_stalled and group.count_busy() < self.slots <= self._count_busy(group):
-            return "its slots are busy with other programs"
-        return ""
-
-
-def _rank(group: WorkerGroup) -> tuple[int, int]:
-    return group.count_busy(), group.served_at
+    def _freeze_workers(self, now: int) -> int:
+        """Enforce the CPU share and suspensions, except on workers that are to end. Return when to check again."""
+        phase, on_ns = now % DUTY_NS, int(self._share * DUTY_NS)
+        is_limited = self._share < 1 and any(map(_get_batches, self._workers))
+        is_off = is_limited and phase >= on_ns
+        for worker, group in self._workers.items():
+            must_freeze = (is_off or group.suspended_at > 0) and worker.kill_at == NEVER
+            if must_freeze != worker.is_frozen:
+                worker.is_frozen = must_freeze
+                worker.freeze(must_freeze)
+        return now - phase + (DUTY_NS if is_off else on_ns) if is_limited else NEVER

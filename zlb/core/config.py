@@ -6,11 +6,13 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from zlb.core.capacity import UNLIMITED_BYTES
 from zlb.core.limits import (
     BATCH_BYTES_MAX,
     COPIES_MAX,
     EXPLORED_MAX,
     HEARSAY_MAX,
+    JOB_DEPTH_MAX,
     MS,
     NEIGHBOURS_MAX,
     PAUSE_NS,
@@ -151,6 +153,8 @@ class CoordinatorConfig(Struct, frozen=True):
     adopt_ns: int = 2 * SECOND
     """A coordinator that takes a job over leases nothing for this long, and hears what workers have finished. At least
     the time in which they learn of it; shorter: a little less idling, more hashed twice."""
+    depth: int = 0
+    """See `SearchOptions.depth`."""
 
 
 class SearchOptions(Struct, frozen=True, kw_only=True):
@@ -174,6 +178,8 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
     """Whether evidence is kept for a certificate."""
     scheme: Scheme = Scheme.FACTORING
     seed_factor: Annotated[float, Meta(ge=1, le=4)] = 1.0
+    depth: Annotated[int, Meta(ge=0, le=JOB_DEPTH_MAX)] = 0
+    """How deeply the submitter is nested in Python calls, which hold their slots while they wait for the job."""
 
     @property
     def verify_text(self) -> str:
@@ -188,6 +194,7 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
             rows=self.certified,
             scheme=self.scheme,
             seed_factor=self.seed_factor,
+            depth=self.depth,
         )
         if self.chunk_count:
             return replace(config, chunk_count=self.chunk_count)
@@ -225,6 +232,8 @@ class PeerConfig(Struct, frozen=True):
     """A peer that has had nothing to do for this long stops, as on a machine that is paid by the hour; None: never."""
     searches_only: bool = False
     """Whether to refuse Python calls, named tasks and their data, because neighbours are not authenticated."""
+    memory: int = UNLIMITED_BYTES
+    """The bytes that Python calls can reserve."""
 
 
 class SubmitterConfig(Struct, frozen=True):

@@ -1,17 +1,33 @@
-"""The load of a node: seconds of work left at the measured rate."""
+"""The load of a node, as gossip and every table of peers show it."""
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
+
+from zlb.core import humanize
+from zlb.core.limits import SECOND
 
 
 class Load(NamedTuple):
-    """The load of a node at one time.
-
-    `left_ns` of work at `rate` integers a second and slot, in `queue` unfinished leases, on `slots` slots.
-    `tasks_ns` of it are single tasks.
-    """
+    """The load of a node at one time."""
 
     left_ns: int
+    """How long its slots will be busy with the leases, tasks and calls that it has."""
     rate: float
+    """Integers a second and slot."""
     queue: int
+    """Unfinished leases, tasks and batches of calls."""
     slots: int
+    """0 while it rests."""
     tasks_ns: int = 0
+    """The part of `left_ns` that a new single task would wait for."""
+    busy_slots: int = 0
+    """From its `Capacity`. Releases before 0.3.0 report 0."""
+
+    @property
+    def state(self) -> Literal["busy", "idle", "resting"]:
+        if self.busy_slots or self.queue or self.left_ns:
+            return "busy"
+        return "idle" if self.slots else "resting"
+
+    def describe(self) -> str:
+        """Return the time left, or else the state, for a table."""
+        return humanize.seconds(self.left_ns / SECOND) if self.left_ns else self.state

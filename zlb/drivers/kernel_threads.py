@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from zlb.core.errors import ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import RunId
-from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX
+from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX, SLICE_NS
 from zlb.core.work import Failed, Hit, Measure, Measured, Outcome, Searched, SearchRange, Work
 from zlb.drivers import fault_injection
 from zlb.drivers.benchmark import RateMeasurement
@@ -138,9 +138,12 @@ class Workers(RunExecutor):
 
     def _work(self) -> None:
         lower_thread_priority(self._nice)
-        flag = None
+        flag, owed_ns = None, 0.0
         while (item := self._queue.get()) is not None:
             run_id, search = item
+            if owed_ns:
+                self._closing.wait(owed_ns / SECOND)
+                owed_ns = 0
             if flag is None:
                 import numpy as np  # here, so that a process without work never pays for it
 
@@ -164,7 +167,10 @@ class Workers(RunExecutor):
                 outcome = outcome._replace(busy_ns=int(busy_ns / self._share))
             self._end(run_id, outcome)
             factor = 1 / self._share - 1
-            self._closing.wait((busy_ns * factor + min(compiling_ns * factor, COMPILED_IDLE_NS_MAX)) / SECOND)
+            idle_ns = busy_ns * factor + min(compiling_ns * factor, COMPILED_IDLE_NS_MAX)
+            # The slot may serve a call until the next run, so this much of the pause waits until that run holds it.
+            owed_ns = min(idle_ns, SLICE_NS)
+            self._closing.wait((idle_ns - owed_ns) / SECOND)
 
     def _end_measure(self, run_id: RunId, outcome: Outcome) -> None:
         if isinstance(outcome, Measured):

@@ -7,6 +7,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from zlb.core.capacity import Capacity
 from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Run, Send, Stop
 from zlb.core.errors import ErrorCode
@@ -53,7 +54,7 @@ from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
-from zlb.protocols.calls.peer import CallHost
+from zlb.protocols.calls.peer import CallHost, Report
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
@@ -148,17 +149,18 @@ class Peer(MonitoredNode):
         )
         self.neighbours.accepts_circuits = True
         self.gossip = Gossip(me, incarnation, config.gossip)
-        self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng)
+        self.capacity = Capacity(config.worker.slots, config.memory)
+        self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
         slots = config.worker.slots
         self.view = PartialView(listen, config.links, rng)
         self.worker.rates.update(rates)
         self.worker.ready = config.measure_kernel in rates or not config.measure_kernel
         self.tasks = TaskQueue(
-            me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker
+            me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker, self.capacity
         )
         self.data = TaskData(rng, self.neighbours.is_linked)
-        self.calls = CallHost(me, slots, self.data, rng)
+        self.calls = CallHost(me, self.capacity, self.data, rng)
         self.inputs = FunctionInputs(self.data)
         self._trust = {} if trust is None else trust
         self.tracker_client = TrackerClient(config.trackers)
@@ -207,7 +209,19 @@ class Peer(MonitoredNode):
             self._others_due_at = None
         elif self._others_due_at is None:
             self._others_due_at = self.deadline()
-        return effects
+        return self._after_calls(now, effects)
+
+    def on_call_reports(self, now: int, reports: Iterable[Report]) -> list[Effect]:
+        """Handle what has happened to batches of calls in the driver."""
+        return self._after_calls(now, self.calls.on_reports(now, reports))
+
+    def _after_calls(self, now: int, effects: list[Effect]) -> list[Effect]:
+        """Involve the other parts only if somebody waits for capacity."""
+        if not self.capacity.has_changed:
+            return effects
+        self._out += effects
+        self._settle(now)
+        return self.flush()
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the neighbours, and measure our rate."""
@@ -322,13 +336,13 @@ class Peer(MonitoredNode):
             self._out += effects
 
     def _measure_load(self, now: int) -> Load:
-        """Return the load by jobs and single tasks together."""
+        """Return the load by jobs, single tasks and calls together."""
+        self.tasks.calls_ns = self.calls.estimate_left_ns()
         jobs, tasks_ns = self.worker.load(self.config.measure_kernel), self.tasks.estimate_wait_ns(now)
         left_ns = min(jobs.left_ns + tasks_ns, LOAD_NS_MAX)
         slots = 0 if self.worker.resting else jobs.slots
-        return Load(
-            left_ns, jobs.rate, jobs.queue + self.tasks.unfinished + self.calls.unfinished, slots, tasks_ns
-        )
+        queue = jobs.queue + self.tasks.unfinished + self.calls.unfinished
+        return Load(left_ns, jobs.rate, queue, slots, tasks_ns, self.capacity.busy_slots)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
@@ -455,6 +469,10 @@ class Peer(MonitoredNode):
         acknowledged, or when time is up."""
         self.registration.use(now, self.tracker_client.trackers)
         self._deliver_own(now)
+        while self.capacity.take_change():
+            for part in (self.calls, self.tasks, self.worker):
+                self._absorb(now, part.on_capacity(now))
+            self._deliver_own(now)
         if self._stop_at == NEVER or self._stopped:
             return
         if now < self._stop_at and not (

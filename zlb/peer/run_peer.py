@@ -28,6 +28,7 @@ from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
+from zlb.drivers.system.memory import memory_here
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.signing_key import own_key
@@ -146,11 +147,11 @@ def make_peer_reactor(
         owners.explain_refusal,
     )
     slots = config.worker.slots
-    workers = FunctionRuns(Workers(slots, lending), slots, owners, lending.nice)
-    node.worker.knows_kernel = partial(_knows_kernel, lending.share == 1 and not config.searches_only)
+    workers = FunctionRuns(Workers(slots, lending), slots, owners, lending)
+    node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     node.calls.check_opening = owners.check_opening
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    runs = HostedRuns(node.calls, workers.get_pool, reactor)
+    runs = HostedRuns(node, workers.get_pool, reactor)
     reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 
@@ -250,6 +251,7 @@ def _configure(options: PeerOptions, slots: int) -> PeerConfig:
         trackers=len(options.trackers),
         idle_ns_max=options.idle_ns_max,
         searches_only=options.insecure,
+        memory=memory_here(),
     )
 
 
@@ -266,10 +268,6 @@ def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
-    if options.lending.share < 1:
-        return FunctionOwners(
-            refusal="it lends a part of its time only (--max-cpu), which functions would not keep to"
-        )
     return FunctionOwners((state.path, default_state_dir()), options.functions_from)
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from zlb.calls.resources import job_depth
 from zlb.core import endpoints
 from zlb.core.config import SubmitterConfig, WorkerConfig
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
@@ -106,7 +107,7 @@ def _prepare_for_peers(
     from zlb.protocols.verification.trust import read_standing
 
     job, target = request.job, request.target
-    peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True)
+    peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True, depth=job_depth())
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not _is_task(job)
     bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
@@ -171,10 +172,9 @@ def _choose_executor(slots: int, engine: object, runs_tasks: bool) -> RunExecuto
         return workers
     from zlb.calls.function_owners import FunctionOwners
     from zlb.calls.function_runs import FunctionRuns
-    from zlb.drivers.lending import DEFAULT_LENDING
 
     owners = FunctionOwners(refusal="it runs no functions of others")
-    return FunctionRuns(workers, slots, owners, DEFAULT_LENDING.nice)
+    return FunctionRuns(workers, slots, owners)
 
 
 def _remember_rate(state: State, kernel: str, ended: JobEnded) -> None:

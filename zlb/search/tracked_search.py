@@ -8,6 +8,7 @@ from queue import Empty, SimpleQueue
 
 from msgspec.structs import asdict
 
+from zlb.calls.resources import job_depth
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import (
@@ -111,7 +112,7 @@ class TrackedSearch(SearchRun):
             spans=write_spans(job.spans),
             rule=job.rule,
             hits_wanted=job.hits_wanted,
-            **asdict(self.request.options),
+            **asdict(self.request.with_options(depth=job_depth()).options),
         )
         tracker_client.require_fit(command)
         try:

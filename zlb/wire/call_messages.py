@@ -60,8 +60,13 @@ class CallBatch(CallItem, frozen=True, tag=2):
     """The pickled arguments are the blobs of `head`, followed by this."""
     buffers: BlobIds = ()
     memory: Count = 0
+    """Bytes that are reserved for it, and that it may allocate."""
     timeout_ns: Count = 0
     cost_ns: Count = 0
+    cores: Count = 0
+    """If not 0: the slots that it occupies, and the threads of its numerical libraries."""
+    slots_percent: Annotated[int, Meta(ge=0, le=100)] = 0
+    """It occupies more than this share of the slots, or all, so that fewer calls compete with it for memory."""
 
 
 class RecallBatches(CallItem, frozen=True, tag=3):
@@ -85,6 +90,10 @@ class RunStatus(CallItem, frozen=True, tag=6):
 
     slots: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)]
     reason: str
+    slots_max: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)] = 0
+    """Its slots when it is not paused. 0 from a peer before 0.3.0, which ignores `cores` and reserves no memory."""
+    memory: Count = 0
+    """The bytes that batches can reserve."""
 
 
 class CallOutput(CallItem, frozen=True, tag=7):
@@ -109,6 +118,8 @@ class Finished(CallItem, frozen=True, tag=8):
     failed: Count = 0
     last_error: str = ""
     """These three are for dashboards, which cannot read the pickle."""
+    store_failed: bool = False
+    """The calls have run, but their results did not fit the temporary directory."""
 
 
 class Died(CallItem, frozen=True, tag=9):

@@ -88,11 +88,12 @@ class LoadUpdate(Advert, frozen=True):
     tasks_ns: LoadNs = 0
     hearsay: Annotated[tuple[Hearsay, ...], Meta(max_length=limits.HEARSAY_MAX)] = ()
     """Reports of neighbours of mine, to whom I would pass single tasks on."""
+    busy_slots: Count = 0
 
     @property
     def load(self) -> Load:
         """The load of the sender."""
-        return Load(self.load_ns, self.rate, self.queue, self.slots, self.tasks_ns)
+        return Load(self.load_ns, self.rate, self.queue, self.slots, self.tasks_ns, self.busy_slots)
 
 
 class JobAdvert(Advert, frozen=True):
@@ -175,6 +176,8 @@ class JobSpec(Struct, array_like=True, frozen=True, gc=False):
     hits_max: Annotated[int, Meta(ge=0, le=limits.HITS_PER_REPORT_MAX)]
     mining: Annotated[bytes, Meta(max_length=limits.ANNOUNCEMENT_BYTES_MAX)] = b""
     """A packed `MiningAnnouncement` if the job is mining."""
+    depth: Annotated[int, Meta(ge=0, le=limits.JOB_DEPTH_MAX)] = 0
+    """See `SearchOptions.depth`."""
 
 
 class TaskTransfer(Message, frozen=True):

@@ -4,18 +4,30 @@ import random
 
 import pytest
 
-from tests.simulated.calls import FUNCTION, SLOTS, Call, CallsScenario, Data
-from tests.simulated.fault_mixes import draw_faults
+from tests.simulated.calls import SLOTS, Call, CallsScenario, Data, run
 from zlb.calls.function_owners import PYTHON, FunctionOwners
+from zlb.core.capacity import Capacity
+from zlb.core.effects import Emit
 from zlb.core.events import FunctionsAnswered
-from zlb.core.limits import MS, RUN_GRACE_NS, SECOND
+from zlb.core.limits import (
+    CALL_BYTES_IN_FLIGHT_MAX,
+    MS,
+    PEER_GRACE_NS,
+    RUN_BACKLOG_BYTES_MAX,
+    RUN_GRACE_NS,
+    SECOND,
+)
 from zlb.membership.signing_key import own_key
+from zlb.nodes.call_submitter import CallSubmitter
+from zlb.nodes.peer import Peer
 from zlb.protocols.balancing.task_data import TaskData
-from zlb.protocols.calls.peer import CallHost
+from zlb.protocols.calls.channel import CallChannel
+from zlb.protocols.calls.peer import CallHost, ThrottleRun
 from zlb.protocols.calls.submitter import CallScheduler
 from zlb.wire.call_messages import (
     BlobNearby,
     CallFrame,
+    CallOutput,
     Died,
     Finished,
     RunAck,
@@ -24,24 +36,7 @@ from zlb.wire.call_messages import (
     derive_token,
     describe_opening,
 )
-
-
-def run_chaos(seed):
-    rng = random.Random(seed)
-    arguments = [FUNCTION] * 8 + [Data(2, 70_000), Data(3, 1_200_000)]
-    calls = [
-        Call(
-            rng.choice([1, 20, 20, 500, 9000]) * MS,
-            rng.choice([0, 1, 99]),
-            rng.choice(arguments),
-            rng.choice([0, 0, 0, 20_000]),
-        )
-        for _ in range(60)
-    ]
-    scenario = CallsScenario(seed, calls, draw_faults(seed), siblings=seed % 4)
-    scenario.cause_chaos()
-    scenario.finish()
-    assert all(isinstance(call.outcome, Finished) for call in calls if call.retries == 99)
+from zlb.wire.function_messages import name_data, write_manifest
 
 
 def start(count, duration_ns, retries=0, **options):
@@ -57,7 +52,7 @@ def finish_without_repeats(scenario):
 
 @pytest.mark.parametrize("seed", range(25))
 def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
-    run_chaos(seed)
+    run(seed)
 
 
 def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
@@ -65,7 +60,7 @@ def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
         CallScheduler, "_end", lambda self, attempt, *_: self.unplaced.update({attempt.batch.number: attempt})
     )
     with pytest.raises(AssertionError, match="started twice"):
-        list(map(run_chaos, range(25)))
+        list(map(run, range(25)))
 
 
 @pytest.mark.parametrize("retries", [0, 2])
@@ -140,7 +135,7 @@ def test_a_waiting_call_says_why_within_ten_seconds():
 
 def test_a_run_is_bound_to_its_submitter_and_peer(tmp_path):
     key, secret, rng = own_key(tmp_path), bytes(16), random.Random(1)
-    host = CallHost("peer", 1, TaskData(rng, bool), rng)
+    host = CallHost("peer", Capacity(1), TaskData(rng, bool), rng)
     host.check_opening = FunctionOwners([tmp_path]).check_opening
 
     def ask(sender, message):
@@ -168,3 +163,62 @@ def test_a_full_peer_says_so_and_accepts_the_run_later(monkeypatch):
         scenario = start(1, MS, peers=1)
     assert FunctionsAnswered("p0", 0, "it is serving too many programs") in events
     finish_without_repeats(scenario)
+
+
+@pytest.mark.parametrize("step", [lambda node, now: node.on_rest(now, "in use"), Peer.on_stop])
+def test_a_peer_that_rests_or_stops_gives_up_its_calls(step):
+    scenario = start(2 * SLOTS, 100 * SECOND, 1, peers=2)
+    scenario.world.call(SECOND, "p0", step)
+    scenario.world.run(2 * SECOND)
+    assert not scenario.pools["p0"].running
+    assert sum(call.attempts for call in scenario.calls) == SLOTS
+
+
+def test_a_last_attempt_waits_for_its_silent_peer_although_another_is_free():
+    scenario = start(1, 10 * SECOND, peers=2)
+    scenario.isolate(next(name for name, pool in scenario.pools.items() if pool.running))
+    scenario.world.run(PEER_GRACE_NS - 10 * SECOND)
+    finish_without_repeats(scenario)
+
+
+def test_the_time_that_a_submitter_was_suspended_is_not_part_of_the_grace_period():
+    scenario = start(1, 30 * SECOND, peers=1)
+    scenario.isolate("s")
+    scenario.world.run(20 * SECOND)
+    scenario.world.machines["s"].paused_until = 2 * PEER_GRACE_NS
+    scenario.world.run(2 * PEER_GRACE_NS + 10 * SECOND)
+    finish_without_repeats(scenario)
+
+
+def test_output_is_throttled_while_the_submitter_does_not_take_it():
+    scenario = start(1, 100 * SECOND, peers=1)
+    output = CallOutput(0, 1, bytes(RUN_BACKLOG_BYTES_MAX // 64))
+    effects = scenario.pools["p0"].node.on_call_reports(SECOND, [(1, output, None)] * 65)
+    assert Emit(ThrottleRun(1, is_suspended=False, is_congested=True)) in effects
+
+
+def test_bytes_in_flight_are_bounded():
+    channel = CallChannel(bytes(16))
+    channel.put_blob(Data(1, 2 * CALL_BYTES_IN_FLIGHT_MAX))
+    assert sum(len(piece.data) for piece in channel.poll(0)) == CALL_BYTES_IN_FLIGHT_MAX
+
+
+@pytest.mark.parametrize("is_fetched", [True, False])
+@pytest.mark.parametrize("end", ["release", "stop"])
+def test_a_peer_drops_its_copy_of_a_blob_that_is_no_longer_needed(end, is_fetched):
+    data = Data(2, 1_200_000)
+    scenario = CallsScenario(1, [Call(SECOND, 0, data) for _ in range(6)])
+    name = name_data(write_manifest(data.to_bytes()))
+    stores = [lambda peer=peer: scenario.pools[peer].node.data for peer in scenario.peers]
+    while not any(
+        store().find(0, name) if is_fetched else store().is_fetching for store in stores if scenario.pools
+    ):
+        scenario.world.run(scenario.world.now + MS // 10)
+    if end == "release":
+        scenario.world.call(
+            scenario.world.now, "s", lambda node, now: node.release([2]) or node.dispatch(now)
+        )
+    else:
+        scenario.world.call(scenario.world.now, "s", CallSubmitter.on_stop)
+    scenario.world.run(scenario.world.now + 500 * MS)
+    assert not any(store().find(0, name) for store in stores)

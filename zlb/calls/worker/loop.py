@@ -35,6 +35,8 @@ REPLY = struct.Struct("<BQQIIB")
 INTERRUPTED, GROWN, IN_FILE, LOAD_FAILED, IMPORT_FAILED = 1, 2, 4, 8, 16
 """SIGINT cut the batch short; the process should be replaced to free memory; the results are in `result_path`; no
 call has started; a call could not import a module."""
+STORE_FAILED = 64
+"""The results did not fit the temporary directory, and were replaced by that error."""
 READY = 32
 """An extra reply that ends no batch: the set-up is done."""
 MEMORY_CHECK_NS = 1_000_000_000
@@ -97,7 +99,7 @@ class WorkerLoop:
                 with suppress(FileNotFoundError):
                     os.unlink(result_path(self._scratch, ticket))
                 error.add_note(f"the result could not be stored in {self._scratch}: set TMPDIR")
-                results = pack_values([], {-1: describe_error(error)})
+                flags, results = flags | STORE_FAILED, pack_values([], {-1: describe_error(error)})
                 size = len(results)
         spent = time.perf_counter_ns() - self._began
         if began > self._check_memory_at:

@@ -160,17 +160,16 @@ def summarize(peers: Sequence[PeerWatched]) -> str:
     """Say in one line what all peers come to."""
     slots = sum(peer.load.slots for peer in peers)
     rate = sum(peer.load.rate * peer.load.slots for peer in peers)
-    busy = sum(peer.load.left_ns > 0 for peer in peers)
+    busy = sum(peer.load.state == "busy" for peer in peers)
     counts = humanize.count(len(peers), "peer"), humanize.count(slots, "slot")
     return f"{', '.join(counts)}, {humanize.rate(rate)}; {busy} busy"
 
 
 def _as_row(peer: PeerWatched) -> tuple[str, ...]:
     load = peer.load
-    busy = humanize.seconds(load.left_ns / SECOND) if load.left_ns else "idle" if load.slots else "rests"
     rate = humanize.rate(load.rate * load.slots)
     name, where = humanize.shorten(peer.node), humanize.shorten(humanize.text(shown(peer.endpoint)))
-    return name, str(load.slots), rate, busy, str(load.queue), where or "-"
+    return name, str(load.slots), rate, load.describe(), str(load.queue), where or "-"
 
 
 def _make_table(*names: str) -> Table:

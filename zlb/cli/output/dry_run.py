@@ -288,7 +288,9 @@ def _peer(seen: PeerSeen) -> str:
     away = f"{seen.node} at {seen.endpoint}, round trip {humanize.seconds(seen.rtt_ns / SECOND)}"
     if seen.load is None:
         return away
-    busy = f"busy for {humanize.seconds(seen.load.left_ns / SECOND)}" if seen.load.left_ns else "idle"
+    busy = (
+        f"busy for {humanize.seconds(seen.load.left_ns / SECOND)}" if seen.load.left_ns else seen.load.state
+    )
     return f"{away}, {humanize.count(seen.load.slots, 'slot')} of {humanize.rate(seen.load.rate)}, {busy}"
 
 

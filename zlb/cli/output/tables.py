@@ -64,8 +64,7 @@ def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
     away, load = humanize.seconds(seen.rtt_ns / SECOND), seen.load
     if load is None:
         return NOTHING, NOTHING, away
-    busy = humanize.seconds(load.left_ns / SECOND) if load.left_ns else "idle"
-    return humanize.rate(load.rate * load.slots), busy, away
+    return humanize.rate(load.rate * load.slots), load.describe(), away
 
 
 def job_lines(line: JobLine, request: SearchRequest) -> list[str]:

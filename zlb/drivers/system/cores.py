@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from pathlib import Path, PurePosixPath
+from pathlib import Path
+
+from zlb.drivers.system.cgroups import read_cgroups
 
 
 def count_cores(root: Path = Path("/")) -> int:
@@ -14,23 +16,7 @@ def count_cores(root: Path = Path("/")) -> int:
 
 
 def _read_quotas(root: Path) -> Iterator[int]:
-    """Yield the quotas of our cgroup and its ancestors. A container may see its own cgroup as the top one."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controllers and "cpu" not in controllers.split(","):
-            continue
-        # Only cgroup v1 names controllers.
-        files = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if controllers else ("cpu.max",)
-        mount = root / "sys/fs/cgroup" / ("cpu" if controllers else "")
-        group = PurePosixPath(path.lstrip("/"))
-        for level in (group, *group.parents):
-            match " ".join(_read(mount / level / name) for name in files).split():
-                case [quota, period] if quota.isdigit():  # unlimited is "max" or -1
-                    yield -(-int(quota) // int(period))
-
-
-def _read(file: Path) -> str:
-    try:
-        return os.fsdecode(file.read_bytes())
-    except OSError:  # not Linux, or no CPU controller at this level
-        return ""
+    for words in read_cgroups(root, "cpu", ("cpu.cfs_quota_us", "cpu.cfs_period_us"), ("cpu.max",)):
+        match words:
+            case [quota, period] if quota.isdigit():  # unlimited is "max" or -1
+                yield -(-int(quota) // int(period))

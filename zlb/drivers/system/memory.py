@@ -7,11 +7,14 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 
 HUGE_PAGE_BYTES = 2 << 20
 WATCH_S = 0.05
+CGROUP_USE_FIELDS = "anon", "total_rss"
+"""Of `memory.stat`, in cgroup versions 2 and 1."""
 
 if sys.platform == "win32":
     from zlb.drivers.system import win32
@@ -34,17 +37,34 @@ def allocate(size: int) -> memoryview:
     return memoryview(memory)
 
 
-def memory_here() -> int:
-    """Return the bytes of memory of this machine."""
+@cache
+def memory_here(root: str = "/") -> int:
+    """Return the bytes of memory of this machine, or its cgroup's limit (`docker run --memory`) if that is lower."""
     if sys.platform == "win32":
         import psutil
 
         return psutil.virtual_memory().total
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical, *(limit for limit, _ in _read_cgroup_memory(root))])
 
 
-def is_memory_short() -> bool:
-    """Return whether less than a tenth of this machine's memory is available, or that is unknown."""
+def _read_cgroup_memory(root: str) -> Iterator[tuple[int, int]]:
+    """Yield the limit and the use, without the page cache, of each cgroup above this process that has a limit."""
+    from pathlib import Path  # here, because it slows the start of a worker
+
+    from zlb.drivers.system.cgroups import read_cgroups
+
+    files = ("memory.limit_in_bytes", "memory.stat"), ("memory.max", "memory.stat")
+    for words in read_cgroups(Path(root), "memory", *files):
+        if words and words[0].isdigit():  # unlimited is "max"
+            stat = dict(zip(words[1::2], words[2::2], strict=False))
+            yield int(words[0]), sum(int(stat.get(name, 0)) for name in CGROUP_USE_FIELDS)
+
+
+def is_memory_short(root: str = "/") -> bool:
+    """Return whether less than a tenth of the machine's or the cgroup's memory is available, or that is unknown."""
+    if any((limit - used) * 10 < limit for limit, used in _read_cgroup_memory(root)):
+        return True
     with suppress(ImportError, OSError):
         import psutil
 

@@ -21,6 +21,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from zlb.core import limits
+from zlb.core.capacity import Capacity
 from zlb.core.config import BalancingConfig
 from zlb.core.effects import Effect
 from zlb.core.events import FalseResult, TaskEnded
@@ -64,7 +65,7 @@ FALSE_RESULTS_MAX = 3
 class TaskQueue(Core):
     """The tasks of the node `me`, which runs `slots` at once. With 0 slots it only gives tasks to others.
 
-    `run_ids` numbers runs. Slots are shared with work of other kinds, which does not count here. With a
+    `run_ids` numbers runs. With a `capacity`, the slots are shared with work of other kinds. With a
     `checker`, the hits in results from neighbours are verified.
     """
 
@@ -77,14 +78,17 @@ class TaskQueue(Core):
         run_ids: Iterator[int],
         rng: random.Random,
         checker: Checker | None = None,
+        capacity: Capacity | None = None,
     ) -> None:
         super().__init__()
         self.me, self.slots, self.policy, self.config = me, slots, policy, config
         self.finished = self.refused = 0
         """Results of our own slots, and tasks that others refused."""
+        self.calls_ns = 0
+        """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice."""
         self._rng = rng
         self._checks = None if checker is None else ResultChecks(checker)
-        self._runs = TaskRuns(me, slots, run_ids)
+        self._runs = TaskRuns(me, capacity or Capacity(slots), run_ids)
         self._results: Outbox[TaskResult] = Outbox()
         self._cancels: Outbox[str] = Outbox()
         self._view = LoadView(me if slots else None, self.estimate_wait_ns)
@@ -124,7 +128,7 @@ class TaskQueue(Core):
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
         left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)
-        return min(int(self._runs.pace * left_ns / max(1, self.slots)), limits.LOAD_NS_MAX)
+        return min(int(self._runs.pace * left_ns / max(1, self.slots)) + self.calls_ns, limits.LOAD_NS_MAX)
 
     def deadline(self) -> int:
         """Return the time in ns at which something has to be repeated, or waiting tasks may move."""
@@ -200,6 +204,10 @@ class TaskQueue(Core):
     def on_resume(self, now: int) -> list[Effect]:
         """Take tasks again."""
         self._rests = False
+        return self._end_step(now)
+
+    def on_capacity(self, now: int) -> list[Effect]:
+        """Start the tasks whose turn has come."""
         return self._end_step(now)
 
     def on_tick(self, now: int) -> list[Effect]:
@@ -467,12 +475,14 @@ class TaskQueue(Core):
         """Start tasks on free slots, and send what is due."""
         while self._tasks.waiting and not self._rests:
             held = next(iter(self._tasks.waiting.values()))
-            if not self._runs.has_room(held, len(self._tasks.waiting)):
+            if not self._runs.acquire(held, len(self._tasks.waiting)):
                 break
             self._tasks.stop_waiting(held)
             self._runs.start(now, held)
             if not self._tasks.waiting and self._move_at != NEVER:
                 self._move_at = now  # the last one: do not wait until nothing is left
+        else:
+            self._runs.stop_waiting()
         if not self._tasks.waiting and self.policy.move is not None:
             self._runs.take_back()
         self._out += self._runs.flush()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from zlb.core.capacity import Capacity, Needs
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
@@ -12,6 +13,7 @@ from zlb.core.work import Called, Failed, Hit, Outcome, Searched, Task
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.wire.balancing_messages import SentTask, TaskResult
+from zlb.wire.function_messages import KERNEL
 
 PACE_GAIN = 0.1
 """How much one task changes the pace: ten of them are enough to notice a slow machine."""
@@ -21,6 +23,7 @@ WAITING_MIN = 4
 another peer gains more than the gap between two tasks costs."""
 REMINDER_NS = 5 * SECOND
 """A task that was given away and has no result is given again after this time, in case it was forgotten."""
+ONE_SLOT = Needs()
 
 
 @dataclass(slots=True)
@@ -56,17 +59,17 @@ class HeldTask:
 
 
 class TaskRuns(Core):
-    """Runs tasks on the `slots` slots of `me` in the order in which they come. `run_ids` numbers runs.
+    """Runs tasks on the slots that it gets of `capacity`, in the order in which they come. `run_ids` numbers runs.
 
     Each slot has one more task ready, since fetching the next takes a few milliseconds on a busy machine.
     """
 
-    def __init__(self, me: NodeId, slots: int, run_ids: Iterator[int]) -> None:
+    def __init__(self, me: NodeId, capacity: Capacity, run_ids: Iterator[int]) -> None:
         super().__init__()
         self.pace = 1.0
         """The duration of tasks here as a multiple of their estimated costs."""
         self._me = me
-        self._slots, self._run_ids = slots, run_ids
+        self._capacity, self._slots, self._run_ids = capacity, capacity.slots, run_ids
         self._running: dict[RunId, HeldTask] = {}
         self._ready: dict[RunId, HeldTask] = {}
         """Runs that begin when one of the others has ended."""
@@ -81,17 +84,23 @@ class TaskRuns(Core):
             left_ns += max(0, held.task.cost_ns - (now - held.since))
         return left_ns
 
-    def has_room(self, held: HeldTask, waiting: int) -> bool:
-        """Return whether to start `held`, the first of `waiting` tasks.
+    def acquire(self, held: HeldTask, waiting: int) -> bool:
+        """Return whether `held`, the first of `waiting` tasks, has got a slot. It must be started then.
 
-        A task of another kind than those that run may have slots of its own, and would begin at once: it has to wait.
+        A task of another kind than those that run, or of another program, may have an executor of its own. It would
+        begin at once, so it is not made ready.
         """
-        if len(self._running) < self._slots:
-            return True
-        if len(self._ready) >= self._slots or waiting < WAITING_MIN * self._slots:
-            return False
         kernel = held.task.search.kernel
-        return all(other.task.search.kernel == kernel for other in self._running.values())
+        may_queue = (
+            len(self._ready) < self._slots
+            and waiting >= WAITING_MIN * self._slots
+            and kernel != KERNEL
+            and all(other.task.search.kernel == kernel for other in self._running.values())
+        )
+        return self._capacity.acquire(self, ONE_SLOT, may_queue)
+
+    def stop_waiting(self) -> None:
+        self._capacity.withdraw(self)
 
     def start(self, now: int, held: HeldTask) -> None:
         """Give a task to the slots."""
@@ -115,6 +124,7 @@ class TaskRuns(Core):
             self._running[first].since = now
         if held is not None:
             held.run_id = None
+            self._capacity.release(self, ONE_SLOT, now - held.since)
         return held
 
     def read_result(self, now: int, held: HeldTask, outcome: Outcome) -> TaskResult | None:

@@ -4,7 +4,9 @@
  RUN_OPEN ──► attached ◄──link──► detached ──grace period──► forgotten ◄── GOODBYE
 ```
 
-A detached run goes on, and its results and output are kept. Workers and blobs are the driver's: see `HostEvent`.
+A batch waits for its blobs, then for the peer's `Capacity`, and then goes to the driver, which has the workers and
+stores the blobs: see `HostEvent`. A detached run goes on, and its results and output are kept. But its submitter may
+never return, so its calls are suspended while calls of other programs need their slots.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from zlb.core import limits
+from zlb.core.capacity import Capacity, Needs, explain_misfit
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
@@ -22,6 +25,7 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.balancing.task_data import TaskData
+from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import BlobData, CallChannel
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
@@ -59,6 +63,7 @@ Reported = BatchEnded | CallOutput | BlobStored | BlobWanted | str
 Report = tuple[int, Reported, BlobData | None]
 """From the driver: a run, what has happened, and the blob with the results."""
 BlobChange = SmallBlob | BlobPiece | BlobNearby | ReleaseBlobs
+SLOTS_TAKEN = "its slots are busy with other programs"
 
 
 class HostEvent(CallEvent, frozen=True):
@@ -68,7 +73,7 @@ class HostEvent(CallEvent, frozen=True):
 
 
 class StartBatches(HostEvent, frozen=True):
-    """Queue these for the run's workers, and report one `BatchEnded` for each."""
+    """Run these, at most one per slot at a time, and report one `BatchEnded` for each."""
 
     batches: list[tuple[RunSetup, CallBatch]]
 
@@ -84,7 +89,8 @@ class UpdateBlobs(HostEvent, frozen=True):
 
 
 class ThrottleRun(HostEvent, frozen=True):
-    is_detached: bool
+    is_suspended: bool
+    """Freeze its workers."""
     is_congested: bool
     """Report no more output for now."""
 
@@ -101,13 +107,16 @@ class _HostedRun:
     nonce: bytes
     token: bytes
     channel: CallChannel
+    admission: RunAdmission
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
     blobs: set[int] = field(default_factory=set)
     """Those that have arrived completely."""
     fetching: dict[int, bytes] = field(default_factory=dict)
-    """The names of offered blobs."""
+    """The names of offered blobs that have not arrived."""
+    offered: dict[int, bytes] = field(default_factory=dict)
+    """The names of all offered blobs. `TaskData` has a copy of each for other peers."""
     linking: set[int] = field(default_factory=set)
     """Blobs that the driver is taking from another peer on this machine."""
     waiting: dict[int, tuple[RunSetup, CallBatch]] = field(default_factory=dict)
@@ -116,26 +125,40 @@ class _HostedRun:
     """Batches that the driver has. The text says why this peer has interrupted one."""
     throttle: tuple[bool, bool] = (False, False)
     wait_reason: str = ""
+    """From the driver."""
+    told_reason: str = ""
+    is_unqueueing: bool = False
+    """Whether the batches that are queued in the driver have been recalled."""
 
 
 class CallHost(Core):
-    def __init__(self, me: NodeId, slots: int, data: TaskData, rng: random.Random) -> None:
+    def __init__(self, me: NodeId, capacity: Capacity, data: TaskData, rng: random.Random) -> None:
         super().__init__()
         self.check_opening: CheckOpening = lambda request, signed: "it runs no functions"
         self.machine = b""
         """See `RunOpened.machine`."""
-        self._me, self._slots, self._data, self._rng = me, slots, data, rng
+        self._me, self._capacity, self._data, self._rng = me, capacity, data, rng
         self._numbers = itertools.count(1)
         self._runs: dict[int, _HostedRun] = {}
         self._by_token: dict[bytes, _HostedRun] = {}
         self._pause_reason = ""
         self._was_active = False
+        self._check_stalls_at = NEVER
+        self._unwanted: set[bytes] = set()
+        """Names of blobs that were released while they were being fetched."""
         self._tallies: dict[NodeId, tuple[int, int, str]] = {}
         """Calls done, calls failed and the last error, for the most recent submitters."""
 
     @property
     def unfinished(self) -> int:
-        return sum(len(run.waiting) + len(run.started) for run in self._runs.values())
+        return sum(
+            len(run.waiting) + len(run.admission.ready) + len(run.started) for run in self._runs.values()
+        )
+
+    def estimate_left_ns(self) -> int:
+        """Estimate how long the slots will be busy with the batches that are here."""
+        left_ns = sum(run.admission.estimate_left_ns() for run in self._runs.values())
+        return min(left_ns // self._capacity.slots, limits.LOAD_NS_MAX)
 
     @property
     def drained(self) -> bool:
@@ -146,7 +169,7 @@ class CallHost(Core):
         )
 
     def list_status(self) -> tuple[CallsStatus, ...]:
-        running = {run.submitter: min(len(run.started), self._slots) for run in self._runs.values()}
+        running = {run.submitter: run.admission.running for run in self._runs.values()}
         submitters = list(dict.fromkeys([*running, *reversed(self._tallies)]))[: limits.STATUS_ROWS_MAX]
         return tuple(
             CallsStatus(node, running.get(node, 0), *self._tallies.get(node, (0, 0, "")))
@@ -159,7 +182,7 @@ class CallHost(Core):
         return was_active or not self.drained
 
     def deadline(self) -> int:
-        at = NEVER
+        at = self._check_stalls_at
         for run in self._runs.values():
             at = min(at, run.channel.deadline() if run.expires_at == NEVER else run.expires_at)
         return at
@@ -167,6 +190,14 @@ class CallHost(Core):
     def on_tick(self, now: int) -> list[Effect]:
         for run in [run for run in self._runs.values() if now >= run.expires_at]:
             self._discard(run)
+        if now >= self._check_stalls_at:
+            self._check_stalls_at = NEVER
+            for run in self._runs.values():
+                run.admission.check_stall(now)
+        return self._transmit(now)
+
+    def on_capacity(self, now: int) -> list[Effect]:
+        """Start the batches whose turn has come."""
         return self._transmit(now)
 
     def on_link(self, now: int, node: NodeId, is_up: bool) -> list[Effect]:
@@ -188,7 +219,9 @@ class CallHost(Core):
             self._send_status(run)
             if reason:
                 run.started = dict.fromkeys(run.started, reason)
-                self._recall(run, RecallBatches((*run.waiting, *run.started), running=True))
+                self._recall(
+                    run, RecallBatches((*run.waiting, *run.admission.ready, *run.started), running=True)
+                )
         return self._transmit(now)
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
@@ -207,7 +240,10 @@ class CallHost(Core):
         for run in self._runs.values():
             for blob in [blob for blob, wanted in run.fetching.items() if wanted == name]:
                 self._store_fetched(now, run, blob)
-            self._start_ready(run)
+            self._queue_complete(now, run)
+        if name in self._unwanted:
+            self._unwanted.remove(name)
+            self._drop_copy(name)
         return self._transmit(now)
 
     def on_reports(self, now: int, reports: Iterable[Report]) -> list[Effect]:
@@ -220,14 +256,13 @@ class CallHost(Core):
             elif isinstance(report, CallOutput):
                 run.channel.put(report, len(report.data))
             elif isinstance(report, BlobStored):
-                self._on_stored(run, report)
+                self._on_stored(now, run, report)
             elif isinstance(report, BlobWanted):
                 if report.blob in run.blobs:
                     run.blobs.remove(report.blob)
                     run.channel.put(report)
             else:
                 run.wait_reason = report
-                self._send_status(run)
         return self._transmit(now)
 
     def _open(self, src: NodeId, request: RunOpen) -> None:
@@ -240,9 +275,8 @@ class CallHost(Core):
         if run is None and not refusal:
             nonce = self._rng.randbytes(TOKEN_BYTES)
             token = derive_token(request.secret + nonce)
-            run = _HostedRun(
-                next(self._numbers), src, request.secret, nonce, token, CallChannel(derive_token(token))
-            )
+            parts = CallChannel(derive_token(token)), RunAdmission(self._capacity)
+            run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
         self._send(
@@ -250,17 +284,22 @@ class CallHost(Core):
         )
 
     def _describe(self, wait_reason: str) -> RunStatus:
-        return RunStatus(0 if self._pause_reason else self._slots, self._pause_reason or wait_reason)
+        slots, memory = self._capacity.slots, self._capacity.memory
+        return RunStatus(0 if self._pause_reason else slots, self._pause_reason or wait_reason, slots, memory)
 
     def _send_status(self, run: _HostedRun) -> None:
-        status = self._describe(run.wait_reason)
+        status = self._describe(run.told_reason)
         run.channel.put(status, len(status.reason))
 
     def _receive(self, now: int, run: _HostedRun, message: ChannelMessage) -> None:
         for item in run.channel.receive(now, message):
             match item:
+                case CallBatch() if item.number in run.started or item.number in run.admission.ready:
+                    pass  # a faulty submitter: it must not acquire twice
                 case CallBatch() if self._pause_reason:
                     run.channel.put(BatchEnded(item.number, Recalled()))
+                case CallBatch() if (item.cores or item.memory) and (why := self._explain_misfit(item)):
+                    run.channel.put(BatchEnded(item.number, NotRun(why)), len(why))
                 case CallBatch():
                     run.waiting[item.number] = run.setup, item
                 case RunSetup():
@@ -278,15 +317,27 @@ class CallHost(Core):
                     self._emit(UpdateBlobs(run.number, item))
                     run.blobs.difference_update(item.blobs)
                     run.linking.difference_update(item.blobs)
-                    run.fetching = {
-                        blob: name for blob, name in run.fetching.items() if blob not in item.blobs
-                    }
+                    self._release_offered(run, item.blobs)
                 case BlobOffered():
-                    run.fetching[item.blob] = item.name
+                    run.fetching[item.blob] = run.offered[item.blob] = item.name
                     self._out += self._data.fetch(now, item.name, run.submitter)
                     if self._data.find(now, item.name):
                         self._store_fetched(now, run, item.blob)
-        self._start_ready(run)
+        self._queue_complete(now, run)
+
+    def _explain_misfit(self, batch: CallBatch) -> str:
+        return explain_misfit(Needs(batch.cores, batch.memory), self._capacity.slots, self._capacity.memory)
+
+    def _release_offered(self, run: _HostedRun, blobs: Iterable[int]) -> None:
+        for blob in blobs:
+            if name := run.offered.pop(blob, b""):
+                if run.fetching.pop(blob, None):
+                    self._unwanted.add(name)
+                self._drop_copy(name)
+
+    def _drop_copy(self, name: bytes) -> None:
+        if not any(name in run.offered.values() for run in self._runs.values()):
+            self._data.drop(name)
 
     def _store_fetched(self, now: int, run: _HostedRun, blob: int) -> None:
         if data := self._data.find(now, run.fetching.pop(blob)):
@@ -295,39 +346,54 @@ class CallHost(Core):
         else:
             run.channel.put(BlobWanted(blob))
 
-    def _on_stored(self, run: _HostedRun, stored: BlobStored) -> None:
+    def _on_stored(self, now: int, run: _HostedRun, stored: BlobStored) -> None:
         run.channel.put(stored, len(stored.location))
         if stored.blob not in run.linking:
             return
         run.linking.remove(stored.blob)
         if stored.location:
             run.blobs.add(stored.blob)
-            self._start_ready(run)
+            self._queue_complete(now, run)
         else:
             run.channel.put(BlobWanted(stored.blob))
 
-    def _start_ready(self, run: _HostedRun) -> None:
-        ready = [
-            (setup, batch)
-            for setup, batch in run.waiting.values()
-            if run.blobs.issuperset(batch.function + batch.head + batch.buffers + setup.blobs)
-        ]
-        for _, batch in ready:
-            del run.waiting[batch.number]
-            run.started[batch.number] = ""
-        if ready:
-            self._emit(StartBatches(run.number, ready))
+    def _queue_complete(self, now: int, run: _HostedRun) -> None:
+        """Let the batches that have all their blobs wait for capacity."""
+        for setup, batch in list(run.waiting.values()):
+            if run.blobs.issuperset(batch.function + batch.head + batch.buffers + setup.blobs):
+                del run.waiting[batch.number]
+                run.admission.add(now, setup, batch)
+
+    def _admit(self, now: int, run: _HostedRun) -> None:
+        admission = run.admission
+        if run.expires_at != NEVER and any(
+            other.admission.ready and other.expires_at == NEVER and other.admission.level == admission.level
+            for other in self._runs.values()
+        ):
+            admission.suspend()
+        elif batches := admission.admit(now):
+            for _, batch in batches:
+                run.started[batch.number] = ""
+            self._emit(StartBatches(run.number, batches))
+        # Queued batches were expected to be short, but need not be. The submitter places them again.
+        must_unqueue = self._capacity.should_unqueue(admission, admission.level)
+        if must_unqueue and not run.is_unqueueing:
+            self._emit(StopBatches(run.number, RecallBatches(tuple(run.started), running=False)))
+        run.is_unqueueing = must_unqueue
+        if admission.ready or admission.is_stalled or admission.is_suspended:
+            self._check_stalls_at = min(self._check_stalls_at, now + STALL_NS // 2)
 
     def _recall(self, run: _HostedRun, recall: RecallBatches) -> None:
         for number in recall.numbers:
-            if run.waiting.pop(number, None):
+            if run.waiting.pop(number, None) or run.admission.ready.pop(number, None):
                 run.channel.put(BatchEnded(number, Recalled()))
         if started := tuple(number for number in recall.numbers if number in run.started):
             self._emit(StopBatches(run.number, RecallBatches(started, recall.running)))
 
     def _on_ended(self, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
         self._was_active = True
-        reason, outcome = run.started.pop(ended.number, ""), ended.outcome
+        reason, outcome = run.started.pop(ended.number), ended.outcome
+        run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
         if reason and (outcome.interrupted if isinstance(outcome, Finished) else isinstance(outcome, Died)):
             run.channel.put(BatchEnded(ended.number, Died(f"the loss of its peer ({reason})")), len(reason))
             return
@@ -363,13 +429,19 @@ class CallHost(Core):
     def _discard(self, run: _HostedRun) -> None:
         del self._runs[run.number], self._by_token[run.token]
         self._emit(DiscardRun(run.number))
+        run.admission.close()
+        self._release_offered(run, list(run.offered))
 
     def _transmit(self, now: int) -> list[Effect]:
         for run in self._runs.values():
-            is_detached = run.expires_at != NEVER
-            for message in () if is_detached else run.channel.poll(now):
+            self._admit(now, run)
+            reason = run.wait_reason or (SLOTS_TAKEN if run.admission.is_stalled else "")
+            if reason != run.told_reason:
+                run.told_reason = reason
+                self._send_status(run)
+            for message in run.channel.poll(now) if run.expires_at == NEVER else ():
                 self._send(run.submitter, message)
-            throttle = is_detached, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
+            throttle = run.admission.is_suspended, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
             if throttle != run.throttle:
                 run.throttle = throttle
                 self._emit(ThrottleRun(run.number, *throttle))

@@ -6,9 +6,12 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from zlb.core import limits
+from zlb.core.capacity import Needs, explain_misfit
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
+from zlb.protocols.calls.admission import find_needs
+from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.wire.call_messages import (
     BatchEnded,
@@ -31,6 +34,8 @@ NS_PER_BYTE = 2
 """Data counts as work, which bounds the memory of prefetched batches."""
 SMALL_BLOB_BYTES = 64 * 1024
 IDS_PER_ITEM = 4096
+FUNCTIONS_TIMED_MAX = 256
+ONE_SLOT = Needs()
 
 OfferBlob = Callable[[int, BlobData, bool], bytes]
 """Returns the name under which peers can fetch a blob from each other; empty if it is to be sent directly.
@@ -48,6 +53,14 @@ class CallAttempt:
     is_last: bool
     needs: str = ""
     """The feature, if any, that legacy peers lack."""
+    calls: int = 1
+    backlog: int = 0
+    """About how many calls of the program waited behind it when it was taken."""
+    died_on: tuple[str, ...] = ()
+    """The peers of its earlier attempts."""
+    taken_at: int = 0
+    share: Needs = ONE_SLOT
+    """What it occupies on its present peer."""
     sent_at: int = 0
     """0 if it was prefetched, and so says nothing about the round trip time."""
     weight_ns: int = 0
@@ -69,7 +82,11 @@ class PeerSession:
         self._locations: dict[int, str] = {}
         self.channel = CallChannel(token)
         self.attempts: dict[int, CallAttempt] = {}
-        """In the order sent. Presumably the first `slots` are running."""
+        """In the order sent. Presumably the first ones are running, as many as fit."""
+        self.used_slots = self.used_memory = self.calls = 0
+        """The sums over `attempts`."""
+        self.times: dict[int, CallTimes] = {}
+        """By function key."""
         self.detached_at = NEVER
         self.ended_at = 0
         """When a batch last ended."""
@@ -85,9 +102,32 @@ class PeerSession:
         self._weight_ns = self._unpredictable = 0
 
     @property
+    def has_room(self) -> bool:
+        """A batch that needs more than is free is sent too and waits there, or small ones would overtake it."""
+        return self.used_slots < self.slots and self.used_memory <= self.status.memory
+
+    def can_start(self, attempt: CallAttempt) -> bool:
+        share = self._find_share(attempt.batch)
+        return (
+            self.used_slots + share.slots <= self.slots
+            and self.used_memory + share.memory <= self.status.memory
+        )
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        """Return why this peer can never run a call with these options; empty if it can."""
+        if not self.status.slots_max:
+            return "cores= needs zlb 0.3.0 or newer there" if cores else ""
+        return explain_misfit(Needs(cores, memory), self.status.slots_max, self.status.memory)
+
+    def _find_share(self, batch: CallBatch) -> Needs:
+        if (batch.cores or batch.memory or batch.slots_percent) and self.status.slots_max:
+            return find_needs(self.status.slots_max, batch.cores, batch.slots_percent, batch.memory)
+        return ONE_SLOT
+
+    @property
     def prefetch_ns(self) -> int:
         """The longest batch that may be prefetched now; 0 if there is enough work to cover a round trip."""
-        slots, count = self.slots - self._unpredictable, len(self.attempts) - self._unpredictable
+        slots, count = self.slots - self._unpredictable, self.used_slots - self._unpredictable
         if slots <= 0 or count >= limits.PREFETCHED_BATCHES_MAX or self.status.reason:
             return 0
         if self._weight_ns * (count - slots) > count * slots * (2 * self.rtt_ns + LEAD_NS):
@@ -102,17 +142,24 @@ class PeerSession:
             self.channel.put(attempt.setup, len(repr(attempt.setup)))
         size = len(batch.tail) + self._send_blobs(now, attempt.blobs, batch.function)
         self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs))
-        attempt.sent_at = now if len(self.attempts) < self.slots else 0
+        attempt.sent_at = now if self.used_slots < self.slots else 0
         attempt.weight_ns = batch.cost_ns and batch.cost_ns + NS_PER_BYTE * size
         attempt.is_recalled = False
         self.attempts[batch.number] = attempt
-        self._weight_ns += attempt.weight_ns
-        self._unpredictable += not attempt.weight_ns
+        attempt.share = self._find_share(batch)
+        self._count(attempt, 1)
 
     def remove(self, attempt: CallAttempt) -> None:
         del self.attempts[attempt.batch.number]
-        self._weight_ns -= attempt.weight_ns
-        self._unpredictable -= not attempt.weight_ns
+        self._count(attempt, -1)
+
+    def _count(self, attempt: CallAttempt, sign: int) -> None:
+        slots = sign * attempt.share.slots
+        self.used_slots += slots
+        self.used_memory += sign * attempt.share.memory
+        self.calls += sign * attempt.calls
+        self._weight_ns += sign * attempt.weight_ns
+        self._unpredictable += 0 if attempt.weight_ns else slots
 
     def recall(self, attempts: Collection[CallAttempt], running: bool) -> None:
         for attempt in attempts:
@@ -122,9 +169,27 @@ class PeerSession:
             ID_BYTES * len(attempts),
         )
 
+    def list_running(self) -> list[CallAttempt]:
+        """Return the batches that presumably have started."""
+        running, slots, memory = [], self.slots, self.status.memory
+        for attempt in self.attempts.values():
+            slots, memory = slots - attempt.share.slots, memory - attempt.share.memory
+            if slots < 0 or memory < 0:
+                break
+            running.append(attempt)
+        return running
+
     def list_queued(self) -> list[CallAttempt]:
-        """Return the batches that presumably have not started."""
-        return list(self.attempts.values())[0 if self.status.reason else self.slots :]
+        """Return the batches that may not have started."""
+        return list(self.attempts.values())[0 if self.status.reason else len(self.list_running()) :]
+
+    def measure_calls(self, now: int, key: int, calls: int, busy_ns: int) -> None:
+        call_ns = max(1, busy_ns // calls)
+        if (times := self.times.get(key)) is None:
+            if len(self.times) >= FUNCTIONS_TIMED_MAX:
+                del self.times[next(iter(self.times))]
+            times = self.times[key] = CallTimes(call_ns, self.slots)
+        times.add(now, call_ns, busy_ns)
 
     def measure_rtt(self, sample_ns: int) -> None:
         """Rise slowly, because samples include starting workers and sending data."""

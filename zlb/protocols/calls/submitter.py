@@ -1,13 +1,24 @@
 """A submitter's side of Python calls: it opens a run on each peer, and places batches there.
 
-Each `CallAttempt` gets one `AttemptEnded` and starts at most once. It moves to another peer only after the first has
-said that it did not start. Without such an answer it ends as `Died`, and the program decides whether to try again.
+A call may have side effects, so only the program may decide to repeat it. That rules out the task balancer, where peers
+pass work on and repeat it when in doubt. Here the submitter places every batch itself: each `CallAttempt` gets one
+`AttemptEnded` and starts at most once. It moves to another peer only after the first has said that it did not start.
+Without such an answer it ends as `Died`, and the program decides whether to try again.
+
+Sending a batch only when a slot is free would idle that slot for a round trip per call, and sending all at once would
+bind work to peers that turn out to be slow or busy. So batches are taken from the program as late as possible:
+
+```
+ feed ──► a peer with a free slot, or behind enough short batches to cover its round trip ──► AttemptEnded
+   │           ▲                      │ returned: the peer is busy, rests, or cannot load it
+   └──► unplaced: no peer that suits it has room (see placement.py) ◄──┘
+```
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -19,6 +30,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
+from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
@@ -52,12 +64,19 @@ REATTACH_NS = 5 * SECOND
 """After a link is lost, batches that may be retried wait this long before they move. It covers one redial."""
 EXPLAIN_TICKS = 7
 """A reason for waiting is reported once it has lasted this long."""
+MISFITS_NAMED = 3
 PEER_LOST = Died("the loss of its peer")
 NOWHERE = NodeId("")
 _get_slots = attrgetter("slots")
 
 NextAttempt = Callable[[int], CallAttempt | None]
 """Returns the program's next batch: any for 0, else one that may be prefetched and takes at most so many ns."""
+
+
+class AttemptStarted(CallEvent, frozen=True):
+    """It was sent to a free slot."""
+
+    number: int
 
 
 class AttemptEnded(CallEvent, frozen=True):
@@ -89,6 +108,12 @@ class CallsWait(CallEvent, frozen=True):
     reason: str
 
 
+class CallsNotice(CallEvent, frozen=True):
+    """A warning for the user."""
+
+    text: str
+
+
 class RunSigner(NamedTuple):
     key: bytes
     sign: Callable[[bytes], bytes]
@@ -113,6 +138,10 @@ class CallScheduler(Core):
         self._tick_at = self._probe_at = self._alone_ns = 0
         self._discovered_at = NEVER
         self._wait_ticks: dict[str, int] = {}
+        self._backlog = 0
+        self._held_since = NEVER
+        """Since when there have always been unplaced batches."""
+        self._has_warned_of_memory = False
 
     def deadline(self) -> int:
         at = self._tick_at
@@ -271,13 +300,10 @@ class CallScheduler(Core):
             is_unstarted = outcome.load_failed and is_inline
             if attempt.sent_at:
                 session.measure_rtt(now - attempt.sent_at - outcome.busy_ns)
-            if outcome.import_failed:
-                session.unloadable.add(key)
-                has_others = self._opening or any(
-                    key not in other.unloadable for other in self.sessions.values()
-                )
-                if has_others and not attempt.is_last:
-                    ended = BatchEnded(ended.number, Died("an ImportError"))
+            if outcome.done and len(self.sessions) > 1:
+                session.measure_calls(now, key, outcome.done + outcome.failed, outcome.busy_ns)
+            if outcome.import_failed or outcome.store_failed:
+                ended = self._retry_elsewhere(session, attempt, outcome) or ended
             else:
                 session.unloadable.discard(key)
         if not is_unstarted or attempt.is_withdrawn:
@@ -287,6 +313,21 @@ class CallScheduler(Core):
             session.unloadable.add(key)
             attempt.failures += ((session.node, ended),)
         self.unplaced[ended.number] = attempt
+
+    def _retry_elsewhere(
+        self, session: PeerSession, attempt: CallAttempt, outcome: Finished
+    ) -> BatchEnded | None:
+        """Return a death in place of an error that is this peer's, if the call can be repeated on another one."""
+        key = attempt.batch.function_key
+        if outcome.import_failed:
+            session.unloadable.add(key)
+            how, others = "an ImportError", [key not in other.unloadable for other in self.sessions.values()]
+        else:
+            tried = session.node, *attempt.died_on
+            how, others = "a full temporary directory", [node not in tried for node in self.sessions]
+        if attempt.is_last or not (self._opening or any(others)):
+            return None
+        return BatchEnded(attempt.batch.number, Died(how))
 
     def _end(self, attempt: CallAttempt, outcome: BatchOutcome, node: NodeId = NOWHERE) -> None:
         self._emit(AttemptEnded(node, BatchEnded(attempt.batch.number, outcome)))
@@ -313,6 +354,7 @@ class CallScheduler(Core):
             if self._place(now, attempt):
                 del self.unplaced[number]
         self._fill(now, feed)
+        self._held_since = min(self._held_since, now) if self.unplaced else NEVER
         for session in self.sessions.values():
             if session.awaited:
                 session.resolve_awaited(now)
@@ -324,23 +366,44 @@ class CallScheduler(Core):
         sessions = self.sessions.values()
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
         while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not self._is_capped():
-            free = [session for session in sessions if len(session.attempts) < session.slots]
+            free = [session for session in sessions if session.has_room]
             if not (free or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
                 break
-            if (attempt := feed(0)) is None:
-                self._steal(free)
+            if (attempt := self._take(now, feed, 0)) is None:
+                self._steal(now, free)
                 return
             if not self._place(now, attempt):
                 self.unplaced[attempt.batch.number] = attempt
         hungry = [] if self.unplaced or self.batches_max != NEVER else list(sessions)
         while hungry:
             session = hungry.pop(0)
-            if (ahead_ns := session.prefetch_ns) and (attempt := feed(ahead_ns)):
-                if attempt.batch.function_key not in session.unloadable:
+            if (ahead_ns := session.prefetch_ns) and (attempt := self._take(now, feed, ahead_ns)):
+                if attempt.batch.function_key not in session.unloadable and not self._is_straggler(
+                    now, session, sessions, attempt
+                ):
                     session.send(now, attempt)
                     hungry.append(session)
                 elif not self._place(now, attempt):
                     self.unplaced[attempt.batch.number] = attempt
+
+    def _take(self, now: int, feed: NextAttempt, ahead_ns: int) -> CallAttempt | None:
+        attempt = feed(ahead_ns)
+        if attempt is not None:
+            attempt.taken_at, self._backlog = now, attempt.backlog
+        elif not ahead_ns:
+            self._backlog = 0
+        return attempt
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        """Return why no known peer can ever run a call with these options; empty if one can. For any thread."""
+        reasons = {
+            node: session.explain_misfit(cores, memory) for node, session in list(self.sessions.items())
+        }
+        if not (reasons and all(reasons.values())) or (self.legacy_slots and not cores):
+            return ""
+        named = [f"{node}: {why}" for node, why in reasons.items()]
+        more = f"; and {len(named) - MISFITS_NAMED} more" if len(named) > MISFITS_NAMED else ""
+        return f"it fits no peer: {'; '.join(named[:MISFITS_NAMED])}{more}"
 
     def has_slots(self) -> bool:
         return any(map(_get_slots, self.sessions.values())) or any(self.legacy_slots.values())
@@ -363,33 +426,55 @@ class CallScheduler(Core):
     def _has_legacy_room(self) -> bool:
         return self.legacy_batches < sum(self.legacy_slots.values())
 
-    def _list_suitable(self, attempt: CallAttempt) -> list[PeerSession]:
-        failed = dict(attempt.failures)
-        untried = [session for session in self.sessions.values() if session.node not in failed]
-        return [
-            session for session in untried if attempt.batch.function_key not in session.unloadable
-        ] or untried
+    def _is_straggler(
+        self, now: int, session: PeerSession, others: Collection[PeerSession], attempt: CallAttempt
+    ) -> bool:
+        if len(others) < 2:
+            return False
+        waiting = sum(other.calls for other in self.unplaced.values() if other is not attempt)
+        backlog = self._backlog + waiting + attempt.calls
+        return is_straggler(now, session, others, attempt, backlog, max(0, now - self._held_since))
+
+    def _choose(
+        self, now: int, candidates: list[PeerSession], suitable: list[PeerSession], attempt: CallAttempt
+    ) -> PeerSession | None:
+        if len(candidates) > 1:
+            candidates.sort(key=lambda session: rank(session, attempt))
+        for session in candidates:
+            if not self._is_straggler(now, session, suitable, attempt):
+                return session
+        return None
 
     def _place(self, now: int, attempt: CallAttempt) -> bool:
         """Send a batch to the least loaded peer that suits it, or fail it. Return False if it has to wait."""
         if self._is_capped():
             return False
-        suitable = self._list_suitable(attempt)
+        batch, suitable = attempt.batch, list_suitable(now, self.sessions.values(), attempt)
         suits_legacy = bool(self.legacy_slots) and not attempt.needs
-        roomy = [session for session in suitable if len(session.attempts) < session.slots]
-        if not roomy and suits_legacy and self._has_legacy_room():
+        if session := self._choose(now, [free for free in suitable if free.has_room], suitable, attempt):
+            if session.can_start(attempt):
+                self._emit(AttemptStarted(batch.number))
+            if batch.memory and not session.status.slots_max:
+                self._warn_of_memory(session.node)
+            session.send(now, attempt)
+        elif suits_legacy and self._has_legacy_room():
+            if batch.memory:
+                self._warn_of_memory(", ".join(self.legacy_slots))
             self.legacy_batches += 1
-            self._emit(SendToLegacy(attempt.batch.number))
-        elif roomy := roomy or [
-            session for session in suitable if 0 < attempt.batch.cost_ns <= session.prefetch_ns
-        ]:
-            min(roomy, key=_measure_load).send(now, attempt)
+            self._emit(AttemptStarted(batch.number))
+            self._emit(SendToLegacy(batch.number))
+        elif session := self._choose(
+            now, [busy for busy in suitable if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
+        ):
+            session.send(now, attempt)
         elif (
             suitable or suits_legacy or now < self._discovered_at + DISCOVERY_MORE_NS * self.is_discovering()
         ):
             return False
         elif attempt.failures:
             self._emit(AttemptEnded(*attempt.failures[-1]))
+        elif why := self.explain_misfit(batch.cores, batch.memory):
+            self._end(attempt, NotRun(why))
         elif self.legacy_slots:
             peers = ", ".join(self.legacy_slots)
             self._end(attempt, NotRun(f"{attempt.needs} needs a newer peer: upgrade zlb on {peers}"))
@@ -399,22 +484,39 @@ class CallScheduler(Core):
             return False
         return True
 
-    def _steal(self, free: list[PeerSession]) -> None:
+    def _warn_of_memory(self, peers: str) -> None:
+        if not self._has_warned_of_memory:
+            self._has_warned_of_memory = True
+            self._emit(
+                CallsNotice(f"memory= limits calls on {peers}, but reserves nothing there: upgrade its zlb")
+            )
+
+    def _steal(self, now: int, free: list[PeerSession]) -> None:
         """Recall half of each queue for the peers that have run out of work."""
-        for session in self.sessions.values():
-            if not session.slots or (len(session.attempts) <= session.slots and not session.status.reason):
+        thieves = {session for session in free if not session.status.reason}
+        for session in self.sessions.values() if thieves else ():
+            fits = session.used_slots <= session.slots and session.used_memory <= session.status.memory
+            if not session.slots or (fits and not session.status.reason):
                 continue
-            thieves = {other for other in free if not other.status.reason}
             queued = session.list_queued()
             if not session.status.reason:
                 queued = queued[len(queued) // 2 :]
             wanted = [
                 attempt
                 for attempt in queued
-                if not (attempt.is_recalled or thieves.isdisjoint(self._list_suitable(attempt)))
+                if not attempt.is_recalled and self._has_thief(now, attempt, thieves)
             ]
             if wanted:
                 session.recall(wanted, running=False)
+
+    def _has_thief(self, now: int, attempt: CallAttempt, thieves: set[PeerSession]) -> bool:
+        suitable = list_suitable(now, self.sessions.values(), attempt)
+        return any(
+            session in thieves
+            and session.can_start(attempt)
+            and not self._is_straggler(now, session, suitable, attempt)
+            for session in suitable
+        )
 
     def _explain_waits(self, now: int) -> list[str]:
         """Return why batches are not running, other than that this program's own calls fill the slots."""
@@ -435,7 +537,3 @@ class CallScheduler(Core):
         if self.unplaced and not (self.sessions or self.legacy_slots):
             reasons.append("a peer: none is connected")
         return reasons
-
-
-def _measure_load(session: PeerSession) -> tuple[bool, float, int]:
-    return bool(session.status.reason), len(session.attempts) / session.slots, session.rtt_ns // (5 * MS)

@@ -73,8 +73,10 @@ class Gossip(Core):
         if now >= self._publish_at:
             self.sequence += 1
             self._own_tasks_ns = load.tasks_ns
+            fields = load.left_ns, load.rate, load.queue, load.slots, load.tasks_ns
+            hearsay = self._take_hearsay(now)
             self._publish(
-                LoadUpdate(self.me, self.incarnation, self.sequence, *load, self._take_hearsay(now))
+                LoadUpdate(self.me, self.incarnation, self.sequence, *fields, hearsay, load.busy_slots)
             )
             self._publish_at = now + self.config.period_ns
         return self.flush()

@@ -297,7 +297,7 @@ class Coordinator(Core):
     def _spec(self) -> JobSpec:
         wanted = 0 if self.job.rule is StopRule.ALL else self.job.hits_wanted
         hits_max = wanted if wanted <= HITS_PER_REPORT_MAX else 0
-        return JobSpec(self.job.kernel, self.job.params, hits_max, self.mining)
+        return JobSpec(self.job.kernel, self.job.params, hits_max, self.mining, self.config.depth)
 
     def _accept(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> bool:
         """Return whether the message is for this job and epoch, and the job is open; else tell its sender."""

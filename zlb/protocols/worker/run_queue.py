@@ -1,7 +1,8 @@
 """Chooses which slice of which lease to search next.
 
-For each slot one run is going and one waits. A run is a slice of one lease of about `slice_ns`, or several short leases
-that follow each other and have the same samples to report.
+A run is a slice of one lease of about `slice_ns`, or several short leases that follow each other and have the same
+samples to report. Each run acquires a slot of its own, so other work gets its turn between two slices. While there is
+no other work, one more run waits for each slot.
 """
 
 from __future__ import annotations
@@ -11,12 +12,13 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
 
+from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import WorkerConfig
 from zlb.core.events import Notice
 from zlb.core.ids import JobId, RunId, Span
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PIECES_UNREPORTED_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.work import Failed, Outcome, Searched, SearchRange
+from zlb.core.work import TASK_FAMILY, Failed, Outcome, Searched, SearchRange
 from zlb.protocols.scheduling.chunk_size import SMOOTHING, update_rate
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease, Piece, RunPart, StartedRun
 
@@ -27,9 +29,11 @@ USUAL = 4.0
 
 
 class RunQueue(Core):
-    """Keeps `config.slots` slots busy. `rates` are integers a second and slot, by kernel."""
+    """Keeps the slots that it gets of `capacity` busy. `rates` are integers a second and slot, by kernel."""
 
-    def __init__(self, config: WorkerConfig, run_ids: Iterator[int], rates: dict[str, float]) -> None:
+    def __init__(
+        self, config: WorkerConfig, run_ids: Iterator[int], rates: dict[str, float], capacity: Capacity
+    ) -> None:
         super().__init__()
         self.config, self.rates = config, rates
         self.queue: list[tuple[HeldJob, HeldLease]] = []
@@ -38,20 +42,25 @@ class RunQueue(Core):
         self.tested = 0
         self.halted = False
         """Whether nothing is started, nor kept for later."""
-        self._run_ids = run_ids
+        self._run_ids, self._capacity = run_ids, capacity
+        self._needs: dict[RunId, Needs] = {}
+        self._awaited_levels: set[int] = set()
 
     @property
     def unfinished(self) -> int:
         """Leases that wait or run. One that does both counts for each."""
         return len(self.queue) + sum(len(run.parts) for run in self.running.values())
 
+    def is_blocked(self, job: HeldJob) -> bool:
+        """Return whether other kinds of work have all the slots that this job could use."""
+        level = job.spec.depth if job.spec else None
+        return level in self._awaited_levels and all(needs.level != level for needs in self._needs.values())
+
     def start(self) -> None:
         """Start runs for the slots that are free."""
-        while len(self.running) < 2 * self.config.slots and self.queue and not self.halted:
-            candidates = self._find_candidates()
-            if not candidates:
-                return
-            job, lease = candidates[0]
+        refused: set[int] = set()
+        while self.queue and not self.halted and (acquired := self._acquire_next(refused)):
+            job, lease, needs = acquired
             spec = job.spec
             assert spec is not None, "leases come with a spec"
             rate = job.rate or self.rates.get(spec.kernel, 0.0)
@@ -63,15 +72,21 @@ class RunQueue(Core):
             run_id = RunId(next(self._run_ids))
             self.running[run_id] = run = StartedRun(job, tuple(parts))
             search = SearchRange(spec.kernel, spec.params, *run.span, max(hits_max, 1), lease.patterns)
+            self._needs[run_id] = needs
             self._run(run_id, search)
+        for level in self._awaited_levels - refused:
+            self._capacity.withdraw(self, level)
+        self._awaited_levels = refused
 
     def on_done(self, run_id: RunId, outcome: Outcome) -> StartedRun:
         """Give each lease its part of a run that has ended. Return the run."""
         run = self.running.pop(run_id)
+        busy_ns = outcome.busy_ns if isinstance(outcome, Searched) else 0
+        self._capacity.release(self, self._needs.pop(run_id), busy_ns)
         for part in run.parts:
             part.lease.running -= 1
         match outcome:
-            case Searched(stopped_at, _, busy_ns):
+            case Searched(stopped_at):
                 count = stopped_at - run.span[0]
                 self.tested += count
                 self._measure(run.job, count, busy_ns)
@@ -113,6 +128,21 @@ class RunQueue(Core):
             self.remove(lease)
             lease.todo.clear()
         return enough
+
+    def _acquire_next(self, refused: set[int]) -> tuple[HeldJob, HeldLease, Needs] | None:
+        """Acquire a slot for the best lease of any level that is not in `refused`. Add the levels that have none."""
+        for job, lease in self._find_candidates():
+            needs = _find_needs(job)
+            if needs.level in refused:
+                continue
+            # Named tasks and kernels have different executors, so one cannot wait behind the other.
+            may_queue = len(self.running) < 2 * self.config.slots and all(
+                other == needs for other in self._needs.values()
+            )
+            if self._capacity.acquire(self, needs, may_queue):
+                return job, lease, needs
+            refused.add(needs.level)
+        return None
 
     def _find_candidates(self) -> list[tuple[HeldJob, HeldLease]]:
         """List what may be started next, best first: of the most urgent jobs, the one with the fewest runs.
@@ -207,3 +237,8 @@ class RunQueue(Core):
             self.rates[job.kernel] = job.rate
         elif known is not None and known < USUAL * rate < USUAL * USUAL * known:
             self.rates[job.kernel] = (1 - SMOOTHING) * known + SMOOTHING * rate
+
+
+def _find_needs(job: HeldJob) -> Needs:
+    assert job.spec is not None, "leases come with a spec"
+    return Needs(level=job.spec.depth, is_brief=not job.spec.kernel.startswith(f"{TASK_FAMILY}:"))

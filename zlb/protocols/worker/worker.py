@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 
 from zlb.core import limits
+from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect, Send
 from zlb.core.events import Notice
@@ -55,6 +56,7 @@ class Worker(Core):
     """Keeps `config.slots` slots busy with leases of the jobs that are advertised.
 
     `rates` are integers a second and slot, by kernel, as far as known; `run_ids` numbers the runs of this process.
+    With a `capacity`, it shares the slots with other work.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class Worker(Core):
         sequence: Iterator[int] | None = None,
         checker: Checker = cannot_check,
         rng: random.Random | None = None,
+        capacity: Capacity | None = None,
     ) -> None:
         super().__init__()
         self.me, self.incarnation, self.config = me, incarnation, config
@@ -73,7 +76,7 @@ class Worker(Core):
         self.ready = True
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
-        self._queue = RunQueue(config, run_ids, self.rates)
+        self._queue = RunQueue(config, run_ids, self.rates, capacity or Capacity(config.slots))
         sequence, rng = sequence or itertools.count(1), rng or random.Random(incarnation)
         self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
@@ -185,6 +188,11 @@ class Worker(Core):
     def on_ready(self, now: int) -> list[Effect]:
         """Ask for leases from now on."""
         self.ready, self._ask_at = True, now
+        return self.flush()
+
+    def on_capacity(self, now: int) -> list[Effect]:
+        """Start the runs whose turn has come."""
+        self._start_runs()
         return self.flush()
 
     def on_job_advert(self, now: int, message: JobAdvert) -> list[Effect]:
@@ -423,7 +431,13 @@ class Worker(Core):
 
     def _request_leases(self, now: int) -> None:
         """Ask for leases. First report those that have ended, since the coordinator counts what we hold."""
-        for job, want in self._requester.choose_jobs(self._jobs.values()):
+        # A blocked job must not take the room of a nested one, for which the calls that block it may be waiting.
+        jobs = [
+            job
+            for job in self._jobs.values()
+            if not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id)
+        ]
+        for job, want in self._requester.choose_jobs(jobs):
             if job.report_at < job.beat_at:
                 self._report(now, job)
             self._requester.ask(now, job, want)

@@ -81,6 +81,7 @@ def end_with_parent(lifeline: int) -> None:
         threading.Thread(target=watch, name="zlb-lifeline", daemon=True).start()
     else:
         fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpgrp())
+        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)  # SIGIO would not end a frozen process
         fcntl.fcntl(lifeline, fcntl.F_SETFL, fcntl.fcntl(lifeline, fcntl.F_GETFL) | os.O_ASYNC)
     poller = select.poll()
     poller.register(lifeline, 0)

@@ -85,6 +85,9 @@ class WorkerProcess:
     def kill(self) -> None:
         self._signal(signal.SIGKILL)
 
+    def freeze(self, is_frozen: bool) -> None:
+        self._signal(signal.SIGSTOP if is_frozen else signal.SIGCONT)
+
     def reap(self) -> tuple[str, int]:
         """Release an exited process. Return how it ended, and its peak memory in bytes."""
         self.kill()  # its descendants

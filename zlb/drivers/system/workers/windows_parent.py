@@ -104,6 +104,15 @@ class WindowsWorker:
     def kill(self) -> None:
         self._job.kill()
 
+    def freeze(self, is_frozen: bool) -> None:
+        import psutil
+
+        with suppress(psutil.Error):  # it has exited
+            worker = psutil.Process(self.pid)
+            for process in (worker, *worker.children(recursive=True)):
+                with suppress(psutil.Error):
+                    process.suspend() if is_frozen else process.resume()
+
     def reap(self) -> tuple[str, int]:
         """Release an exited process. Return how it ended, and its peak memory in bytes."""
         self._requests.put(None)

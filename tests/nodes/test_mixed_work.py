@@ -1,0 +1,78 @@
+"""Searches, tasks and Python calls share the capacity of a peer, in the simulator."""
+
+import pytest
+
+from tests.simulated.calls import Call
+from tests.simulated.mixed_work import RATE, MixedScenario, run
+from zlb.core.capacity import Capacity
+from zlb.core.limits import MS, SECOND
+
+
+def make(count, duration_ns, peers=1, slots=1, **fields):
+    return MixedScenario(1, [Call(duration_ns, 2, **fields) for _ in range(count)], peers=peers, slots=slots)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_running_work_never_exceeds_the_capacity(seed):
+    run(seed)
+
+
+def test_the_scenario_finds_a_peer_without_an_account(monkeypatch):
+    monkeypatch.setattr("zlb.nodes.peer.Capacity", lambda slots, memory: Capacity(slots + 1, memory))
+    with pytest.raises(AssertionError, match=r"p\d runs \d"):
+        run(0)
+
+
+def test_no_kind_starves_another():
+    scenario = make(1000, 20 * MS)
+    scenario.add_search("search", 5 * RATE)
+    scenario.add_tasks(50)
+    scenario.world.run(18 * SECOND)
+    assert set(scenario.ended_at) == {"search", "tasks"}
+    assert min(scenario.ended_at.values()) > 12 * SECOND
+    assert 200 < sum(call.outcome is not None for call in scenario.calls) < 500
+
+
+def test_a_call_waits_for_one_slice_of_a_search_and_the_one_behind_it():
+    scenario = make(1, MS)
+    scenario.world.machines["s"].paused_until = 3 * SECOND
+    scenario.add_search("search", 100 * RATE)
+    scenario.world.run(3400 * MS)
+    assert scenario.calls[0].outcome
+
+
+def test_calls_that_were_expected_to_be_short_make_way():
+    scenario = make(20, 5 * SECOND, expected_ns=MS)
+    scenario.add_search("search", RATE, at=SECOND)
+    scenario.world.run(13 * SECOND)
+    assert "search" in scenario.ended_at
+    scenario.finish()
+    assert {call.starts for call in scenario.calls} == {1}
+
+
+@pytest.mark.parametrize("kernel", ["sha256", "task:square"])
+@pytest.mark.parametrize("depth", [0, 1])
+def test_only_a_job_from_within_a_call_runs_beside_it(kernel, depth):
+    scenario = make(1, 100 * SECOND)
+    scenario.add_search("outer", RATE, SECOND)
+    scenario.add_search("job", RATE, 2 * SECOND, kernel, depth)
+    scenario.world.run(10 * SECOND)
+    assert list(scenario.ended_at) == ["job"] * depth
+
+
+def test_a_peer_with_a_long_call_does_not_delay_searches_or_tasks():
+    scenario = make(1, 1000 * SECOND, peers=2)
+    scenario.add_search("search", 10 * RATE, SECOND)
+    scenario.add_tasks(30, SECOND)
+    scenario.world.run(20 * SECOND)
+    assert not +scenario.unfinished
+
+
+def test_the_load_report_includes_calls():
+    scenario = make(1, 10 * SECOND, peers=2, slots=4, cores=3)
+    scenario.world.run(3 * SECOND)
+    loads = [load for pool in scenario.pools.values() for load in pool.node.gossip.view(3 * SECOND).values()]
+    assert sorted((load.state, load.busy_slots, load.left_ns > 0) for load in loads) == [
+        ("busy", 3, True),
+        ("idle", 0, False),
+    ]

@@ -1,0 +1,111 @@
+"""Admits the batches of one run to a peer's `Capacity`, in the order in which their data has arrived."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+
+from zlb.core.capacity import Capacity, Needs
+from zlb.core.limits import SECOND
+from zlb.wire.call_messages import CallBatch, Died, RunSetup
+
+STALL_NS = SECOND
+"""After this time without a turn, the submitter is told that other work has the slots, and may take batches back."""
+
+
+def choose_slots_percent(deaths: Iterable[Died], is_last: bool) -> int:
+    """Return `CallBatch.slots_percent` for a retry: half the neighbours after an out-of-memory kill, then none.
+
+    The kernel does not say why it has killed a process, so any SIGKILL counts.
+    """
+    kills = sum(died.how == "SIGKILL" for died in deaths)
+    return 0 if not kills else 100 if kills > 1 or is_last else 50
+
+
+def find_needs(slots: int, cores: int, slots_percent: int, memory: int, level: int = 0) -> Needs:
+    """Return what a batch with these fields occupies on a machine with `slots` slots."""
+    return Needs(max(cores, min(slots, slots * slots_percent // 100 + 1)), memory, level)
+
+
+class RunAdmission:
+    """A batch is `ready` until it has acquired its needs. It holds them until `end`, except while suspended."""
+
+    def __init__(self, capacity: Capacity) -> None:
+        self._capacity = capacity
+        self.ready: OrderedDict[int, tuple[RunSetup, CallBatch]] = OrderedDict()
+        self.level = 0
+        self.is_suspended = False
+        """Whether the started batches are frozen, and have lent their slots to other programs."""
+        self.is_stalled = False
+        self._batch_ns = SECOND
+        """How long the last batch took."""
+        self._held: dict[int, Needs] = {}
+        self._plain = Needs()
+        self._special = 0
+        """How many of the held needs are not `_plain`. The pool only counts batches, so none may queue behind these."""
+        self._served_at = 0
+
+    @property
+    def running(self) -> int:
+        return 0 if self.is_suspended else min(len(self._held), self._capacity.slots)
+
+    def estimate_left_ns(self) -> int:
+        """Estimate the slot time of all batches."""
+        return (self._sum_held().slots + len(self.ready)) * self._batch_ns
+
+    def add(self, now: int, setup: RunSetup, batch: CallBatch) -> None:
+        if not (self.ready or self._held):
+            self.level, self._plain = setup.depth, Needs(level=setup.depth)
+        if not (self.ready or self.is_stalled):
+            self._served_at = now
+        self.ready[batch.number] = setup, batch
+
+    def admit(self, now: int) -> list[tuple[RunSetup, CallBatch]]:
+        """Acquire for as many batches as possible, and return them."""
+        capacity, admitted = self._capacity, []
+        if self.is_suspended and self._held and not capacity.acquire(self, self._sum_held()):
+            return []
+        self.is_suspended = False
+        while self.ready:
+            number, (_, batch) = next(iter(self.ready.items()))
+            needs = self._plain
+            if batch.memory or batch.cores or batch.slots_percent:
+                needs = find_needs(capacity.slots, batch.cores, batch.slots_percent, batch.memory, self.level)
+            is_special = needs is not self._plain
+            if not capacity.acquire(self, needs, may_queue=not (is_special or self._special)):
+                return admitted
+            admitted.append(self.ready.pop(number))
+            self._held[number] = needs
+            self._special += is_special
+            self._served_at, self.is_stalled = now, False
+        capacity.withdraw(self, self.level)
+        return admitted
+
+    def suspend(self) -> None:
+        """Start nothing, and lend the slots. Reserved memory cannot be lent, so batches that have some go on."""
+        self._capacity.withdraw(self, self.level)
+        needs = self._sum_held()
+        if not (self.is_suspended or needs.memory) and 0 < needs.slots <= self._capacity.slots:
+            self.is_suspended = True
+            self._capacity.release(self, needs)
+
+    def end(self, number: int, busy_ns: int) -> None:
+        needs = self._held.pop(number)
+        self._special -= needs is not self._plain
+        self._batch_ns = busy_ns or self._batch_ns
+        if not self.is_suspended:
+            self._capacity.release(self, needs, busy_ns)
+
+    def close(self) -> None:
+        for number in list(self._held):
+            self.end(number, 0)
+        self._capacity.forget(self)
+
+    def check_stall(self, now: int) -> None:
+        """A stall outlasts the batches that were taken back, so that the submitter goes on preferring other peers."""
+        has_waited = self.is_suspended or (self.ready and now - self._served_at >= STALL_NS)
+        self.is_stalled = bool(has_waited or self.is_stalled) and self._capacity.is_shared(self, self.level)
+
+    def _sum_held(self) -> Needs:
+        held = self._held.values()
+        return Needs(sum(needs.slots for needs in held), sum(needs.memory for needs in held), self.level)

@@ -1,0 +1,62 @@
+"""Which peers a batch may go to. `CallScheduler` decides when, and takes the least loaded of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from zlb.core.limits import MS, SECOND
+from zlb.protocols.calls.session import CallAttempt, PeerSession
+
+AVOID_NS = 30 * SECOND
+"""A retry waits this long for a peer on which it has not died. The last one waits as long as there is such a peer."""
+NOTICEABLE_NS = 20 * MS
+"""A batch that is shorter than this even on a slow peer does not delay the program."""
+
+
+def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
+    """Return the peers that can run a batch, and of those the ones on which it is least likely to fail."""
+    batch, failed = attempt.batch, dict(attempt.failures)
+    able = [session for session in sessions if session.node not in failed]
+    if batch.cores or batch.memory:
+        able = [session for session in able if not session.explain_misfit(batch.cores, batch.memory)]
+    able = [session for session in able if batch.function_key not in session.unloadable] or able
+    if attempt.died_on and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
+        deaths = attempt.died_on.count
+        fewest = min((deaths(session.node) for session in able if session.slots), default=0)
+        return [session for session in able if deaths(session.node) <= fewest] or able
+    return able
+
+
+def is_straggler(
+    now: int,
+    session: PeerSession,
+    others: Collection[PeerSession],
+    attempt: CallAttempt,
+    backlog: int,
+    held_ns: int,
+) -> bool:
+    """Return whether faster peers would finish `backlog` calls, and their own, before this one finishes the batch.
+
+    Programs such as Dask reveal only a few calls at a time, so what looks like the end of the work may go on for ever.
+    Therefore a peer is passed over only until calls have been held back, for `held_ns`, twice as long as it needs.
+    """
+    key = attempt.batch.function_key
+    times = session.times.get(key)
+    if times is None or now > times.expires_at:
+        return False
+    own_ns = times.median_ns * (attempt.calls + (0 if session.has_room else session.calls // session.slots))
+    if own_ns < NOTICEABLE_NS or held_ns > 2 * own_ns:
+        return False
+    calls_per_ns = 0.0
+    for other in others:
+        theirs = other.times.get(key)
+        if theirs and other.slots and not other.status.reason and times.is_slower_than(theirs):
+            calls_per_ns += other.slots / max(attempt.batch.cores, 1) / theirs.median_ns
+            backlog += other.calls
+    return backlog < own_ns * calls_per_ns
+
+
+def rank(session: PeerSession, attempt: CallAttempt) -> tuple[bool, bool, float, int]:
+    """Return a key that is least for the peer on which a batch starts first."""
+    load = session.used_slots / session.slots
+    return bool(session.status.reason), not session.can_start(attempt), load, session.rtt_ns // (5 * MS)
