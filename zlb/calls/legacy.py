@@ -16,7 +16,7 @@ import msgspec
 
 from zlb.calls.blobs import Blob, intern
 from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, Program, Returned
-from zlb.calls.own_modules import zip_files
+from zlb.calls.package_files import zip_files
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.core.events import TaskEnded
 from zlb.core.limits import MS, TASK_DATA_BYTES_MAX, TASK_VALUE_BYTES_MAX

@@ -2,38 +2,30 @@
 
 from __future__ import annotations
 
-import io
-import logging
+import inspect
 import operator
 import os
 import pkgutil
 import re
 import sys
-import sysconfig
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from itertools import repeat
-from pathlib import Path
-from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+from typing import Any
 
-from zlb.core.limits import PACKAGE_DATA_BYTES_MAX
+from zlb.calls.package_files import PackageFile, find_files, pack_files
+from zlb.calls.worker.imports import is_installed
 
 PEERS_HAVE = frozenset({"__main__", "zlb"})
 """What `__main__` defines travels with the function itself."""
-SITES = frozenset({"site-packages", "dist-packages"})
-"""Directories of installed packages."""
-STANDARD_LIBRARY = sysconfig.get_path("stdlib")
 LOOK_S = 5
 """New files are noticed after this time. Those that change are read again when the program loads a module anew."""
 MODULES_MAX = 256
-DATA_FILES_MAX = 10_000
-"""A package's directory may also hold a million pictures."""
 CODE_BYTES = 64 * 1024
 """The part of a pickled function in which names of modules are looked for: data that it comes with follows its code."""
-IMPORT_LINE = re.compile(rb"^.*import.*$", re.MULTILINE)
+IMPORT_LINE = re.compile(rb"^.*import(?: *\([^)]*|.*)", re.MULTILINE)
 
 _loaded: dict[str, tuple[object, int]] = {}
 """The imported modules of the program as `_list_imported` gives them, each with how it was loaded."""
@@ -81,55 +73,115 @@ def _list_imported(_count: int, cells: int) -> dict[str, int]:
     return found
 
 
+def list_own_imported() -> dict[bytes, list[tuple[bytes, str]]]:
+    """Return the program's imported modules by their top-level name, each with the last part of its own name."""
+    return _group_imported(len(sys.modules), len(_reloaded))
+
+
+@lru_cache(maxsize=1)
+def _group_imported(count: int, _reloads: int) -> dict[bytes, list[tuple[bytes, str]]]:
+    groups: dict[bytes, list[tuple[bytes, str]]] = {}
+    for name in _list_imported(count, _count_cells()):
+        parts = name.encode().split(b".")
+        groups.setdefault(parts[0], []).append((parts[-1], name))
+    return groups
+
+
+def list_own_names() -> frozenset[str]:
+    """Return the top-level modules of the program, whether it has imported them or not."""
+    names = {
+        name
+        for name in _list_candidates(_look())
+        if (spec := _find_spec(name)) and spec.origin and _is_own(spec)
+    }
+    return frozenset(names | {top.decode() for top in list_own_imported()})
+
+
 def pack_own_modules(function: bytes) -> dict[str, bytes]:
     """Return a ZIP file for each top-level module of the program that a pickled function may need.
 
     These are the modules that this process has imported, as arguments may need them, those that the function names,
     and those that these import. Packages are whole, with their data files.
     """
-    look = int(time.monotonic() / LOOK_S), len(sys.modules), see_program()
-    return _pack_modules(frozenset(_list_modules(look).keys() & _find_words(function)), look)
+    look = _look()
+    return _pack_modules(_select_candidates(_find_words(function), look), look)
+
+
+def _look() -> tuple[object, ...]:
+    return int(time.monotonic() / LOOK_S), len(sys.modules), see_program()
 
 
 @lru_cache(maxsize=8)
 def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> dict[str, bytes]:
     """Pack the modules of these names, those that were imported, and those that their source imports."""
-    specs = dict(_list_modules(look))
-    wanted = specs.keys() & (sys.modules.keys() | named)
+    imported = _list_imported(len(sys.modules), _count_cells())
+    wanted, seen = {*named, *(name for name in list(sys.modules) if "." not in name)}, set(PEERS_HAVE)
     archives: dict[str, bytes] = {}
-    while wanted:
-        name = wanted.pop()
-        spec = specs.pop(name)
-        if spec is not None and (files := _find_files(spec)):
-            archives[name], imported = _pack_files(files, look[-1])
-            wanted |= specs.keys() & imported
+    while wanted := wanted - seen:
+        seen.add(name := wanted.pop())
+        if not (spec := _find_spec(name)) or not _is_own(spec):
+            continue
+        specs = (_get_spec(sys.modules.get(other)) for other in imported if other.partition(".")[0] == name)
+        submodules = {member.name: member.origin for member in specs if member and member.origin}
+        if files := find_files(spec, submodules):
+            archives[name], words = _pack_once(files, look[-1])
+            wanted |= _select_candidates(words, look)
     return archives
 
 
 @lru_cache(maxsize=MODULES_MAX)
-def _pack_files(files: tuple[tuple[str, Path], ...], _program: object) -> tuple[bytes, set[str]]:
+def _pack_once(files: tuple[PackageFile, ...], _program: object) -> tuple[bytes, set[str]]:
     """Return a ZIP file and the words in its imports. Files are read once, so that all calls run the same code."""
-    contents, room = {}, PACKAGE_DATA_BYTES_MAX
-    for size, name, path in sorted((path.stat().st_size, name, path) for name, path in files):
-        if path.suffix == ".py" or (room := room - size) >= 0:
-            contents[name] = path.read_bytes()
-    if omitted := [name for name, _ in files if name not in contents]:
-        text = "%d data files, such as %s, are not sent to peers: a package may have %d MiB of them"
-        logging.getLogger("zlb").warning(text, len(omitted), omitted[0], PACKAGE_DATA_BYTES_MAX >> 20)
-    sources = b"\n".join(content for name, content in contents.items() if name.endswith(".py"))
-    return zip_files(contents), _find_words(b"\n".join(IMPORT_LINE.findall(sources)))
+    archive, source = pack_files(files)
+    return archive, _find_words(b"\n".join(IMPORT_LINE.findall(source)))
+
+
+def _select_candidates(words: set[str], look: tuple[object, ...]) -> frozenset[str]:
+    """Return the words that may be top-level modules of the program."""
+    hooks = _list_editable_finders()
+    names = (words & _list_candidates(look)) | {
+        word for word in words for hook in hooks if hook.find_spec(word, None)
+    }
+    return frozenset(
+        name for name in names if (spec := _find_spec(name)) and (spec.origin or _has_member(spec, words))
+    )
+
+
+def _has_member(namespace: ModuleSpec, words: set[str]) -> bool:
+    """Any directory can be imported as a namespace package, so it counts only together with one of its modules."""
+    members = pkgutil.iter_modules(list(namespace.submodule_search_locations or ()))
+    return any(member.name in words for member in members)
 
 
 @lru_cache(maxsize=1)
-def _list_modules(_look: tuple[object, ...]) -> dict[str, ModuleSpec | None]:
-    """Return the top-level modules that were imported, and those that could be from directories of the user's."""
-    directories = [path for path in map(str, sys.path) if not is_installed(path)]
-    specs = {
-        module.name: module.module_finder.find_spec(module.name, None)
-        for module in pkgutil.iter_modules(directories)
-    }
-    specs |= {name: _get_spec(module) for name, module in list(sys.modules.items()) if "." not in name}
-    return {name: spec for name, spec in specs.items() if name not in PEERS_HAVE}
+def _list_candidates(_look: tuple[object, ...]) -> frozenset[str]:
+    """Return the names of the modules and directories in the user's part of `sys.path`."""
+    names: set[str] = set()
+    for folder in map(str, sys.path):
+        with suppress(OSError):  # Python lists directories that do not exist
+            for entry in () if is_installed(folder) else os.listdir(folder or "."):
+                names.add(inspect.getmodulename(entry) or entry)
+    return frozenset(filter(str.isidentifier, names - PEERS_HAVE))
+
+
+def _list_editable_finders() -> list[Any]:
+    """Return the import hooks by which editable installs provide packages that are not on `sys.path`."""
+    return [finder for finder in sys.meta_path if "editable" in str(getattr(finder, "__module__", ""))]
+
+
+def _find_spec(name: str) -> ModuleSpec | None:
+    """Return where a top-level module comes from, without importing it."""
+    if name in sys.modules:
+        return _get_spec(sys.modules[name])
+    finders = *_list_editable_finders(), PathFinder
+    return next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
+
+
+def _is_own(spec: ModuleSpec | None) -> bool:
+    if spec is None:
+        return False
+    places = [spec.origin] if spec.has_location and spec.origin else spec.submodule_search_locations or ()
+    return not all(map(is_installed, places))
 
 
 def _get_spec(module: object) -> ModuleSpec | None:
@@ -141,42 +193,6 @@ def _get_spec(module: object) -> ModuleSpec | None:
     return spec if isinstance(spec, ModuleSpec) else None
 
 
-def _find_files(spec: ModuleSpec) -> tuple[tuple[str, Path], ...]:
-    """Return the files of a module with their names in an archive; none if it is installed or has compiled parts.
-
-    Hidden files, such as `.env`, stay on this machine.
-    """
-    root = Path(next(iter(spec.submodule_search_locations or ()), spec.origin or ""))
-    if not root.name or is_installed(str(root)):
-        return ()
-    sources, data = [root] if root.suffix == ".py" else [], list[Path]()
-    for folder, folders, names in os.walk(root):
-        folders[:] = [name for name in folders if not name.startswith((".", "__pycache__"))]
-        for name in names:
-            if name.endswith(tuple(EXTENSION_SUFFIXES)):
-                return ()
-            if name.endswith(".py"):
-                sources.append(Path(folder, name))
-            elif len(data) < DATA_FILES_MAX and not name.startswith("."):
-                data.append(Path(folder, name))
-    readable = (path for path in sources + data if path.is_file() and os.access(path, os.R_OK))
-    return tuple((path.relative_to(root.parent).as_posix(), path) for path in readable)
-
-
-def is_installed(path: str) -> bool:
-    """Whether a directory or file belongs to Python, or to a package that peers can install, too."""
-    return path.startswith(STANDARD_LIBRARY) or not SITES.isdisjoint(Path(path).parts)
-
-
 def _find_words(data: bytes) -> set[str]:
-    return {word.decode() for word in re.findall(rb"[A-Za-z_]\w*", data)}
-
-
-def zip_files(files: Mapping[str, bytes]) -> bytes:
-    """Pack files under their names, and the directories that these lie in. Equal files make equal bytes."""
-    directories = {f"{parent}/" for name in files for parent in Path(name).parents} - {"./"}
-    packed = io.BytesIO()
-    with ZipFile(packed, "w", ZIP_DEFLATED) as archive:
-        for name, content in sorted({**dict.fromkeys(directories, b""), **files}.items()):
-            archive.writestr(ZipInfo(name), content, ZIP_DEFLATED)
-    return packed.getvalue()
+    """Leave out the parts of paths: code comes with the name of its file."""
+    return {word.decode() for word in re.findall(rb"(?<![\w/\\])[A-Za-z_]\w*+(?![/\\])", data)}

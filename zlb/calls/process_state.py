@@ -26,7 +26,7 @@ from pkgutil import resolve_name
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from zlb.calls.own_modules import is_installed
+from zlb.calls.worker.imports import is_installed
 
 _STATELESS = (type, ModuleType, FunctionType, Number, Enum, str, bytes, tuple, frozenset, type(None))
 _METHODS = (MethodType, BuiltinMethodType)

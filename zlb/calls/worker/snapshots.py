@@ -90,7 +90,7 @@ class Snapshot:
         self._data: list[object] = []
         self.may_change = False
         """False if the code assigns no variable and has no mutable data."""
-        self._pickler = _FingerprintPickler(self._kept)
+        self._pickler = FingerprintPickler(self._kept)
         self._collect(list(roots))
         self._values, self._counts = self._read_values(), list(map(len, self._owners))
         self._fingerprint = self._pickler.fingerprint(self._data) if self._data else None
@@ -192,7 +192,7 @@ class Snapshot:
         return list(map(namespace.get, names))
 
 
-class _FingerprintPickler(pickle.Pickler):
+class FingerprintPickler(pickle.Pickler):
     """Pickles data only to compare it. Code and the process's own objects are represented by their ids."""
 
     def __init__(self, kept: Container[int]) -> None:
@@ -245,7 +245,7 @@ class _FingerprintPickler(pickle.Pickler):
 
 def take_fingerprint(value: object, kept: Container[int] = ()) -> object:
     """Return something that changes when the value is modified, or None if it cannot be pickled."""
-    return _FingerprintPickler(kept).fingerprint(value)
+    return FingerprintPickler(kept).fingerprint(value)
 
 
 def _list_mutable_ids(objects: list[Any]) -> set[int]:

@@ -1,0 +1,229 @@
+"""Follows the variables and class attributes of the program's own modules, such as `config.RATE`.
+
+Pickle refers to an importable module by name, so a worker would see only the values from its own import. A variable is
+therefore sent along with the program's settings once it is *changed*: it differs from its source when it is first seen
+(`imported_source.py`), or it is assigned or modified later. Checking costs time at every `submit`, so only modules
+that calls can reach are watched: those that their pickles name, and those that these import.
+"""
+
+from __future__ import annotations
+
+import ast
+import marshal
+import operator
+import os
+import pickle
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from enum import EnumType
+from types import FunctionType, ModuleType
+from typing import Any
+
+from zlb.calls.imported_source import Definitions, read_imported
+from zlb.calls.own_modules import IMPORT_LINE, list_own_imported
+from zlb.calls.pickled_calls import pack_value, warn_once
+from zlb.calls.worker.module_variables import Change, Variable
+from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
+
+MODIFIABLE_BYTES_MAX = 64 * 1024
+"""Larger values are compared at each `submit` only by their identity and length."""
+
+
+class _Namespace:
+    """The variables of a module, or the attributes of one of its classes."""
+
+    def __init__(
+        self, module: str, owner: str, variables: Mapping[str, Any], source: Definitions | None
+    ) -> None:
+        self._prefix, self.variables = (module, owner), variables
+        self._pickler = FingerprintPickler(())
+        self._large: dict[str, int] = {}
+        """The ids of values that are too large for fingerprints, or cannot be pickled."""
+        self._remember()
+        self.changed = {
+            name
+            for name, value in self._values.items()
+            if source
+            and _is_variable(name, value)
+            and source.may_be_changed(name, value)
+            and not (source.is_own_object(name) and self._is_tied_to_machine(name))
+        }
+
+    def list_changed(self) -> Iterator[tuple[Variable, object]]:
+        return (((*self._prefix, name), self._values.get(name, UNDEFINED)) for name in sorted(self.changed))
+
+    def update(self) -> bool:
+        """Return whether anything has changed since the last time."""
+        values, fingerprints = self._values, self._fingerprints
+        if (
+            len(values) == len(self.variables)
+            and all(map(operator.is_, values.values(), self.variables.values()))
+            and all(self._take_fingerprint(name) == known for name, known in fingerprints.items())
+        ):
+            return False
+        self._remember()
+        changed = {
+            name
+            for name in values.keys() | self._values.keys()
+            if _is_variable(name, value := self._values.get(name, UNDEFINED))
+            and (
+                values.get(name, UNDEFINED) is not value
+                or fingerprints.get(name) != self._fingerprints.get(name)
+            )
+        }
+        self.changed |= changed
+        return bool(changed)
+
+    def _remember(self) -> None:
+        self._values = dict(self.variables)
+        self._fingerprints = {
+            name: self._take_fingerprint(name)
+            for name, value in self._values.items()
+            if _is_variable(name, value) and type(value) not in IMMUTABLE and not _is_code(value)
+        }
+
+    def _take_fingerprint(self, name: str) -> object:
+        value = self._values[name]
+        if self._large.get(name) != id(value):
+            fingerprint = self._pickler.fingerprint(value)
+            if fingerprint is not None and self._pickler.size <= MODIFIABLE_BYTES_MAX:
+                return fingerprint
+            self._large[name] = id(value)
+        return len(value) if issubclass(type(value), list | dict | set) else None
+
+    def _is_tied_to_machine(self, name: str) -> bool:
+        """An object that the module has made may be a model or a connection, or hold the path of the package."""
+        if name in self._large:
+            return True
+        folder = os.path.dirname(sys.modules[self._prefix[0]].__file__ or "")
+        try:
+            packed = pickle.dumps(self._values[name], 5)
+        except Exception:  # noqa: BLE001 - it has a lambda, for instance
+            return True
+        return all(
+            os.fsencode(part) in packed for part in folder.split(os.sep)
+        )  # a `Path` is pickled in parts
+
+
+def _is_variable(name: str, value: object) -> bool:
+    """Imports and Python's own bookkeeping add the other entries, here as in a worker."""
+    is_special = name == "_abc_impl" or (name.startswith("__") and name.endswith("__"))
+    return not is_special and not issubclass(type(value), ModuleType)
+
+
+def _is_code(value: object) -> bool:
+    kind = type(value)
+    return kind is FunctionType or issubclass(kind, type) or hasattr(kind, "__get__")
+
+
+class _Module:
+    def __init__(self, name: str, module: ModuleType) -> None:
+        self.spec, variables = module.__spec__, vars(module)
+        assert self.spec is not None
+        source, self.imported = read_imported(self.spec, variables)
+        self.imports = b" ".join([name.encode(), *IMPORT_LINE.findall(source)])
+        definitions = None
+        with suppress(SyntaxError, ValueError):  # it was edited
+            definitions = Definitions(ast.parse(source).body, variables) if source else None
+        self.namespaces = [_Namespace(name, "", variables, definitions)]
+        for owner, kind in list(variables.items()):
+            if issubclass(type(kind), type) and kind.__module__ == name and not isinstance(kind, EnumType):
+                node = definitions and definitions.classes.get(owner)
+                body = Definitions(node.body, variables, definitions) if node else None
+                self.namespaces.append(_Namespace(name, owner, vars(kind), body))
+        self.version = 0
+
+    def update(self) -> int:
+        """Return a number that grows with each change."""
+        self.version += sum(map(_Namespace.update, self.namespaces))
+        return self.version
+
+
+_modules: dict[str, _Module] = {}
+"""Shared by all grids, as a change is known only to those that have seen the value before."""
+
+
+class ModuleWatcher:
+    """The modules that the calls of one grid can reach. It must be replaced when a module is reloaded."""
+
+    def __init__(self) -> None:
+        self.modules: dict[str, _Module] = {}
+        self._versions: list[int] = []
+        self._captured: tuple[tuple[str, ...], tuple[Change, ...]] = (), ()
+
+    def watch(self, pickled: bytes) -> bool:
+        """Add the modules that a pickle can reach. Return whether there are any new ones."""
+        pending, count = [pickled], len(self.modules)
+        while pending:
+            for name in _find_named(pending.pop(), self.modules):
+                module = sys.modules[name]
+                if name not in _modules or _modules[name].spec is not module.__spec__:
+                    _modules[name] = _Module(name, module)
+                self.modules[name] = _modules[name]
+                pending.append(self.modules[name].imports)
+        return len(self.modules) > count
+
+    def list_imported(self) -> dict[str, bytes]:
+        """Return the marshalled source or code of each module."""
+        return {
+            name: marshal.dumps(module.imported) for name, module in self.modules.items() if module.imported
+        }
+
+    def capture(self) -> tuple[tuple[str, ...], tuple[Change, ...]]:
+        """Return the arguments for `ModuleVariables.apply`: the same object, unless something has changed."""
+        if self.modules and (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
+            self._versions = versions
+            changes = tuple(filter(None, (_pack(*group) for group in self._group_changes())))
+            changed = {variable[0] for variables, _ in changes for variable in variables}
+            # A module that copies a variable at its import must do so before the change, as it did here.
+            users = (
+                name
+                for name, module in self.modules.items()
+                if name in changed
+                or any(other.rpartition(".")[2].encode() in module.imports for other in changed)
+            )
+            self._captured = tuple(users), changes
+        return self._captured
+
+    def _group_changes(self) -> Iterable[tuple[object, list[Variable]]]:
+        """Yield each changed value with its variables, including those that `from ... import` has bound to it."""
+        groups: dict[int, tuple[object, list[Variable]]] = {}
+        for module in self.modules.values():
+            for namespace in module.namespaces:
+                for variable, value in namespace.list_changed():
+                    key = hash(variable) if type(value) in IMMUTABLE else id(value)
+                    groups.setdefault(key, (value, []))[1].append(variable)
+        for value, variables in groups.values():
+            attribute = variables[0][2]
+            for name, module in self.modules.items():
+                is_alias = module.namespaces[0].variables.get(attribute, groups) is value
+                if (
+                    is_alias
+                    and attribute.encode() in module.imports
+                    and (name, "", attribute) not in variables
+                ):
+                    variables.append((name, "", attribute))
+        return groups.values()
+
+
+def _find_named(text: bytes, known: Collection[str]) -> list[str]:
+    """Return the program's imported modules whose first and last names occur in the text."""
+    return [
+        name
+        for top, members in list_own_imported().items()
+        if top in text
+        for last, name in members
+        if name not in known and last in text and name in sys.modules
+    ]
+
+
+def _pack(value: object, variables: list[Variable]) -> Change | None:
+    try:
+        return tuple(variables), b"" if value is UNDEFINED else pack_value(value, [], sys.maxsize)
+    except TypeError as error:
+        name = ".".join(filter(None, variables[0]))
+        warn_once(
+            name, f"calls see {name} as it is after its import: {error}. Set it up in Grid(initializer=...)."
+        )
+        return None
