@@ -139,7 +139,7 @@ def test_a_stranger_is_answered_over_its_connection_and_leaves_nothing_behind(ma
                 src, _ = wait_for(listener, Hello)
                 listener.send(src, ErrorReply(5, "full"))
                 assert wait_for(stranger, ErrorReply)[0] == listener.listen
-        assert not listener._nodes and not listener._publishers
+        assert not listener._nodes and not listener._publications.publishers
         wait_until_closed(files)
 
 

@@ -269,10 +269,10 @@ def test_a_revoked_member_is_cut_off_and_does_not_come_back(grid: Grid) -> None:
             assert listener.listen is not None
             dialler.send(listener.listen, Hello(dialler.me, 1, listener.listen, "", ""))
 
-        guard = listener._guard
-        assert guard is not None
         by = time.monotonic() + WITHIN_S
-        while not guard.counts["revoked"]:  # its connection was closed, and it has tried to make another
+        while not listener.guard.counts[
+            "revoked"
+        ]:  # its connection was closed, and it has tried to make another
             assert time.monotonic() < by
             say_hello()
             listener.resume(time.monotonic_ns())
@@ -307,7 +307,7 @@ def test_what_a_stranger_signs_revokes_nobody(grid: Grid) -> None:
         dialler.send(listener.me, Revoked(forged))
         dialler.send(listener.me, TaskRequest("j", 1, 1, 1, 0.0, False))
         hear(TaskRequest, listener, dialler)
-        assert listener._guard is not None and listener._guard.keys.rules.revocation is None
+        assert listener.keys.rules.revocation is None
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
@@ -319,7 +319,7 @@ def test_who_listens_on_all_addresses_is_reached_at_each(grid: Grid, host: str) 
     with closing(listener), closing(grid.machine("heron", GridRole.WORKER)) as dialler:
         assert listener.listen is not None
         at = Endpoint(with_host(listener.listen, host.strip("[]")))
-        mine = with_key("tcp://*:7", dialler._guard.keys.own.public)  # type: ignore[union-attr]
+        mine = with_key("tcp://*:7", dialler.keys.own.public)
         dialler.send(at, Hello(dialler.me, 1, at, mine, ""))
         _, said = hear(Hello, listener, dialler)
         assert said.listen == with_host(mine, host.strip("[]")), "it is known by the address it calls from"

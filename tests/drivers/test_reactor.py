@@ -34,8 +34,8 @@ class Recording:
     def deadline(self) -> int:
         return NEVER
 
-    def resume(self, _now: int) -> None:
-        pass
+    def resume(self, _now: int) -> list:
+        return []
 
     def close(self) -> None:
         pass

@@ -43,7 +43,7 @@ def link(dialler: Bus, endpoint: str, listener: Bus, *others: Bus, **flags: bool
 
 
 class Triangle:
-    """The target listens on loopback without keys, as peers behind NAT do."""
+    """The target listens on loopback, as peers behind NAT do."""
 
     def __init__(self, open_bus: Open, role: GridRole = GridRole.SUBMITTER) -> None:
         self.relay = open_bus("hub", GridRole.OWNER, listens=True)

@@ -197,10 +197,11 @@ def test_who_listens_in_learns_nothing(grid: Grid, tmp_path: Path) -> None:
     seen = captured(grid, 0, "eth0", tmp_path / "keyed", over_the_network)
     assert len(seen) > 2_000 and MARKER.encode() not in seen
 
-    def without_keys() -> None:
+    def on_loopback() -> None:
         assert other.zlb(*words, "--peer", "tcp://127.0.0.1:7001").code == 0
 
-    assert MARKER.encode() in captured(grid, 1, "lo", tmp_path / "plain", without_keys)
+    seen = captured(grid, 1, "lo", tmp_path / "local", on_loopback)
+    assert b"CURVE" in seen and MARKER.encode() not in seen
 
 
 def _keyed(machine: Machine) -> str:

@@ -48,14 +48,29 @@ def test_only_the_receiver_can_open_the_window(acker: str) -> None:
     assert len(relay) == (acker == "b")
 
 
-def test_circuits_and_their_bytes_are_bounded() -> None:
-    relay, sent = open_circuits(limits.CIRCUITS_MAX)
-    relay.on_message(0, "a", CircuitOpen(9999, "b"))
-    relay.on_message(0, "c", CircuitOpen(9999, "a"))
-    assert sent == [("a", CircuitData(9999)), ("c", CircuitData(9999))]
+def test_one_machine_gets_half_of_a_target_whatever_its_nodes_are_called() -> None:
+    relay, sent = open_circuits(0)
     for circuit in range(limits.CIRCUITS_MAX):
-        relay.on_message(0, "a", CircuitData(circuit, 0, WINDOW))
-    assert len(relay) * len(WINDOW) == limits.RELAY_BYTES_MAX
+        relay.on_message(0, f"name{circuit}.key.n{circuit}", CircuitOpen(circuit, "b"))
+    assert len(relay) == limits.CIRCUITS_MAX // 2
+    relay.on_message(0, "c", CircuitOpen(9999, "b"))
+    assert sent[-1] == ("b", CircuitOpen(9999, "b"))
+    relay.on_lost("name0.key.n0")
+    relay.on_message(0, "name0.key.n1", CircuitOpen(0, "b"))
+    assert sent[-1] == ("b", CircuitOpen(0, "b"))
+
+
+@pytest.mark.parametrize(("machines", "share"), [(1, 0.5), (3, 1)])
+def test_circuits_and_their_bytes_are_bounded(machines: int, share: float) -> None:
+    relay, _ = open_circuits(0)
+    openers = [f"m.key{circuit % machines}.n{circuit}" for circuit in range(2 * limits.RELAY_CIRCUITS_MAX)]
+    for circuit, opener in enumerate(openers):
+        relay.add_target(f"t{circuit}", bytes(32))
+        relay.on_message(0, opener, CircuitOpen(circuit, f"t{circuit}"))
+    assert len(relay) == share * limits.RELAY_CIRCUITS_MAX
+    for circuit, opener in enumerate(openers):
+        relay.on_message(0, opener, CircuitData(circuit, 0, WINDOW))
+    assert len(relay) * len(WINDOW) == share * limits.RELAY_BYTES_MAX
 
 
 def test_all_targets_are_mentioned_in_turn() -> None:

@@ -16,7 +16,8 @@ SILENT = "silent"
 """Why a neighbour was lost that does not answer any more."""
 RESTARTED = "restarted"
 """Why a neighbour was lost whose new process has said HELLO already."""
-ENDED_FOR_GOOD = RESTARTED, "stopped", "was removed from the grid"
+REMOVED, DEMOTED = "was removed from the grid", "has lost its role in the grid"
+ENDED_FOR_GOOD = RESTARTED, "stopped", REMOVED, DEMOTED
 """Reasons for a loss after which the same process does not return."""
 
 

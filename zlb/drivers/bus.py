@@ -1,9 +1,18 @@
-"""Sends and receives messages over ZeroMQ: a ROUTER for nodes that dial us, a DEALER per dialled endpoint, XPUB, SUB.
+"""Carries one node's messages over ZeroMQ, so that the node itself needs no socket and can run in the simulator.
 
-Messages flow both ways over a link. Which connection belongs to which node, and which are closed, the node decides
-(`link`, `hang_up`). Nothing here blocks: what cannot be sent is a lost message, counted. What strangers
-send is decoded or counted, never raised. Large messages take the bulk lane (`wire.bulk_lane`), and `relay://`
-endpoints a tunnel (`drivers.tunnels`). See docs/protocol.md, "Links".
+A node thinks in neighbours, but ZeroMQ offers sockets that hide their connections: they reconnect by themselves, and
+queue or drop silently. Many volunteers are behind NAT and can only dial out. So each link is one connection that either
+side has dialled, and carries both directions:
+
+```
+ ROUTER         the nodes that dial us          XPUB, SUB   load and job adverts outside a grid (`publications`)
+ DEALER each    the endpoints that we dial      ROUTER      the nodes that come through a relay (`tunnels`)
+```
+
+The node decides which connection belongs to which neighbour and when it ends (`link`, `hang_up`); the bus keeps that
+table. Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
+message is decoded, then checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
+raised. Large messages go in paced fragments (`wire.bulk_lane`). See docs/protocol.md, "Links".
 """
 
 from __future__ import annotations
@@ -12,7 +21,6 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import suppress
 from functools import cache
 
 import msgspec
@@ -24,18 +32,17 @@ from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
 from zlb.core.timers import NEVER
-from zlb.drivers.dns import Resolver, resolve_now
+from zlb.drivers.bus_sockets import LINGER_MS, bind_socket, open_socket
+from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
-from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, find_key
-from zlb.drivers.system.shell import quote
-from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
-from zlb.drivers.system.tcp_buffers import choose_buffer_bytes
+from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
+from zlb.drivers.publications import Publications
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
-from zlb.wire.capabilities import FIRST_RELEASE
+from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
-from zlb.wire.messages import ErrorReply, Goodbye, Hello, JobAdvert, LoadUpdate, Welcome
+from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 from zlb.wire.transport_messages import (
     CircuitAck,
     CircuitData,
@@ -44,18 +51,6 @@ from zlb.wire.transport_messages import (
     Fragment,
     FragmentAck,
 )
-
-RECONNECT_MS = 100
-RECONNECT_MS_MAX = 2_000
-LINGER_MS = 300
-"""How long a closing socket may still try to deliver a goodbye."""
-CUT_NS = 500_000_000
-"""How long a removed machine stays connected, only to hear that it was removed."""
-KEEP_ALIVE_S = 10
-"""An idle TCP connection is probed after this time, three times. ZeroMQ's own heartbeats are off: libzmq 4.3.5 aborts
-if one is due on a connection that failed while its queue was full."""
-DEAD_MS = 30_000
-"""A connection on which sent data is not acknowledged for this long is cut."""
 
 GREETINGS = frozenset((Hello, Welcome))
 """Messages that say who is at the other end of a connection."""
@@ -80,8 +75,8 @@ Arrival = tuple[Address, Message]
 class Bus:
     """The sockets of node `me`. `listen` and `publish` become the endpoints really bound, or stay None.
 
-    With `keys`, links with endpoints beyond this machine are encrypted and authenticated; publications take these
-    links, too. At most `queue_max` messages wait for each link. Raises `ZlbError` (BIND) when an endpoint cannot be
+    With `keys`, links are encrypted and authenticated, on this machine too, and they carry the publications.
+    At most `queue_max` messages wait for each link. Raises `ZlbError` (BIND) when an endpoint cannot be
     bound, (USAGE) when it may not: without keys, nothing but this machine may reach us.
     An `insecure` bus has no keys and links with other machines anyway. Only searches and trackers may use one.
     """
@@ -108,8 +103,6 @@ class Bus:
         """The same the other way round."""
         self._routes: Routes[Route] = Routes()
         self._to, self._nodes = self._routes.to, self._routes.nodes
-        self._publishers: dict[NodeId, str] = {}
-        self._newest: dict[bytes, bytes] = {}
         self.yields = False
         """Whether this process computes, too: then a flood must not take its time."""
         self._was_quiet = True
@@ -118,28 +111,28 @@ class Bus:
         """Time spent on sockets that have been full of messages of one link, since they were last empty."""
         self._resting: dict[Socket, int] = {}
         """Sockets that one link floods, and until when they are left alone, in ns."""
-        self._cut_at = NEVER
-        """ns; when connections of machines that were removed from the grid are closed."""
         self.poller = zmq.Poller()
         self.keys = keys
-        self._guard = Guard(keys, context) if keys is not None else None
-        if self._guard is not None:
-            self.poller.register(self._guard.socket, zmq.POLLIN)
-        self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced)
+        self.guard = Guard(me, keys, context, self.poller, self._nodes, self._on_replaced)
+        if self._insecure and listen is not None:
+            self.guard.admit_insecure()
+        self._review_at = NEVER if keys is None else 0
+        self._shown = (None, None) if keys is None else (keys.rules.certificate, keys.rules.revocation)
+        """The certificate and the revocation list that our neighbours have had from us."""
+        self._notices: list[Arrival] = []
+        """What the bus itself has to tell the node, with the next `resume`."""
+        self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced, self.guard.find_holder)
         self._tunnels = Tunnels(me, self.poller, self.send, self._listen_for_tunnels)
         self._accepts_circuits = False
         """Whether our node has offered that in a HELLO."""
         self._tunnel_router: Socket | None = None
-        """Apart from `_router`, which may be a loopback listener that trusts everyone."""
+        """Apart from `_router`, because the addresses of its connections say nothing about their senders."""
         self._held_goodbyes: dict[Address, Message] = {}
         """A relay closes our circuits at GOODBYE, so it gets that after the nodes behind it have had theirs."""
         self._greeting: tuple[Route, Hello] | None = None
         """The HELLO that the node is answering."""
         self._router: Socket | None = None
-        self._xpub: Socket | None = None
-        self._sub = self._socket(zmq.SUB)
-        for kind in (LoadUpdate, JobAdvert):
-            self._sub.subscribe(codec.topic(kind))
+        self._publications = Publications(self._socket, self._resolver)
         self.listen, self.publish_endpoint = self._bind_all(listen, publish)
         if self._insecure and listen is not None:
             _warn_insecure()
@@ -151,14 +144,11 @@ class Bus:
             if listen is not None:
                 self._router = self._socket(zmq.ROUTER)
                 self._router.router_mandatory = 1
-                listen = self._bind(self._router, listen)
-            if publish is not None:
-                if endpoints.needs_key(publish):
-                    why = f"cannot publish at {publish}: other machines hear it over their links"
-                    raise ZlbError(why, ExitCode.USAGE)
-                self._xpub = self._socket(zmq.XPUB)
-                self._xpub.xpub_verbose = 1  # else only a topic's first subscriber would hear the last value
-                publish = self._bind(self._xpub, publish)
+                listen = self._listen(self._router, listen)
+            if self.keys is not None:  # Any account could subscribe.
+                publish = None
+            elif publish is not None:
+                publish = self._publications.bind(publish)
         except ZlbError:
             self.close()
             raise
@@ -180,19 +170,23 @@ class Bus:
                 self._held_goodbyes[to] = message
                 return
             message = self._prepare(route, message)
-        if self._guard is None or not self._guard.is_keyed(route):
+        if self.keys is None or not self.guard.is_keyed(route):
             frame = codec.encode(message)
         else:
             is_introduced = to in self._to and type(message) not in GREETINGS
-            if not is_introduced and self._guard.keys.rules.certificate is not None:
-                credential = Credential(self._guard.keys.rules.certificate)
+            if not is_introduced and self.keys.rules.certificate is not None:
+                credential = Credential(self.keys.rules.certificate)
                 self._transmit(route, codec.encode_keyed(credential))
             frame = codec.encode_keyed(message)
         may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
         if may_wait and self._lanes.takes(route, frame, content):
             self._send_paced(route, message, frame, content)
-        else:
-            self._transmit(route, frame, content)
+        elif (
+            not self._transmit(route, frame, content)
+            and isinstance(route, zmq.Socket)
+            and to in self._dealers
+        ):
+            self._check_mismatch(route)
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
@@ -202,7 +196,7 @@ class Bus:
             if route is None:
                 self.counts["lost"] += 1
                 continue
-            encode = codec.encode_keyed if self._guard and self._guard.is_keyed(route) else codec.encode
+            encode = codec.encode_keyed if self.keys and self.guard.is_keyed(route) else codec.encode
             if encode not in frames:
                 frame = encode(message)
                 frames[encode] = frame, zmq.Frame(frame)
@@ -213,22 +207,18 @@ class Bus:
                 self._transmit(route, shared)
 
     def publish(self, message: Advert) -> None:
-        """Send to all subscribers. If nobody can subscribe to us, send to all linked nodes instead.
-
-        Links with keys carry publications in any case: they are authenticated, and need no second port.
-        """
-        keyed = self._guard.linked if self._guard is not None else {}
-        self.multicast(keyed, message)
-        if self._xpub is not None:
-            frame = bytes(codec.encode(message))
-            self._newest[frame[: codec.HEADER_BYTES]] = frame
-            self._xpub.send(frame, DONTWAIT)
+        """Send to all subscribers. If nobody can subscribe to us, send to all linked nodes instead."""
+        if self._publications.publish(message):
             self.sent += 1
         else:
-            self.multicast([node for node in self._to if node not in keyed], message)
+            self.multicast(self._to, message)
 
     def _prepare(self, route: Route, message: Message) -> Message:
         """Act on a message that begins or ends a link, and return it as it is to be sent."""
+        if self._insecure and self._router is not None and isinstance(message, Hello | Welcome):
+            capabilities = *message.software.capabilities, INSECURE_MARK
+            software = msgspec.structs.replace(message.software, capabilities=capabilities)
+            message = msgspec.structs.replace(message, software=software)
         if isinstance(message, Goodbye):
             self._lanes.flush(time.monotonic_ns(), route)
         elif isinstance(message, Hello):
@@ -245,10 +235,9 @@ class Bus:
 
     def _find_relay_key(self, route: Route) -> bytes:
         """Return the key at the other end of a link that may carry circuits: a direct one with a member. Else empty."""
-        if self._guard is None or route not in self._nodes or self._is_tunnel(route):
+        if route not in self._nodes or self._is_tunnel(route):
             return b""
-        linked = self._guard.linked.get(self._nodes[route])
-        return linked.key if linked is not None and CircuitOpen in linked.allowed else b""
+        return self.guard.find_relay_key(self._nodes[route])
 
     def _is_tunnel(self, route: Route) -> bool:
         if isinstance(route, bytes | Tunnelled):
@@ -265,10 +254,17 @@ class Bus:
         self._routes.link(node, route)
         if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
             _warn_insecure()
-        if self._guard is None or not self._guard.link(node, route):
-            self._subscribe(node, publish)
-        elif self._guard.keys.rules.revocation is not None:
-            self.send(node, Revoked(self._guard.keys.rules.revocation))
+        self.guard.link(node, route)
+        if self.keys is None or not self.guard.is_keyed(route):
+            if publish and not self._publications.subscribe(node, publish):
+                self.counts["unsubscribed"] += 1
+        elif self.keys.rules.revocation is not None:
+            self.send(node, Revoked(self.keys.rules.revocation))
+
+    def _on_replaced(self, route: Route) -> None:
+        """Let a new connection inherit nothing from an earlier one that had the same route."""
+        self._routes.close(route)
+        self._lanes.forget(route)
 
     def hang_up(self, who: Address) -> None:
         """Perform the effect `HangUp`."""
@@ -282,8 +278,7 @@ class Bus:
             if self._resting.pop(dealer, None) is None:
                 self.poller.unregister(dealer)
             self._busy_ns.pop(dealer, None)
-            if self._guard is not None:
-                self._guard.forget(dealer)
+            self.guard.forget_dealer(dealer)
             dealer.close(LINGER_MS)
         self._tunnels.on_lost(NodeId(who))
         if who in self._held_goodbyes:
@@ -292,11 +287,8 @@ class Bus:
             self._lanes.forget(route)
             if not isinstance(route, bytes | Tunnelled):
                 self.hang_up(self._dialled[route])
-        if self._guard is not None:
-            self._guard.forget(NodeId(who))
-        endpoint = self._publishers.pop(NodeId(who), None)
-        if endpoint is not None:
-            self._unsubscribe(endpoint)
+        self.guard.forget_node(NodeId(who))
+        self._publications.unsubscribe(NodeId(who))
 
     def close(self) -> None:
         """Close all sockets. Messages in their queues may still be sent for `LINGER_MS`."""
@@ -308,12 +300,17 @@ class Bus:
             self.send(*self._held_goodbyes.popitem())
         for route in list(self._lanes.backlogged):
             self._lanes.flush(time.monotonic_ns(), route)
-        for socket in (self._router, self._xpub, self._sub, *self._dealers.values()):
+        self.guard.stop_watching()
+        for socket in (
+            self._router,
+            self._publications.xpub,
+            self._publications.sub,
+            *self._dealers.values(),
+        ):
             if socket is not None:
                 socket.close(LINGER_MS)
         self._dealers.clear()
-        if self._guard is not None:
-            self._guard.close()
+        self.guard.close()
 
     # -- receiving
 
@@ -326,8 +323,8 @@ class Bus:
         if isinstance(socket, int):
             self._tunnels.on_ready(time.monotonic_ns(), socket)
             return
-        if self._guard is not None and socket is self._guard.socket:
-            self._guard.answer()
+        if socket in self.guard.sockets:
+            self.guard.on_ready()
             return
         is_tunnel = socket is self._tunnel_router
         routed = is_tunnel or socket is self._router
@@ -358,8 +355,8 @@ class Bus:
             size += len(frame)
             if not count % SAMPLED:
                 samples.append(route)
-            if socket is self._xpub:
-                self._on_subscription(part.bytes)
+            if socket is self._publications.xpub:
+                self._publications.on_subscription(part.bytes)
                 continue
             try:
                 content = take_content(socket) if part.more else b""
@@ -383,11 +380,15 @@ class Bus:
         message = codec.decode(frame)
         if content:
             message = codec.attach_content(message, content)
+        if route is self._publications.sub:
+            node = self._publications.find_source(message)
+            self.guard.check_publication(node, message)
+            return node, message
+        visitor = self.guard.identify(route, part)
         src = self._nodes.get(route)
         if src is None or type(message) in ABOUT_CONNECTIONS:
-            return self._identify(route, part, message)
-        if self._guard is not None:
-            self._guard.check(src, message, len(frame))
+            return self._on_unlinked(route, part, visitor, message)
+        self.guard.check(visitor, message, len(frame))
         return src, message
 
     def _on_own(
@@ -429,23 +430,45 @@ class Bus:
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `resume`."""
-        at = min(self._cut_at, self._lanes.tick_at, self._tunnels.tick_at)
+        if self._notices:
+            return 0
+        at = min(self._review_at, self.guard.deadline(), self._lanes.tick_at, self._tunnels.tick_at)
         return min(at, *self._resting.values()) if self._resting else at
 
-    def resume(self, now: int) -> None:
-        """Run the timers of lanes and tunnels, disconnect revoked machines, and resume reading flooded sockets."""
+    def resume(self, now: int) -> list[Arrival]:
+        """Run the timers, and resume reading flooded sockets. Return messages for the node, as `receive` does."""
         if now >= self._lanes.tick_at:
             self._lanes.on_tick(now)
         if now >= self._tunnels.tick_at:
             self._tunnels.on_tick(now)
-        if now >= self._cut_at and self._guard is not None:
-            self._cut_at = NEVER
-            self._guard.cut_revoked()
-        if not self._resting:
-            return
-        for socket in [socket for socket, until in self._resting.items() if now >= until]:
-            del self._resting[socket]
-            self.poller.register(socket, zmq.POLLIN)
+        if self.keys is not None:
+            self.guard.on_tick(now)
+            if now >= self._review_at:
+                self._review_at = now + limits.ROLE_REVIEW_NS
+                self.keys.refresh()
+                self._notices += self._review_roles(self.keys)
+        if self._resting:
+            for socket in [socket for socket, until in self._resting.items() if now >= until]:
+                del self._resting[socket]
+                self.poller.register(socket, zmq.POLLIN)
+        notices, self._notices = self._notices, []
+        return notices
+
+    def _review_roles(self, keys: Keys) -> list[Arrival]:
+        """Pass on a new certificate or revocation list. Return a GOODBYE for each neighbour that has lost its role."""
+        certificate, revocation = keys.rules.certificate, keys.rules.revocation
+        keyed = (node for node, visitor in self.guard.linked.items() if visitor.key)
+        news: list[Message] = []
+        if certificate is not None and certificate != self._shown[0]:
+            news.append(Credential(certificate))
+        if revocation is not None and revocation != self._shown[1]:
+            news.append(Revoked(revocation))
+            self.guard.review_soon()
+        self._shown = certificate, revocation
+        for node in list(keyed) if news else ():
+            for message in news:
+                self.send(node, message)
+        return [(node, Goodbye(why)) for node, why in self.guard.review(time.monotonic_ns())]
 
     def _limit_flood(self, socket: Socket, began_ns: int, samples: list[Route]) -> None:
         """Leave a socket alone for a while if most of its messages come from one of several links, and go on and on."""
@@ -459,25 +482,19 @@ class Bus:
             self.poller.unregister(socket)
             self.counts[f"flood of {self._nodes.get(source, 'strangers')}"] += 1
 
-    def _identify(self, route: Route, part: zmq.Frame, message: Message) -> Arrival:
-        """Return the source of a publication, or of a message over a connection that is no link yet."""
-        if route is self._sub:
-            if not isinstance(message, Advert) or message.node not in self._publishers:
-                raise RemoteProtocolError(
-                    ErrorCode.MALFORMED, "published, but no advert of a node we listen to"
-                )
-            return NodeId(message.node), message
+    def _on_unlinked(self, route: Route, part: zmq.Frame, visitor: Visitor, message: Message) -> Arrival:
+        """Check a greeting, or a message over a connection that is no link yet. Its source is the connection."""
         if isinstance(message, Hello | Welcome):
             if self._is_tunnel(route):  # Its address here is ours, and says nothing about the sender.
                 message = msgspec.structs.replace(message, listen="", publish="")
             message = _name_hosts(message, part)
             if _is_first_release(message, route, part):
                 message = msgspec.structs.replace(message, software=FIRST_RELEASE)
-        if self._guard is not None and self._guard.is_keyed(route):
-            message = self._guard.greet(route, part, message)
-            self._check_dialled(route, message)
-        elif type(message) in ABOUT_KEYS:
+        if not visitor.key and type(message) in ABOUT_KEYS:
             raise RemoteProtocolError(ErrorCode.DENIED, "this connection has no keys")
+        if self.keys is not None or self.guard.checks_accounts:
+            self._check_dialled(route, message)
+        message = self.guard.greet(visitor, message)
         self._lanes.on_unlinked(route, message)
         if isinstance(message, Hello):
             self._greeting = route, message
@@ -486,93 +503,57 @@ class Bus:
         return Connection(IN + route.hex()) if isinstance(route, bytes) else self._dialled[route], message
 
     def _check_dialled(self, route: Route, message: Message) -> None:
-        """Refuse a WELCOME that names another connection: its sender would get the role of the key at that one."""
+        """Refuse a WELCOME that names another connection: its sender would get the role of that one."""
         names_endpoint = isinstance(message, Welcome) and is_endpoint(dialled := Endpoint(message.dialled))
         if names_endpoint and self._dealers.get(dialled) is not route:
             raise RemoteProtocolError(ErrorCode.DENIED, "this WELCOME answers a HELLO of another connection")
 
     def _on_keys(self, route: Route, message: Message) -> Iterator[Arrival]:
         """Answer questions about membership. Pass revocations on, and report a GOODBYE for each revoked neighbour."""
-        guard = self._guard
-        assert guard is not None, "else there is no such message"
-        if answer := guard.answer_question(route, message):
+        assert self.keys is not None, "else there is no such message"
+        if answer := self.guard.answer_question(route, message):
             self._transmit(route, codec.encode_keyed(answer))
-        elif isinstance(message, Revoked) and guard.keys.rules.on_revoked(message.revocation):
-            guard.keys.on_revoked(message.revocation)
-            for node in list(guard.linked):
-                self.send(node, message)
-            self._cut_at = time.monotonic_ns() + CUT_NS
-            for node in guard.silence_revoked():
-                yield node, Goodbye("was removed from the grid")
+        elif isinstance(message, Revoked) and self.keys.rules.on_revoked(message.revocation):
+            self.keys.on_revoked(message.revocation)
+            yield from self._review_roles(self.keys)
 
     def _refuse(self, route: Route, frame: codec.Frame, error: RemoteProtocolError) -> None:
         self.counts[error.code.name] += 1
         if error.code == ErrorCode.DENIED and codec.KINDS.get(frame[codec.HEADER_BYTES - 1]) in ABOUT_LANES:
             return  # After our restart, a member's fragments arrive before it shows its certificate again.
-        if route is not self._sub and codec.is_ours(frame) and not codec.is_refused(frame):
+        if route is not self._publications.sub and codec.is_ours(frame) and not codec.is_refused(frame):
             answer = ErrorReply(error.code, error.detail[: limits.TEXT_BYTES_MAX // 4])
             self._transmit(route, codec.encode(answer))
-
-    def _on_subscription(self, frame: bytes) -> None:
-        """Send a new subscriber what was published last: a last-value cache."""
-        if frame[:1] == b"\x01" and frame[1:] in self._newest and self._xpub is not None:
-            self._xpub.send(self._newest[frame[1:]], DONTWAIT)
 
     # -- sockets
 
     def _socket(self, kind: int) -> Socket:
-        socket = self._context.socket(kind)
-        socket.linger = LINGER_MS
-        socket.sndhwm, socket.rcvhwm = self._queue_max, limits.RECEIVE_QUEUE_MAX
-        socket.maxmsgsize = limits.FRAME_BYTES_MAX
-        socket.sndbuf, socket.rcvbuf = choose_buffer_bytes("wmem"), choose_buffer_bytes("rmem")
-        socket.backlog = limits.BACKLOG
-        socket.tcp_keepalive, socket.tcp_keepalive_cnt = 1, 3
-        socket.tcp_keepalive_idle = socket.tcp_keepalive_intvl = KEEP_ALIVE_S
-        socket.tcp_maxrt = DEAD_MS if can_limit_retransmission() else 0
-        socket.reconnect_ivl, socket.reconnect_ivl_max = RECONNECT_MS, RECONNECT_MS_MAX
+        socket = open_socket(self._context, kind, self._queue_max)
         self.poller.register(socket, zmq.POLLIN)
         return socket
 
-    def _bind(self, socket: Socket, endpoint: Endpoint) -> Endpoint:
+    def _listen(self, router: Socket, endpoint: Endpoint) -> Endpoint:
+        """Bind the ROUTER. Return its endpoint, which names our key unless only this machine can reach it."""
         try:
-            parts = endpoints.parse(endpoint)
+            names_key = endpoints.needs_key(endpoint) and not self._waives_key(endpoint)
         except ValueError as error:
             raise ZlbError(str(error), ExitCode.USAGE) from None
-        is_keyed = endpoints.needs_key(endpoint) and not self._waives_key(endpoint)
-        if is_keyed and self._guard is None:
+        if names_key and self.keys is None:
             why = f"only members of a grid can listen beyond this machine, as {endpoint} does"
             raise ZlbError(f"{why}: see zlb grid create, or listen on 127.0.0.1", ExitCode.USAGE)
-        if is_keyed and self._guard is not None:
-            self._guard.protect_listener(socket)
-        if parts.transport == "ipc" and _is_served(parts.address):  # libzmq would take the path over silently
-            raise ZlbError(f"{endpoint} is in use: another process listens there", ExitCode.BIND)
-        where = resolve_now(Endpoint(endpoints.shown(endpoint)))
-        if where is None:
-            raise ZlbError(f"cannot listen on {endpoint}: {parts.host} is unknown", ExitCode.BIND)
-        socket.ipv6 = "[" in where or parts.host == "*"  # * is both; 127.0.0.1 is no IPv6 address
-        try:
-            socket.bind(where)
-        except zmq.ZMQError as error:
-            if error.errno == zmq.EADDRINUSE:
-                text = f"{endpoint} is in use, perhaps by another zlb process such as zlb peer or zlb grid create"
-                if parts.transport == "tcp":
-                    text += "; for any free port write " + quote(f"tcp://{parts.host}:*")
-                raise ZlbError(text, ExitCode.BIND) from None
-            raise ZlbError(f"cannot listen on {endpoint}: {error.strerror}", ExitCode.BIND) from None
-        bound = socket.getsockopt(zmq.LAST_ENDPOINT)
-        assert isinstance(bound, bytes)
-        at = Endpoint(bound.rstrip(b"\0").decode())
-        return self.add_key(at) if is_keyed else at
+        if self.keys is not None and not endpoint.startswith("inproc://"):
+            self.guard.protect_listener(router, endpoint)
+        bound = bind_socket(router, endpoint)
+        return self.add_key(bound) if names_key else bound
 
     def _listen_for_tunnels(self) -> Endpoint | None:
         """Return the local endpoint at which incoming circuits end; None if our node accepts none."""
-        if self._guard is None or not self._accepts_circuits:
+        if self.keys is None or not self._accepts_circuits:
             return None
         if self._tunnel_router is None:
             self._tunnel_router = self._socket(zmq.ROUTER)
             self._tunnel_router.router_mandatory = 1
-            self._guard.protect_listener(self._tunnel_router, is_tunnel=True)
+            self.guard.protect_listener(self._tunnel_router, None)
         if not self._tunnel_router.last_endpoint:
             self._tunnel_router.bind(choose_local_endpoint())
         return Endpoint(self._tunnel_router.getsockopt_string(zmq.LAST_ENDPOINT))
@@ -602,8 +583,7 @@ class Bus:
             return None
         self._dealers[endpoint], self._dialled[dealer] = dealer, endpoint
         try:
-            if key and self._guard is not None:
-                self._guard.protect_dialler(dealer, key)
+            self.guard.protect_dialler(dealer, where, key)
             if endpoints.is_relayed(where):
                 where = self._tunnels.open_entrance(endpoints.split_relayed(where))
             dealer.ipv6 = "[" in where
@@ -622,45 +602,27 @@ class Bus:
         where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
         if where is None or self._waives_key(endpoint):
             return where, b""
-        return where, find_key(self._guard, endpoint, where)
+        return where, self.guard.find_key(endpoint, where)
 
     def add_key(self, endpoint: Endpoint) -> Endpoint:
         """Return `endpoint`, at which others reach us, with our public key if we have one."""
-        if self._guard is None or not endpoint.startswith("tcp://"):
+        if self.keys is None or not endpoint.startswith("tcp://"):
             return endpoint
-        return endpoints.with_key(endpoint, self._guard.keys.own.public)
+        return endpoints.with_key(endpoint, self.keys.own.public)
 
-    def _subscribe(self, node: NodeId, endpoint: str) -> None:
-        if not endpoint:
-            return
-        try:
-            if not endpoints.is_local(endpoint):
-                raise ValueError("we hear this machine only")
-            where = self._resolver.resolve(Endpoint(endpoint))
-            if where is None:
-                raise ValueError("no such host")
-            former = self._publishers.get(node)
-            if former == where:
-                return
-            self._sub.ipv6 = "[" in where
-            self._sub.connect(where)
-        except (ValueError, zmq.ZMQError):
-            self.counts["unsubscribed"] += 1
-            return
-        if former is not None:
-            self._unsubscribe(former)
-        self._publishers[node] = where
-
-    def _unsubscribe(self, endpoint: str) -> None:
-        with suppress(zmq.ZMQError):  # an inproc endpoint ends with its socket: nothing is left to disconnect
-            self._sub.disconnect(endpoint)
+    def _check_mismatch(self, dealer: Socket) -> None:
+        """libzmq gives up for good if only one end uses keys. Say so, and let the next message dial anew."""
+        endpoint = self._dialled[dealer]
+        if why := self.guard.explain_mismatch(dealer, endpoint):
+            self._notices.append((endpoint, ErrorReply(ErrorCode.DENIED, why)))
+            self.hang_up(endpoint)
 
     def _send_paced(self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame) -> None:
         if not self._lanes.send(time.monotonic_ns(), route, message, frame, content):
             self.counts["lost"] += 1
 
     def _send_unpaced(self, route: Route, message: Message) -> bool:
-        encode = codec.encode_keyed if self._guard and self._guard.is_keyed(route) else codec.encode
+        encode = codec.encode_keyed if self.keys and self.guard.is_keyed(route) else codec.encode
         message, content = codec.detach_content(message)
         return self._transmit(route, encode(message), content)
 
@@ -702,8 +664,3 @@ def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:
 def _is_first_release(message: Hello | Welcome, route: Route, part: zmq.Frame) -> bool:
     """Recognise a dialler of release 1415f22: its node id is its routing id, and its HELLO is an array of six."""
     return route == message.node.encode() and part.buffer[codec.HEADER_BYTES] == 0x96
-
-
-def _is_served(path: str) -> bool:
-    with create_unix_socket() as probe:
-        return probe.connect_ex(path) == 0

@@ -12,6 +12,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.secret_files import create_secret
+from zlb.drivers.system.sockets import create_unix_socket
 
 FILE = "curve.key"
 Z85_BYTES = 40
@@ -20,6 +21,7 @@ GREETING = b"\xff" + bytes(8) + b"\x7f\x03"
 mechanism followed."""
 ANSWER_BYTES = 32
 GREETING_S = 0.5
+KEYED, PLAIN = "CURVE", "NULL"
 
 
 class CurveKey(NamedTuple):
@@ -51,25 +53,37 @@ def own_curve_key(state_dir: Path) -> CurveKey:
         raise ZlbError(f"key {path}: {why}", ExitCode.USAGE) from None
 
 
-def wants_key(endpoint: Endpoint) -> bool:
-    """Return whether the listener there, on this machine, wants keys: its greeting names the mechanism (ZMTP, RFC 23).
+def find_mechanism(endpoint: Endpoint) -> str:
+    """Return `KEYED` or `PLAIN`, as a local listener says in its greeting (ZMTP, RFC 23); empty if it says neither.
 
     Raise `ValueError` if nobody listens.
     """
     parts = endpoints.parse(endpoint)
-    if parts.transport != "tcp":
-        return False
     found = b""
     try:
-        with socket.create_connection((parts.host.strip("[]"), int(parts.port)), GREETING_S) as probe:
+        with _connect(parts) as probe:
             probe.sendall(GREETING)
             while len(found) < ANSWER_BYTES and (more := probe.recv(ANSWER_BYTES)):
                 found += more
-    except ConnectionRefusedError:
+    except (ConnectionRefusedError, FileNotFoundError):
         raise ValueError(f"nobody listens at {endpoint}") from None
     except OSError:  # it is busy, or does not speak ZeroMQ
-        return False
-    return found[12:ANSWER_BYTES].rstrip(b"\0") == b"CURVE"
+        return ""
+    mechanism = found[12:ANSWER_BYTES].rstrip(b"\0").decode(errors="replace")
+    return mechanism if mechanism in (KEYED, PLAIN) else ""
+
+
+def _connect(parts: endpoints.Parts) -> socket.socket:
+    if parts.transport == "tcp":
+        return socket.create_connection((parts.host.strip("[]"), int(parts.port)), GREETING_S)
+    probe = create_unix_socket()
+    try:
+        probe.settimeout(GREETING_S)
+        probe.connect("\0" + parts.address[1:] if parts.address.startswith("@") else parts.address)
+    except OSError:
+        probe.close()
+        raise
+    return probe
 
 
 def _pair(secret: bytes) -> CurveKey:

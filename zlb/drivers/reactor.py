@@ -39,8 +39,9 @@ class NoBus:
         """Return the time in ns at which to call `resume`: never."""
         return NEVER
 
-    def resume(self, now: int) -> None:
-        """Do nothing."""
+    def resume(self, now: int) -> tuple[()]:
+        """Return no messages."""
+        return ()
 
     def close(self) -> None:
         """Do nothing."""
@@ -64,6 +65,8 @@ class Reactor:
     ) -> None:
         self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
         self.bus = cast("Bus", NoBus()) if bus is None else bus
+        if bus is not None and (links := getattr(node, "neighbours", None)) is not None:
+            links.role_of = bus.guard.role_of
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
         self._readers: dict[object, Step] = {}
@@ -109,8 +112,10 @@ class Reactor:
                         for src, message in self.bus.receive(socket):
                             self._perform(self.node.on_message(time.monotonic_ns(), src, message))
                 self._take_steps()
-                now, deadline = time.monotonic_ns(), self.node.deadline()
-                self.bus.resume(now)
+                now = time.monotonic_ns()
+                for src, message in self.bus.resume(now):
+                    self._perform(self.node.on_message(now, src, message))
+                deadline = self.node.deadline()
                 if now >= deadline:
                     self._perform(self.node.on_tick(now))
                     deadline = self.node.deadline()

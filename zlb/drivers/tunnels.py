@@ -14,6 +14,7 @@ import os
 import selectors
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -21,7 +22,7 @@ import zmq
 
 from zlb.core import endpoints, limits
 from zlb.core.endpoints import Relayed
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.timers import NEVER
 from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS, unix_family
 from zlb.wire.relay import Relay
@@ -165,7 +166,7 @@ class Tunnels:
             pipe, _ = listener.accept()
         except OSError:  # The DEALER has gone, or will connect again.
             return
-        if len(self._ends) >= limits.CIRCUITS_MAX:
+        if not self._make_room(destination.relay):
             pipe.close()
             return
         circuit = int.from_bytes(os.urandom(7))
@@ -176,7 +177,7 @@ class Tunnels:
         pipe = None
         try:
             listener = self._find_listener()
-            if listener is None or len(self._ends) >= limits.CIRCUITS_MAX:
+            if listener is None or not self._make_room(relay):
                 return False
             family, address = _to_address(listener)
             pipe = socket.socket(family)
@@ -187,6 +188,19 @@ class Tunnels:
                 pipe.close()
             return False
         self._add(_End(relay, circuit, pipe, now))
+        return True
+
+    def _make_room(self, relay: NodeId) -> bool:
+        """Return whether another circuit may run over `relay`. One relay may have all, but only while no other asks."""
+        if len(self._ends) < limits.CIRCUITS_MAX:
+            return True
+        held = Counter(find_machine(end.relay) for end in self._ends.values())
+        greediest, count = held.most_common(1)[0]
+        if count <= held[find_machine(relay)] + 1:
+            return False
+        self._close(
+            next(end for end in reversed(self._ends.values()) if find_machine(end.relay) == greediest)
+        )
         return True
 
     def _add(self, end: _End) -> None:

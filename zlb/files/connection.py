@@ -15,8 +15,9 @@ from zlb.core.effects import Effect, Emit, HangUp, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import FileAnswered
 from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
+from zlb.core.message import Message
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
@@ -166,21 +167,25 @@ class FileConnection:
         wait_ms = max(0, min(deadline - now, SECOND)) // MS
         for socket, _ in self._bus.poller.poll(limit_poll(wait_ms)):
             for src, message in self._bus.receive(socket):
-                calls = self._calls.get(Endpoint(src))
-                if isinstance(message, FileReply) and calls is not None:
-                    self._perform(calls.server, calls.on_reply(time.monotonic_ns(), message))
-                elif isinstance(message, TransferProgress) and calls is not None:
-                    calls.on_progress(time.monotonic_ns())
-                elif isinstance(message, ErrorReply):
-                    # a peer or a tracker, which wants a HELLO first
-                    is_other = message.code == ErrorCode.NOT_LINKED
-                    why = "is not a file server" if is_other else f"refused: {message.detail}"
-                    raise NoFileServer(errno.EPROTO, f"{src} {why}")
+                self._on_message(src, message)
         now = time.monotonic_ns()
-        self._bus.resume(now)
+        for src, message in self._bus.resume(now):
+            self._on_message(src, message)
         for calls in self._calls.values():
             if now >= calls.deadline():
                 self._perform(calls.server, calls.on_tick(now))
+
+    def _on_message(self, src: Address, message: Message) -> None:
+        calls = self._calls.get(Endpoint(src))
+        if isinstance(message, FileReply) and calls is not None:
+            self._perform(calls.server, calls.on_reply(time.monotonic_ns(), message))
+        elif isinstance(message, TransferProgress) and calls is not None:
+            calls.on_progress(time.monotonic_ns())
+        elif isinstance(message, ErrorReply):
+            # a peer or a tracker, which wants a HELLO first
+            is_other = message.code == ErrorCode.NOT_LINKED
+            why = "is not a file server" if is_other else f"refused: {message.detail}"
+            raise NoFileServer(errno.EPROTO, f"{src} {why}")
 
     def _perform(self, endpoint: Endpoint, effects: list[Effect]) -> None:
         for effect in effects:

@@ -43,10 +43,10 @@ def open_bus(
     """
     try:
         dialled = tuple(dialled)
-        uses_network = any(endpoint.startswith("tcp://") for endpoint in (*dialled, listen or ""))
-        if is_tracker and listen is not None:
-            uses_network = endpoints.needs_key(listen)
-        grid = find_grid(state_dir) if uses_network else None
+        uses_sockets = any(
+            not endpoint.startswith("inproc://") for endpoint in (*dialled, listen) if endpoint
+        )
+        grid = find_grid(state_dir) if uses_sockets else None
         keys = None if grid is None else grid.make_keys()
         _require_keys(dialled, keys)
         if grid is not None and not is_tracker:

@@ -10,7 +10,7 @@ messages it was carrying are lost, as any message may be. The bus and the simula
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -78,6 +78,8 @@ class _Lane:
     """Both directions of one connection."""
 
     window: SendWindow
+    holder: str
+    """Whose quota its incoming payloads use; empty for none."""
     waiting: dict[int, deque[_Transfer]] = field(default_factory=dict)
     """Transfers with unsent bytes, by kind. The first `BULK_STREAMS_MAX` kinds take turns."""
     turn: int = 0
@@ -96,10 +98,17 @@ class _Lane:
 
 
 class BulkLanes(Generic[Route]):
-    """The bulk lanes of one node. `transmit` puts a message on a connection, and returns whether it could."""
+    """The bulk lanes of one node. `transmit` puts a message on a connection, and returns whether it could.
 
-    def __init__(self, transmit: Callable[[Route, Fragment | FragmentAck], bool]) -> None:
-        self._transmit = transmit
+    Connections for which `find_holder` returns the same name share a quota, so that no one sender takes all buffers.
+    """
+
+    def __init__(
+        self,
+        transmit: Callable[[Route, Fragment | FragmentAck], bool],
+        find_holder: Callable[[Route], str] = lambda route: "",
+    ) -> None:
+        self._transmit, self._find_holder = transmit, find_holder
         self._capable: dict[Route, None] = {}
         """Connections whose other end has a bulk lane, the latest announcement last."""
         self._lanes: dict[Route, _Lane] = {}
@@ -107,6 +116,7 @@ class BulkLanes(Generic[Route]):
         """Connections with waiting transfers. Small messages to all others need not ask `takes`."""
         self._sequence = 0
         self._partial_bytes = 0
+        self._partial_bytes_of: Counter[str] = Counter()
         self.tick_at = NEVER
         """The time in ns at which to call `on_tick`."""
 
@@ -258,7 +268,7 @@ class BulkLanes(Generic[Route]):
         if partial is None:
             return None
         partial.data.extend(fragment.data)
-        self._partial_bytes += len(fragment.data)
+        self._count_partial(lane, len(fragment.data))
         if len(partial.data) < partial.size:
             return self.note_progress(now, route, fragment.kind)
         self._drop_partial(lane, fragment.kind)
@@ -281,13 +291,15 @@ class BulkLanes(Generic[Route]):
             lane.partial[fragment.kind] = _Partial(
                 fragment.transfer, fragment.size, fragment.head, bytearray()
             )
-            self._partial_bytes += len(fragment.head)
+            self._count_partial(lane, len(fragment.head))
         partial = lane.partial.get(fragment.kind)
         if (
             partial is not None
             and (partial.transfer, partial.size) == (fragment.transfer, fragment.size)
             and len(partial.data) == fragment.offset
             and self._partial_bytes + len(fragment.data) <= limits.BULK_PARTIAL_BYTES_MAX
+            and self._partial_bytes_of[lane.holder] + len(fragment.data)
+            <= limits.BULK_PARTIAL_PER_HOLDER_BYTES_MAX
         ):
             return partial
         self._drop_partial(lane, fragment.kind)
@@ -295,12 +307,20 @@ class BulkLanes(Generic[Route]):
 
     def _drop_partial(self, lane: _Lane, kind: int) -> None:
         if partial := lane.partial.pop(kind, None):
-            self._partial_bytes -= len(partial.head) + len(partial.data)
+            self._count_partial(lane, -len(partial.head) - len(partial.data))
+
+    def _count_partial(self, lane: _Lane, size: int) -> None:
+        self._partial_bytes += size
+        if lane.holder:
+            self._partial_bytes_of[lane.holder] += size
+            if not self._partial_bytes_of[lane.holder]:
+                del self._partial_bytes_of[lane.holder]
 
     def _open_lane(self, now: int, route: Route) -> _Lane:
         lane = self._lanes.get(route)
         if lane is None:
-            lane = self._lanes[route] = _Lane(SendWindow(len(self.backlogged)), active_at=now)
+            window = SendWindow(len(self.backlogged))
+            lane = self._lanes[route] = _Lane(window, self._find_holder(route), active_at=now)
             self.tick_at = min(self.tick_at, now + limits.BULK_PROBE_NS)
         return lane
 

@@ -29,6 +29,10 @@ class Capability(StrEnum):
     EVICT_BY_END = "evict-by-end"
 
 
+INSECURE_MARK = "insecure"
+"""Listed among the capabilities by a listener with --insecure, so that its local neighbours trust it no further."""
+
+
 class Software(Struct, array_like=True, frozen=True, gc=False):
     """The zlb that a node runs. It speaks the protocol versions from `protocol_min` to `protocol_max`."""
 

@@ -2,6 +2,7 @@
 
 A circuit is the byte stream of an ordinary CURVE connection between its ends, so the relay can drop it, but cannot
 read, change or replay it. The ends control the flow; the relay closes a circuit that exceeds its window.
+No machine gets more than half of the relay's circuits and buffers, or of the circuits that a target can have.
 """
 
 from __future__ import annotations
@@ -10,10 +11,13 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
+from typing import TypeVar
 
 from zlb.core import endpoints, limits
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitMessage, CircuitOpen
+
+Key = TypeVar("Key")
 
 
 @dataclass(slots=True)
@@ -21,6 +25,9 @@ class _Flow:
     """One direction of a circuit."""
 
     receiver: NodeId
+    opener: str
+    """The machine that has opened the circuit, and whose quota it uses."""
+    target: NodeId
     active_at: int
     forwarded: int = 0
     acked: int = 0
@@ -35,7 +42,12 @@ class Relay:
         self._flows: dict[tuple[NodeId, int], _Flow] = {}
         """By sender and circuit."""
         self._circuits_of: Counter[NodeId] = Counter()
+        self._opened_by: Counter[str] = Counter()
+        self._opened_to: Counter[tuple[str, NodeId]] = Counter()
+        """Circuits by opener, and by opener and target."""
         self._unacked = 0
+        self._unacked_of: Counter[str] = Counter()
+        """By opener."""
 
     def __len__(self) -> int:
         return len(self._flows) // 2
@@ -62,13 +74,13 @@ class Relay:
         elif isinstance(message, CircuitAck):
             reverse = self._flows[flow.receiver, message.circuit]
             if reverse.acked < message.offset <= reverse.forwarded:
-                self._unacked -= message.offset - reverse.acked
+                self._count_unacked(flow, reverse.acked - message.offset)
                 reverse.acked = message.offset
                 self._send(flow.receiver, message)
         elif message.data and message.offset == flow.forwarded and self._has_room(flow, len(message.data)):
             flow.active_at = now
             flow.forwarded += len(message.data)
-            self._unacked += len(message.data)
+            self._count_unacked(flow, len(message.data))
             self._send(flow.receiver, message)
         else:
             self._close(src, message.circuit)
@@ -90,23 +102,47 @@ class Relay:
         return (
             flow.forwarded + size - flow.acked <= limits.CIRCUIT_WINDOW_BYTES
             and self._unacked + size <= limits.RELAY_BYTES_MAX
+            and self._unacked_of[flow.opener] + size <= limits.RELAY_BYTES_MAX // 2
         )
+
+    def _count_unacked(self, flow: _Flow, size: int) -> None:
+        self._unacked += size
+        _add(self._unacked_of, flow.opener, size)
 
     def _open(self, now: int, src: NodeId, message: CircuitOpen) -> None:
         target, circuit = NodeId(message.target), message.circuit
-        is_full = len(self) >= limits.RELAY_CIRCUITS_MAX or self._circuits_of[src] >= limits.CIRCUITS_MAX
+        opener = find_machine(src)
+        is_full = (
+            len(self) >= limits.RELAY_CIRCUITS_MAX
+            or self._circuits_of[src] >= limits.CIRCUITS_MAX
+            or self._opened_by[opener] >= limits.RELAY_CIRCUITS_MAX // 2
+            or self._opened_to[opener, target] >= limits.CIRCUITS_MAX // 2
+        )
         is_taken = (src, circuit) in self._flows or (target, circuit) in self._flows
         if is_full or is_taken or target == src or target not in self._targets:
             self._send(src, CircuitData(circuit))
             return
-        self._flows[src, circuit], self._flows[target, circuit] = _Flow(target, now), _Flow(src, now)
+        self._flows[src, circuit] = _Flow(target, opener, target, now)
+        self._flows[target, circuit] = _Flow(src, opener, target, now)
+        self._opened_by[opener] += 1
+        self._opened_to[opener, target] += 1
         self._circuits_of.update((src, target))
         self._send(target, message)
 
     def _close(self, end: NodeId, circuit: int) -> None:
-        ends = end, self._flows[end, circuit].receiver
+        flow = self._flows[end, circuit]
+        ends = end, flow.receiver
+        _add(self._opened_by, flow.opener, -1)
+        _add(self._opened_to, (flow.opener, flow.target), -1)
         self._circuits_of -= Counter(ends)
         for node in ends:
             flow = self._flows.pop((node, circuit))
-            self._unacked -= flow.forwarded - flow.acked
+            self._count_unacked(flow, flow.acked - flow.forwarded)
             self._send(node, CircuitData(circuit))
+
+
+def _add(counts: Counter[Key], key: Key, amount: int) -> None:
+    """Change a count, and keep no entry for zero."""
+    counts[key] += amount
+    if not counts[key]:
+        del counts[key]

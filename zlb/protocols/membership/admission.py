@@ -14,10 +14,8 @@ import msgspec
 
 from zlb.core.ids import NodeId
 from zlb.core.limits import CERTIFICATES_KNOWN_MAX
-from zlb.core.message import Message
-from zlb.protocols.membership.permissions import OPERATION_OF, UNRESTRICTED, explain_refusal, read_role
+from zlb.protocols.membership.permissions import OPERATION_OF, Operation, permits, read_role
 from zlb.protocols.membership.permissions import GridRole as GridRole
-from zlb.wire import messages as m
 from zlb.wire.membership_messages import Invitation, Membership, Revocation, SignedByGrid
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -67,7 +65,7 @@ def _purpose(kind: type[Payload]) -> bytes:
 
 
 class Admission:
-    """Knows the members of the grid with the public key `grid`, and which messages each may send.
+    """Knows the members of the grid with the public key `grid`, and their roles.
 
     `certificate` is our own. Times are in seconds since 1970.
     """
@@ -107,18 +105,27 @@ class Admission:
         """Return the role of the machine that a node id belongs to."""
         return self.find_role(next((key for key in self._members if is_of_key(node, key)), b""), now_s)
 
-    def on_credential(self, key: bytes, certificate: SignedByGrid) -> None:
-        """Take in the certificate of the machine with that CURVE key. Invalid ones are ignored."""
-        known = self._members.get(key)
-        if known is not None and known[0] == certificate:
-            return
+    def find_expiry_s(self, key: bytes) -> int:
+        """Return when the certificate of that CURVE key expires; 0 if none is known."""
+        return self._members[key][1].expires_s if key in self._members else 0
+
+    def on_credential(self, key: bytes, certificate: SignedByGrid) -> bool:
+        """Take in the certificate of the machine with that CURVE key. Return whether it replaces another.
+
+        Invalid ones are ignored, and so is one that was superseded, which an older process there may still show.
+        """
+        known = self._members.pop(key, None)
+        if known is not None:
+            self._members[key] = known  # The least recently shown are forgotten first.
+            if known[0] == certificate:
+                return False
         member = read_payload(certificate, Membership, self.grid, self._verify)
-        if member is None or member.curve != key:
-            return
-        self._members.pop(key, None)
+        if member is None or member.curve != key or member.expires_s < self.find_expiry_s(key):
+            return False
         self._members[key] = certificate, member
         if len(self._members) > CERTIFICATES_KNOWN_MAX:
             del self._members[next(iter(self._members))]
+        return known is not None
 
     def on_revoked(self, revocation: SignedByGrid) -> bool:
         """Take in a list of revoked keys. Return whether it is new, and has to be passed on."""
@@ -130,21 +137,9 @@ class Admission:
         self._revocations, self._revoked, self.revocation = found.number, frozenset(found.revoked), revocation
         return True
 
-    def list_allowed(self, key: bytes, now_s: int) -> frozenset[type[Message]]:
-        """Return the kinds of messages that the machine with that CURVE key may send."""
-        return UNRESTRICTED[self.find_role(key, now_s)]
-
-    def explain_denial(self, key: bytes, now_s: int, message: Message) -> str:
-        """Return why the machine with that CURVE key may not send `message`; empty if it may."""
-        role = self.find_role(key, now_s)
-        if isinstance(message, m.Hello | m.Welcome) and role and not self._is_named_right(key, message.node):
-            return f"{message.node} is the name of another machine"
-        why = explain_refusal(role, message)
-        return "this machine was removed from the grid" if why and self.is_revoked(key) else why
-
-    def _is_named_right(self, key: bytes, node: str) -> bool:
+    def may_use_name(self, key: bytes, node: str) -> bool:
         """Return whether the machine may use that node id. Trackers have the names that the grid gave them."""
         _, member = self._members.get(key, (None, None))
         return is_of_key(node, key) or (
-            member is not None and member.role >= GridRole.TRACKER and node == member.name
+            member is not None and permits(member.role, Operation.REPLICATE) and node == member.name
         )

@@ -63,6 +63,8 @@ class LocalRole(Enum):
     INSECURE = "a node with --insecure"
     """Without keys, and reachable from the network, either directly or through the node at its other end."""
 
+    __hash__ = object.__hash__  # Looked up for each message, and an enumeration's own is written in Python.
+
 
 Role = GridRole | LocalRole
 
