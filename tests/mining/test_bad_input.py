@@ -39,6 +39,7 @@ def scripted_node():
         "getblockhash": [TIP],
         "getbestblockhash": [TIP],
         "submitblock": [None],
+        "getrawmempool": [[]],
     }
 
     def respond(request):
@@ -106,6 +107,10 @@ def test_an_unusable_node_gets_one_line(scripted_node, mine, method, result, cod
         ("mine --rpc u:hunter2@127.0.0.1:1", "needs --address"),
         ("mine --rpc ftp://u:hunter2@127.0.0.1:1", "expected http://"),
         ("mine --rpc http://u:1/hunter2@127.0.0.1:1", "%2F"),
+        ("mine --rpc http://u:a/hunter2@127.0.0.1:1", "%2F"),
+        ("mine --rpc u:a[hunter2@127.0.0.1:1", "%5B"),
+        ("mine --share-difficulty 0", "1e-09<=x<=1e+14"),
+        ("credit --mining --settle", "needs --mining and --reward"),
         ("mine --pool u:hunter2@127.0.0.1", "expected stratum+tcp://"),
         ("mine --pool 127.0.0.1:1", "needs --user"),
         ("mine --pool 127.0.0.1:1 --serve 127.0.0.1:0", "--serve needs --rpc"),
@@ -131,7 +136,7 @@ def test_the_window_survives_a_restart(state_dir) -> None:
         for n in range(30):
             store.accounts.add_work(f"w{n % 3}", ALICE, 1 << 70)
             store.save()
-        store.accounts.forfeit("w1")
+        store.forfeit("w1")
         store.save()
     with closing(MiningStore(state_dir, "main")) as reopened:
         assert reopened.accounts.window.work == store.accounts.window.work
@@ -141,8 +146,9 @@ def test_the_window_survives_a_restart(state_dir) -> None:
 @pytest.mark.parametrize(
     ("damage", "reason"),
     [
-        ("PRAGMA user_version = 2", "newer zlb"),
+        ("PRAGMA user_version = 3", "newer zlb"),
         ("INSERT INTO slices VALUES (1, '[1]')", "cannot use"),
+        ("DELETE FROM head", "cannot use"),
         ("", "not a database"),
     ],
 )

@@ -11,12 +11,14 @@ from contextlib import ExitStack, closing, suppress
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from tests.support.mining import ALICE, WORK, answer, line, share_difficulty
+from tests.support.mining import ALICE, BOB, WORK, answer, line, share_difficulty
 from tests.support.processes import ENOUGH_S
+from zlb.cli.main import zlb as main
 from zlb.mining.options import PoolOptions
 from zlb.mining.pool import PoolMining
 from zlb.mining.rig import Reporter, Rig
@@ -85,8 +87,39 @@ def test_the_grid_is_one_worker_and_records_credit(pools, peer, start_miner, sta
     pool.notify("second")
     assert len(pool.take_share("99")[2]) == 10
     assert miner.end(signal.SIGINT) == 0
-    ((chain, (credit,)),) = read_reports(state_dir)
+    ((chain, (credit,), _),) = read_reports(state_dir)
     assert (chain, credit.address, credit.owed, credit.paid) == ("pool", ALICE, 0, 0) and credit.hashes
+
+
+def test_a_difficulty_for_asics_is_reported_and_a_lower_one_suggested(pools, start_miner) -> None:
+    pool, miner = pools[0], start_miner("--pool", pools[0].url, "--user", "u", "--local", "1")
+    pool.accept()
+    pool.send(line("mining.set_difficulty", 10_000, number=None))
+    pool.notify("hard")
+    (suggested,) = pool.reply("mining.suggest_difficulty", True)
+    miner.wait_for("share difficulty is 10.* per share; asking for less")
+    assert 0 < suggested < 10
+
+
+def test_settled_work_is_not_rewarded_again(state_dir) -> None:
+    def call(*words: str):
+        return CliRunner().invoke(main, words)
+
+    def work(address: str) -> None:
+        with closing(MiningStore(state_dir, "pool")) as store:
+            store.accounts.add_work("worker", address, 5)
+            store.save()
+
+    reward = "credit", "--mining", "--reward", "100", "--state-dir", str(state_dir)
+    for address in (ALICE, BOB):
+        work(address)
+        assert "--settle" in call(*reward).stderr
+        row = json.loads(call(*reward, "--settle", "--json").stdout)
+        assert (row["event"], row["address"], row["reward"]) == ("mining_credit", address, "100")
+    assert (
+        call(*reward, "--settle").exit_code == 2
+        and len(list(state_dir.glob("mining/pool/earlier/*.db"))) == 2
+    )
 
 
 class LateRig(Rig):

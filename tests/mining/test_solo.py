@@ -10,7 +10,7 @@ import pytest
 
 from bench import bitcoind
 from bench.rivals import free_ports
-from tests.support.mining import ALICE, EASY, MAINNET, OPERATOR, find_share, line
+from tests.support.mining import ALICE, BOB, EASY, MAINNET, OPERATOR, find_share, line
 from tests.support.processes import ENOUGH_S, Tracker, free_endpoints
 from zlb.mining.store import read_reports
 
@@ -184,6 +184,50 @@ def test_blocks_survive_a_clean_exit_and_a_node_crash_but_not_a_reset(
     with bitcoind.Bitcoind(tmp_path / "reset", *free_ports(1)) as reset:
         assert mine(*reset.options, *options, "1").out == f"1\t{reset('getbestblockhash')}\n"
     assert read_reports(state_dir)[0].credit[0].paid == 50 * 10**8
+
+
+def test_each_chain_has_its_own_ledger_and_each_run_its_own_address(
+    node, start_miner, mine, state_dir, tmp_path
+) -> None:
+    miner = start_miner(*serving(node), "--max-coinbase", "255")
+    client = StratumClient(miner.wait_for_event("listening")["url"], ALICE)
+    with client.stream:
+        assert client.submit()["result"]
+        client.next_job()
+        assert not client.call(
+            "mining.submit", *find_share(client.job, client.extranonce1, ALICE, valid=False)
+        )["result"]
+    miner.wait_for(f"rejected a share of {ALICE} at 127.0.0.1: low difficulty")
+    miner.end(signal.SIGKILL)  # which leaves a copy of the block
+    with bitcoind.Bitcoind(tmp_path / "other", *free_ports(1)) as other:
+        for address, is_announced in (OPERATOR, True), (BOB, False):
+            run = mine(*other.options, "--address", address, "--local", "1", "--blocks", "1", "--json")
+            assert [event["payouts"] for event in run.events if "payouts" in event] == [{address: 50 * 10**8}]
+            assert ("starting a new ledger" in run.out) == is_announced
+        assert other("getblockcount") == 2
+    miner = start_miner(*serving(node))
+    miner.wait_for("continuing its earlier ledger")
+    assert ALICE in {credit.address for credit in read_reports(state_dir)[0].credit}
+
+
+def test_one_block_confirms_a_payment_that_the_cached_template_lacks(node, mine) -> None:
+    node("generatetoaddress", 101, node.new_address())
+    node("getblocktemplate", {"rules": ["segwit"]})
+    payment = node("sendtoaddress", ALICE, Decimal(1))
+    assert mine(*node.options, "--address", BOB, "--local", "1", "--blocks", "1").code == 0
+    assert node("gettransaction", payment)["confirmations"] == 1
+
+
+def test_a_refused_share_that_is_a_valid_block_is_submitted(node, start_miner) -> None:
+    miner = start_miner(*serving(node))
+    client = StratumClient(miner.wait_for_event("listening")["url"], ALICE)
+    now = int(client.job[7], 16)
+    with client.stream:
+        for seconds in (8000, 3000):
+            client.job[7] = f"{now + seconds:08x}"
+            assert client.submit()["error"][1] == "time out of range"
+    assert node("getblockheader", miner.wait_for_event("block")["hash"])["time"] == now + 3000
+    assert "node rejected" not in "".join(miner.said)
 
 
 def test_peers_of_a_tracker_join_late_and_only_honest_ones_are_paid(

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining.events import BlockAccepted
+from zlb.mining.ledger_format import GENESIS, ChainPoint
+from zlb.mining.private_chain import PRIVATE_CHAINS, PrivateChain, flush_node
 from zlb.mining.rig import Rig
 from zlb.mining.rpc import NodeRpc, RpcRefused
 from zlb.protocols.mining.accounts import MinedBlock
-from zlb.protocols.mining.templates import BlockTemplate
 
-PRIVATE_CHAINS = ("regtest", "signet")
+BATCH = 1_000
+"""Heights in one request. The node limits its size."""
+HEIGHT_MAX = 1 << 31
 ACCEPTED = "accepted"
 LOST_RACE = ("inconclusive", "duplicate-inconclusive", "bad-prevblk")
 NO_PARENT = "prev-blk-not-found"
@@ -22,26 +27,27 @@ REJECTIONS_MAX = 3
 """After this many in a row, further hashing is probably wasted too."""
 
 
-class _UtxoSetInfo(Struct):
-    height: int
-
-
 class BlockKeeper:
     def __init__(self, rpc: NodeRpc, rig: Rig) -> None:
-        self._rpc, self._rig, self._store, self._accounts = rpc, rig, rig.store, rig.store.accounts
-        unanswered = (block for block in self._accounts.blocks.values() if not block.answer)
-        self.pending = deque((block, raw) for block in unanswered if (raw := self._store.read_raw(block)))
-        self._tip: tuple[int, str | None] = 0, None
-        """The chain that the accounts describe."""
-        self._rejections = 0
+        self._rpc, self._rig, self._store = rpc, rig, rig.store
+        self._private = PrivateChain(rpc, rig) if rig.status.chain in PRIVATE_CHAINS else None
+        self.is_open = False
+        self.pending: deque[tuple[MinedBlock, str]] = deque()
+        self._rejections = self._lost = 0
         self._save_failure: ZlbError | None = None
+
+    async def open(self) -> None:
+        """Choose the ledger, and queue the blocks that an earlier run could not submit."""
+        if self._private is not None:
+            await self._private.choose_ledger()
+        unanswered = (block for block in self._store.list_with_raw() if not block.answer)
+        self.pending.extend((block, raw) for block in unanswered if (raw := self._store.read_raw(block)))
+        self.is_open = True
 
     def add(self, block: MinedBlock, raw: str) -> None:
         self.pending.append((block, raw))
-        try:
+        with self._deferring_failure():
             self._store.add_block(block, raw)
-        except ZlbError as error:  # a full disk must not cost the block
-            self._save_failure = error
 
     async def submit_pending(self) -> None:
         while self.pending:
@@ -52,52 +58,86 @@ class BlockKeeper:
         if self._save_failure is not None:
             raise self._save_failure
 
-    async def follow(self, template: BlockTemplate) -> bool:
-        """Update the accounts to the chain that `template` extends. Return False if the template is outdated."""
-        height, tip = self._tip
-        blocks = [block for block in self._accounts.blocks.values() if block.height > height]
-        hashes, best = await self._rpc.read_chain(sorted({height, *(block.height for block in blocks)}))
-        if height and hashes[height] != tip:
-            self._tip = 0, None
-            self._store.reload_blocks()
-            return await self.follow(template)
-        if best != template.previousblockhash or await self._restore_child(best, blocks):
-            return False
-        lost = sum(block.in_chain and hashes[block.height] != block.hash for block in blocks)
-        for block in blocks:
-            self._accounts.set_in_chain(block, hashes[block.height] == block.hash)
-        if lost:
+    async def follow(self, tip: ChainPoint) -> bool:
+        """Update the accounts to the chain that ends at `tip`. Return False if that is no longer the node's tip.
+
+        Only our blocks above the ledger's own tip are looked at, a batch at a time. That tip moves with each batch, so
+        an interruption leaves the ledger consistent.
+        """
+        store = self._store
+        while True:
+            known = store.head.tip
+            heights = store.list_heights(known.height, tip.height, BATCH)
+            hashes, best = await self._rpc.read_chain(sorted({1, known.height, *heights}))
+            if best != tip.hash:
+                return False
+            if self._private is not None:
+                await self._private.on_first_block(hashes[1])
+            if known.height and hashes[known.height] != known.hash:
+                await self._rewind()
+                continue
+            if await self._restore_child(tip):
+                return False
+            reached = ChainPoint(heights[-1], hashes[heights[-1]]) if len(heights) == BATCH else tip
+            for block in store.list_blocks(known.height, reached.height):
+                self._set_in_chain(block, hashes.get(block.height) == block.hash)
+            store.head = replace(store.head, tip=reached)
+            if reached == tip:
+                break
+        while beyond := store.list_newest_in_chain(tip.height, HEIGHT_MAX, BATCH):
+            for block in beyond:
+                self._set_in_chain(block, False)
+        if self._lost:
             self._rig.report.warn(
-                f"a reorganisation removed {lost} of our blocks, and with them their payouts"
+                f"a reorganisation removed {self._lost} of our blocks, and with them their payouts"
             )
-        self._tip = template.height - 1, best
-        self._accounts.evict_blocks(template.height - 1)
+            self._lost = 0
         return True
 
     async def release_accepted(self) -> None:
-        """Discard our copies of accepted blocks, which would be replayed into a test chain that is reset later.
+        """Discard our copies of accepted blocks, which would be replayed into a test chain restored from a snapshot.
 
-        A reset looks like a crash before the first flush, so the node has to flush first. `gettxoutsetinfo` forces
-        that, but takes minutes on public chains. Those are never reset, so their copies stay.
+        That looks like a crash before a flush, so the node has to flush first. On public chains the copies stay.
         """
-        if self._rig.status.chain not in PRIVATE_CHAINS:
+        if self._private is None:
             return
-        self._store.reload_blocks()
-        if accepted := [block for block in self._accounts.blocks.values() if block.answer == ACCEPTED]:
-            flushed = await self._rpc.call(_UtxoSetInfo, "gettxoutsetinfo", "none")
-            if flushed.height >= self._tip[0]:
-                self._store.discard_raw(accepted)
+        accepted = [block for block in self._store.list_with_raw() if block.answer == ACCEPTED]
+        if accepted and await flush_node(self._rpc) >= self._store.head.tip.height:
+            self._store.discard_raw(accepted)
 
-    async def _restore_child(self, tip: str, blocks: list[MinedBlock]) -> bool:
+    async def _rewind(self) -> None:
+        """Move the ledger's tip back to the highest of our blocks that is still in the chain."""
+        up_to, fork = self._store.head.tip.height, None
+        while fork is None and (blocks := self._store.list_newest_in_chain(0, up_to, BATCH)):
+            hashes, _ = await self._rpc.read_chain([block.height for block in blocks])
+            fork = next((ChainPoint(b.height, b.hash) for b in blocks if hashes[b.height] == b.hash), None)
+            up_to = blocks[-1].height - 1
+        self._store.head = replace(self._store.head, tip=fork or GENESIS)
+
+    def _set_in_chain(self, block: MinedBlock, in_chain: bool) -> None:
+        self._lost += block.in_chain and not in_chain
+        self._store.accounts.set_in_chain(block, in_chain)
+
+    async def _restore_child(self, tip: ChainPoint) -> bool:
         """Resubmit our block on top of `tip`, if there is one: a killed node forgets what it had not flushed."""
-        for block in blocks:
-            if block.previous == tip and block.answer and (raw := self._store.read_raw(block)):
-                if not await self._submit(raw):
-                    if block.answer != ACCEPTED:
-                        self._on_answer(block, raw, "")
-                    return True
-                self._store.discard_raw([block])
+        for block in self._store.list_blocks(tip.height, tip.height + 1):
+            if block.previous == tip.hash and block.answer and (raw := self._store.read_raw(block)):
+                if await self._submit(raw):
+                    self._store.discard_raw([block])
+                    continue
+                self._rig.report.warn_sparingly("the node lacks blocks that we found: submitting them again")
+                if block.answer != ACCEPTED and not block.in_chain:
+                    self._on_answer(block, raw, "")
+                return True
         return False
+
+    @contextmanager
+    def _deferring_failure(self) -> Iterator[None]:
+        """A full disk must not cost a block, so the run ends only once all are submitted."""
+        try:
+            yield
+        except ZlbError as error:
+            self._save_failure = error
 
     async def _submit(self, raw: str) -> str:
         try:
@@ -109,11 +149,15 @@ class BlockKeeper:
 
     def _on_answer(self, block: MinedBlock, raw: str, answer: str) -> None:
         block.answer = ACCEPTED if answer in ("", "duplicate") else answer
-        self._accounts.record(block)
-        report = self._rig.report
+        accounts, report = self._store.accounts, self._rig.report
+        accounts.record(block)
         if block.answer == ACCEPTED:
-            if block.height > self._tip[0]:  # `follow` confirms it before the next coinbase is planned
-                self._accounts.set_in_chain(block, True)
+            if (
+                block.height > self._store.head.tip.height
+            ):  # `follow` confirms it before the next coinbase is planned
+                accounts.set_in_chain(block, True)
+            with self._deferring_failure():
+                self._store.save()
             self._rejections = 0
             self._rig.status.blocks += 1
             report.emit(BlockAccepted(block.height, block.hash, block.settlement.paid))

@@ -27,6 +27,8 @@ class WorkChanged(MiningEvent, tag="work"):
     previous: str
     difficulty: float
     height: int | None
+    share_difficulty: float | None = None
+    """A pool's."""
 
 
 class BlockEstimate(MiningEvent, tag="estimate"):
@@ -55,6 +57,8 @@ class RigStatus(MiningEvent, tag="status"):
     best_share: float = 0.0
     """A difficulty."""
     blocks: int = 0
+    seconds_per_share: float | None = None
+    """At a pool."""
 
 
 OnMiningEvent = Callable[[MiningEvent], None]

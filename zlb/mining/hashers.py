@@ -33,6 +33,7 @@ from zlb.nodes.miner import Miner
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.headers import HASHES, HeaderTemplate, Solution
 from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
+from zlb.protocols.mining.window import LOCAL_WORKER
 from zlb.protocols.verification.trust import read_standing
 from zlb.protocols.worker.worker import Worker
 from zlb.search.request import SearchRequest
@@ -40,7 +41,7 @@ from zlb.wire.mining_messages import MiningAnnouncement, PayoutTerms
 
 TARGET_MAX = (HASHES >> 20) - 1
 """Easier targets would flood the links: on regtest every second hash is a block."""
-LOCAL = NodeId("local")
+LOCAL = NodeId(LOCAL_WORKER)
 
 
 class HashingWork(NamedTuple):
@@ -76,7 +77,7 @@ class Hashers:
             insecure = not all(map(endpoints.is_local, dialled))
             bus = open_bus(me, state.path, dialled, insecure=insecure)
             trust = {standing.node: read_standing(standing) for standing in state.standings()}
-            self._node = Miner(JobSequence(bus.me, incarnation, rng, is_signed, trust), dialled, rng)
+            self._node = Miner(JobSequence(bus.me, incarnation, rng, is_signed, trust, chain), dialled, rng)
             reactor = Reactor(self._node, bus, self._forward, save=state.save)
         else:
             slots = target.slots or count_cores()

@@ -5,10 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
+from zlb.core.limits import STRATUM_PAYOUT_BYTES_MAX
 from zlb.mining.urls import ServerUrl
 
 SHARE_DIFFICULTY = 0.01
 """About one share per second for a CPU core."""
+COINBASE_OVERHEAD_BYTES = 131
+"""Our largest coinbase without its paying outputs."""
+COINBASE_BYTES_MIN = COINBASE_OVERHEAD_BYTES + 2 * 43
+"""With the largest outputs for the operator and one volunteer."""
+COINBASE_BYTES_MAX = COINBASE_OVERHEAD_BYTES + STRATUM_PAYOUT_BYTES_MAX
 
 
 class SoloOptions(NamedTuple):
@@ -23,6 +29,8 @@ class SoloOptions(NamedTuple):
     """In hashes. None follows the network's difficulty."""
     serve: tuple[str, int] | None = None
     share_difficulty: float = SHARE_DIFFICULTY
+    min_difficulty: float = 0.0
+    max_coinbase: int = COINBASE_BYTES_MAX
 
 
 class PoolOptions(NamedTuple):

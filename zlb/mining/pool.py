@@ -15,7 +15,7 @@ import time
 from dataclasses import replace
 from functools import partial
 
-from zlb.core import limits
+from zlb.core import humanize, limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import decode_pem
 from zlb.drivers.input_files import read_chunks
@@ -24,7 +24,7 @@ from zlb.mining.options import PoolOptions
 from zlb.mining.rig import Rig
 from zlb.mining.urls import ServerUrl
 from zlb.mining.waiting import run_until, wait_until
-from zlb.protocols.mining.headers import Solution
+from zlb.protocols.mining.headers import Solution, difficulty_of
 from zlb.protocols.mining.pool_session import (
     LoginRefused,
     PoolJob,
@@ -39,6 +39,8 @@ CONNECT_S = 10.0
 LAST_VERDICTS_S = 2.0
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
 READ_BYTES = 1 << 14
+SHARE_S_MAX, SHARE_S_WANTED = 60.0, 10.0
+"""If a share takes longer than the first, the pool is asked for a difficulty that takes the second."""
 
 
 class PoolMining:
@@ -54,6 +56,8 @@ class PoolMining:
         self._answered = asyncio.Event()
         """Clear while the active pool owes a verdict."""
         self._answered.set()
+        self._reviewed: tuple[PoolSession, int] | None = None
+        """The connection and share target that were last reported."""
 
     async def run(self) -> None:
         drained = asyncio.Event()
@@ -108,6 +112,7 @@ class PoolMining:
             if self._active == rank:
                 self._active = None
                 self._answered.set()
+                self._rig.on_status = lambda: None
                 self._rig.switch(None)
             if time.monotonic() - started > BACKOFF_S_MAX:
                 backoff_s = BACKOFF_S_MIN
@@ -148,6 +153,7 @@ class PoolMining:
                             asyncio.get_running_loop().time() + limits.POOL_SILENCE_NS_MAX / limits.SECOND
                         )
                         self._activate(rank, url)
+                        self._rig.on_status = partial(self._review_difficulty, session, writer, newest.target)
                         submit = partial(self._submit, session, reader, writer, newest)
                         self._rig.switch(
                             HashingWork(
@@ -167,6 +173,20 @@ class PoolMining:
             while len(self._dialled) > rank + 1:
                 self._dialled.pop().cancel()
             self._rig.report.say(f"mining for {url}")
+
+    def _review_difficulty(self, session: PoolSession, writer: asyncio.StreamWriter, target: int) -> None:
+        """Pools start at a difficulty for ASICs, and many lower it only after a share."""
+        seconds = self._rig.status.seconds_per_share
+        if not (self._rig.has_estimated and seconds) or self._reviewed == (session, target):
+            return
+        self._reviewed, difficulty = (session, target), difficulty_of(target)
+        text = f"the pool's share difficulty is {humanize.number(difficulty)}: {humanize.seconds(seconds)} per share"
+        if seconds <= SHARE_S_MAX:
+            self._rig.report.say(text)
+        elif not writer.is_closing():
+            self._rig.report.warn_sparingly(f"{text}; asking for less")
+            session.suggest_difficulty(difficulty * SHARE_S_WANTED / seconds)
+            writer.write(session.stream.take_output())
 
     def _submit(
         self,

@@ -37,13 +37,15 @@ from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
 from zlb.mining.store import MiningStore
 from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.accounts import MiningSummary
-from zlb.protocols.mining.addresses import parse_address
+from zlb.protocols.mining.addresses import POOL, parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
 
 CONNECT_S = 5.0
 STATUS_S = 1.0
 """Also the interval between saves, and so the most credit that a crash can lose."""
 RATE_SAMPLES = 30
+WARM_UP_HASHES = 1 << 20
+"""The first leases are tiny, and wait for the kernel to compile. The rate is measured anew after this many hashes."""
 TYPICAL_CORE_HASHES_PER_S = 30e6
 REPEAT_S, WARNINGS_MAX = 60.0, 100
 """In each such period a warning is given once, and only this many are given."""
@@ -76,18 +78,18 @@ class Rig:
         self.store, self.report, self.stopping = store, report, stopping
         self.status = RigStatus(chain)
         self.is_local = False
-        self.operator = ""
-        """The address that is credited for workers without one."""
         self.block_s_min = 0.0
         self.on_forfeit: Callable[[], None] = lambda: None
+        self.on_status: Callable[[], None] = lambda: None
+        self.has_estimated = False
+        """Whether the hash rate has been measured for long enough to act on it."""
         self._hashers: Hashers | None = None
         self._linked = asyncio.Event()
         self._refusal = ""
         self._addresses: dict[str, tuple[str, str]] = {}
         """Of each working peer, the claimed address and the one that is credited."""
-        self._hashes = self._hashes_per_block = 0
+        self._hashes = self._hashes_per_block = self._hashes_per_share = 0
         self._samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES)
-        self._has_estimated = False
 
     async def connect(self, target: GridTarget, state: State) -> None:
         self.is_local = not target.endpoints
@@ -117,14 +119,21 @@ class Rig:
             if is_first:
                 expected = humanize.seconds(self._expect_seconds(TYPICAL_CORE_HASHES_PER_S))
                 self.report.say(f"expected time to a block on one typical core: {expected}")
+            share_difficulty = None
+            if self.status.chain == POOL:
+                share_difficulty = float(f"{difficulty_of(work.target):.6g}")
+                self._hashes_per_share = expected_hashes(min(work.target, TARGET_MAX))
+            previous = work.template.previous[::-1].hex()
             self.report.emit(
-                WorkChanged(work.template.previous[::-1].hex(), difficulty_of(target), self.status.height)
+                WorkChanged(previous, difficulty_of(target), self.status.height, share_difficulty)
             )
 
     def credit(self, worker: str, address: str, hashes: int) -> None:
-        self.store.accounts.add_work(worker, address or self.operator, hashes)
+        self.store.accounts.add_work(worker, address, hashes)
+        if self._hashes < WARM_UP_HASHES <= self._hashes + hashes:
+            self._samples.clear()
         self._hashes += hashes
-        if not self._samples:  # the rate leaves out the time to connect and to compile
+        if not self._samples:
             self._samples.append((time.monotonic(), self._hashes))
 
     def count_share(self, outcome: str) -> None:
@@ -136,6 +145,7 @@ class Rig:
     async def report_regularly(self) -> None:
         while not await wait_until(self.stopping, STATUS_S):
             self.report_status()
+            self.on_status()
             self.store.save()
             if self._hashers is not None:
                 self._hashers.publish(MiningSummary(asdict(self.status), self.store.accounts.list_credit()))
@@ -147,8 +157,12 @@ class Rig:
             self._samples.append((now, self._hashes))
             status.hashes_per_s = rate = (self._hashes - hashes) / (now - since)
             status.seconds_per_block = self._expect_seconds(rate) if rate else None
-            if status.seconds_per_block and now - since >= 2 * STATUS_S and not self._has_estimated:
-                self._has_estimated = True
+            status.seconds_per_share = (
+                self._hashes_per_share / rate if rate and self._hashes_per_share else None
+            )
+            is_measured = self._hashes >= WARM_UP_HASHES and now - since >= 2 * STATUS_S
+            if status.seconds_per_block and is_measured and not self.has_estimated:
+                self.has_estimated = True
                 self.report.emit(BlockEstimate(rate, status.seconds_per_block))
         status.peers = len(self._addresses)
         self.report.emit(copy(status))
@@ -176,14 +190,16 @@ class Rig:
                 self._refusal = f"{where} refused: {detail}"
                 if self._linked.is_set():
                     self.report.warn_sparingly(self._refusal)
-            case Notice(text) | JobWaits(why=text):
+            case Notice(text):
                 self.report.warn_sparingly(text)
+            case JobWaits(why=text):
+                self.report.warn_sparingly(f"{text} (a peer that refuses to mine logs its reason)")
 
     def _admit(self, worker: str, claimed: str) -> str:
         try:
             address = claimed and parse_address(claimed, self.status.chain).text
         except ValueError as error:
-            self.report.warn_sparingly(f"{worker} cannot be paid: {error}")
+            self.report.warn_sparingly(f"the work of {worker} is credited to the operator: {error}")
             return ""
         if not self.is_local:
             self.report.say(
@@ -194,10 +210,15 @@ class Rig:
 
 @asynccontextmanager
 async def open_rig(
-    chain: str, target: GridTarget | None, state: State, report: Reporter, stopping: asyncio.Event
+    chain: str,
+    target: GridTarget | None,
+    state: State,
+    report: Reporter,
+    stopping: asyncio.Event,
+    operator: str = "",
 ) -> AsyncIterator[Rig]:
     """Without a `target`, zlb itself hashes nothing."""
-    with closing(MiningStore(state.path, chain)) as store:
+    with closing(MiningStore(state.path, chain, operator)) as store:
         rig = Rig(chain, store, report, stopping)
         reporting = asyncio.create_task(rig.report_regularly())
         reporting.add_done_callback(lambda _: stopping.set())

@@ -35,6 +35,10 @@ class NodeNotReady(NodeUnavailable):
     """Passes by itself, so it is always retried."""
 
 
+class MethodForbidden(NodeUnavailable):
+    pass
+
+
 class RpcRefused(NodeUnavailable):
     def __init__(self, method: str, code: int, message: str) -> None:
         self.code, self.reason = code, " ".join(message[:TEXT_BYTES_MAX].split())
@@ -61,7 +65,7 @@ class NodeRpc:
     async def call(self, kind: type[T], method: str, *params: object, timeout_s: float = TIMEOUT_S) -> T:
         """Return the result. If `kind` is `str`, null becomes the empty string."""
         request = {"id": 0, "method": method, "params": params}
-        answer = await self._exchange(request, _RpcAnswer[kind], timeout_s)  # type: ignore[valid-type]
+        answer = await self._exchange(method, request, _RpcAnswer[kind], timeout_s)  # type: ignore[valid-type]
         _raise_fault(method, answer.error)
         if answer.result is None and kind is not str:
             raise NodeUnavailable(f"the node's answer to {method} is empty", ExitCode.FAILED)
@@ -71,7 +75,9 @@ class NodeRpc:
         """Return the hashes at these heights of the best chain, and then its tip, in one round trip."""
         calls = [*(("getblockhash", [height]) for height in heights), ("getbestblockhash", [])]
         batch = [{"id": i, "method": method, "params": params} for i, (method, params) in enumerate(calls)]
-        answers = await self._exchange(batch, list[_RpcAnswer[str]], TIMEOUT_S)
+        answers = await self._exchange(
+            "getblockhash or getbestblockhash", batch, list[_RpcAnswer[str]], TIMEOUT_S
+        )
         if len(answers) != len(calls):
             raise NodeUnavailable("the node did not answer all calls of a batch", ExitCode.FAILED)
         for answer in answers:
@@ -80,17 +86,21 @@ class NodeRpc:
         *hashes, tip = (answer.result for answer in answers)
         return dict(zip(heights, hashes, strict=True)), tip
 
-    async def _exchange(self, request: object, kind: type[T], timeout_s: float) -> T:
+    async def _exchange(self, method: str, request: object, kind: type[T], timeout_s: float) -> T:
         body, used = msgspec.json.encode(request), self._credentials
         status, answer = await in_daemon_thread(lambda: self._post(body, used, timeout_s))
         if status == HTTPStatus.UNAUTHORIZED and (current := self._read_credentials()) != used:
             if current != self._credentials:
                 self._credentials = current
                 self._say(f"the cookie in {self._cookie} has changed: using the new one")
-            return await self._exchange(request, kind, timeout_s)
-        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            return await self._exchange(method, request, kind, timeout_s)
+        if status == HTTPStatus.UNAUTHORIZED:
             what = f"the cookie in {self._cookie}" if self._cookie else "the user and password"
-            raise NodeUnavailable(f"the node at {self._url} refused {what} (HTTP {status})", ExitCode.USAGE)
+            hint = "" if self._cookie else "; in a URL, write % as %25"
+            raise NodeUnavailable(f"the node at {self._url} refused {what} (HTTP 401){hint}", ExitCode.USAGE)
+        if status == HTTPStatus.FORBIDDEN:
+            why = f"the node at {self._url} does not allow {method} (HTTP 403): check its rpcwhitelist and rpcallowip"
+            raise MethodForbidden(why, ExitCode.USAGE)
         try:
             return msgspec.json.decode(answer, type=kind)
         except (msgspec.MsgspecError, UnicodeError, RecursionError):

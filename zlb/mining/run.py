@@ -68,6 +68,6 @@ async def _mine(
 
     rpc = NodeRpc(options.rpc, options.cookie, report.say)
     if chain := await run_until(stopping, identify_chain(rpc, options, report, stopping)):
-        async with open_rig(chain, target, state, report, stopping) as rig:
+        async with open_rig(chain, target, state, report, stopping, options.address) as rig:
             report.say(f"mining on {chain} for {options.address}")
             await SoloMining(options, rpc, rig).run()

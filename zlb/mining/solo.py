@@ -8,19 +8,23 @@ import secrets
 import time
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.mining import transactions
-from zlb.mining.block_keeper import PRIVATE_CHAINS, BlockKeeper
+from zlb.mining.block_keeper import BlockKeeper
 from zlb.mining.hashers import HashingWork
-from zlb.mining.options import SoloOptions
+from zlb.mining.ledger_format import ChainPoint
+from zlb.mining.options import COINBASE_OVERHEAD_BYTES, SoloOptions
+from zlb.mining.private_chain import PRIVATE_CHAINS
 from zlb.mining.rig import Reporter, Rig
-from zlb.mining.rpc import SYNCING, NodeNotReady, NodeRpc, NodeUnavailable
+from zlb.mining.rpc import NodeNotReady, NodeRpc, NodeUnavailable
 from zlb.mining.stratum_server import StratumServer
+from zlb.mining.template_source import ChainInfo, TemplateSource
 from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.accounts import MinedBlock, Settlement
 from zlb.protocols.mining.addresses import parse_address
@@ -34,14 +38,6 @@ LAST_SUBMISSION_S = 2.0
 SHARE_TARGET = (HASHES >> 28) - 1
 """Shares only feed the display. A core finds one every few seconds."""
 WINDOW_BLOCKS, WINDOW_HASHES_MIN = 2, 1 << 32
-OP_TRUE = "51"
-
-
-class _ChainInfo(Struct):
-    chain: Annotated[str, Meta(pattern=r"^[a-z0-9]{1,16}\Z")]
-    blocks: int
-    headers: int
-    initialblockdownload: bool = True
 
 
 class _BlockRound(Struct):
@@ -57,6 +53,7 @@ class _BlockDraft(NamedTuple):
     round: _BlockRound
     is_due: bool
     """False while `--every` holds the next block back."""
+    valid_times: range
 
 
 async def identify_chain(
@@ -65,7 +62,7 @@ async def identify_chain(
     """Wait for the node to start, and check the options against its network."""
     while True:
         try:
-            chain = (await rpc.call(_ChainInfo, "getblockchaininfo")).chain
+            chain = (await rpc.call(ChainInfo, "getblockchaininfo")).chain
             break
         except NodeNotReady as error:
             report.warn_sparingly(f"{error}: waiting")
@@ -85,15 +82,15 @@ class SoloMining:
     def __init__(self, options: SoloOptions, rpc: NodeRpc, rig: Rig) -> None:
         self._options, self._rpc, self._rig = options, rpc, rig
         self._keeper = BlockKeeper(rpc, rig)
-        self._server = StratumServer(rig, options.share_difficulty, self._on_solution)
-        self._request = {"rules": ["segwit", *(["signet"] if rig.status.chain == "signet" else [])]}
+        self._server = StratumServer(rig, options, self._on_solution, self._on_candidate)
+        self._templates = TemplateSource(rpc, rig.status.chain, rig.report)
         self._drafts: dict[HeaderTemplate, _BlockDraft] = {}
         self._round = _BlockRound()
         self._due_at = time.monotonic() + options.every_s
         self._version, self._refresh_at = ("", ""), 0.0
         self._wake = asyncio.Event()
         self._poll: asyncio.Task[BlockTemplate | None] | None = None
-        rig.operator, rig.block_s_min, rig.on_forfeit = options.address, options.every_s, self._refresh
+        rig.block_s_min, rig.on_forfeit = options.every_s, self._refresh
 
     async def run(self) -> None:
         """Mine until enough blocks are accepted or the rig is stopped."""
@@ -104,10 +101,12 @@ class SoloMining:
         finally:
             self._server.close()
             await self._rig.disconnect()
+        if not self._keeper.is_open:
+            return
         try:
             async with asyncio.timeout(LAST_SUBMISSION_S):
                 await self._keeper.submit_pending()
-                while not await self._keeper.follow(await self._fetch()):
+                while not await self._keeper.follow(await self._read_tip()):
                     pass
                 await self._keeper.release_accepted()
         except (NodeUnavailable, TimeoutError):
@@ -118,6 +117,18 @@ class SoloMining:
     def _is_finished(self) -> bool:
         wanted = self._options.blocks
         return wanted is not None and self._rig.status.blocks + len(self._keeper.pending) >= wanted
+
+    @property
+    def _needs_long_poll(self) -> bool:
+        """Not if blocks come at once: the poll would leave a cached template, which the next run has to wait out."""
+        options, rig = self._options, self._rig
+        is_instant = rig.status.chain == "regtest" and rig.is_local and not options.every_s
+        return not (is_instant and options.blocks)
+
+    async def _read_tip(self) -> ChainPoint:
+        height = (await self._rpc.call(ChainInfo, "getblockchaininfo")).blocks
+        hashes, _ = await self._rpc.read_chain([height])
+        return ChainPoint(height, hashes[height])
 
     async def _follow_node(self) -> None:
         outage: tuple[type, ExitCode] | None = None
@@ -139,16 +150,21 @@ class SoloMining:
     async def _update(self, check_sync: bool) -> float:
         """Submit what was found, and hand out new work. Return the seconds until that has to be refreshed."""
         self._wake.clear()
+        if check_sync:
+            await self._templates.require_synchronised()
+        if not self._keeper.is_open:
+            await self._keeper.open()
         await self._keeper.submit_pending()
         if self._is_finished:
             return 0
-        if check_sync:
-            await self._require_synchronised()
         block = None
         if self._poll is not None and self._poll.done():
             block, self._poll = self._poll.result(), None
-        block = block or await self._fetch()
-        if not await self._keeper.follow(block) or self._keeper.pending:
+        elif not self._drafts and self._rig.status.chain in PRIVATE_CHAINS:
+            block = await self._templates.fetch_with_mempool()
+        block = block or await self._templates.fetch()
+        tip = ChainPoint(block.height - 1, block.previousblockhash)
+        if not await self._keeper.follow(tip) or self._keeper.pending:
             return 0
         now, version = time.monotonic(), (block.previousblockhash, block.longpollid)
         if now >= self._refresh_at or version != self._version:  # the long poll also reports our own blocks
@@ -156,7 +172,7 @@ class SoloMining:
             await self._hand_out(block, is_due)
             self._version = version
             self._refresh_at = min(now + self._options.refresh_s, math.inf if is_due else self._due_at)
-        if self._poll is None and block.longpollid:
+        if self._poll is None and block.longpollid and self._needs_long_poll:
             self._poll = asyncio.create_task(self._long_poll(block.longpollid))
         return self._refresh_at - time.monotonic()
 
@@ -164,20 +180,11 @@ class SoloMining:
         self._refresh_at = 0.0
         self._wake.set()
 
-    async def _require_synchronised(self) -> None:
-        """On test networks a node gives templates even while it is far behind."""
-        info = await self._rpc.call(_ChainInfo, "getblockchaininfo")
-        if info.initialblockdownload and info.headers > info.blocks:
-            raise NodeNotReady(f"{SYNCING} (block {info.blocks:,} of {info.headers:,})", ExitCode.UNREACHABLE)
-
-    async def _fetch(self) -> BlockTemplate:
-        return await self._rpc.call(BlockTemplate, "getblocktemplate", self._request)
-
     async def _long_poll(self, poll_id: str) -> BlockTemplate | None:
         """Only one is open at a time: each occupies one of the node's few RPC threads."""
-        block, request = None, {**self._request, "longpollid": poll_id}
+        block = None
         with suppress(NodeUnavailable):  # the ordinary call that follows reports it
-            block = await self._rpc.call(BlockTemplate, "getblocktemplate", request, timeout_s=LONG_POLL_S)
+            block = await self._templates.fetch(poll_id, LONG_POLL_S)
         if block is None or block.longpollid == poll_id:
             await wait_until(self._rig.stopping, RETRY_S)
         self._wake.set()
@@ -185,17 +192,21 @@ class SoloMining:
 
     async def _hand_out(self, block: BlockTemplate, is_due: bool) -> None:
         options, rig, accounts = self._options, self._rig, self._rig.store.accounts
-        room_max = limits.STRATUM_PAYOUT_BYTES_MAX if options.serve else limits.PAYOUT_BYTES_MAX
-        room = min(block.room_for_payouts(), room_max)
-        terms, settlement = accounts.settle(
-            block.coinbasevalue, options.address, room, transactions.script_of
+        parent_time = await self._templates.read_testnet_parent_time(block) if options.serve else None
+        valid_times = block.valid_times(int(time.time()), parent_time)
+        if options.serve:
+            block = replace(block, curtime=block.time_for_rolling(valid_times))
+        room_max = (
+            options.max_coinbase - COINBASE_OVERHEAD_BYTES if options.serve else limits.PAYOUT_BYTES_MAX
         )
+        room = min(block.room_for_payouts(), room_max)
+        terms, settlement = accounts.settle(block.coinbasevalue, room, transactions.script_of)
         template = transactions.build_header_template(block, settlement.paid, b"zlb" + secrets.token_bytes(8))
         if not self._drafts:
             await self._propose(block, template)
         if self._round.is_solved or self._round.previous != block.previousblockhash:
             self._round = _BlockRound(block.previousblockhash)
-        self._drafts[template] = _BlockDraft(block, settlement, self._round, is_due)
+        self._drafts[template] = _BlockDraft(block, settlement, self._round, is_due, valid_times)
         if len(self._drafts) > limits.MINING_TEMPLATES_MAX:
             del self._drafts[next(iter(self._drafts))]
         target, rig.status.height = template.block_target, block.height
@@ -210,9 +221,6 @@ class SoloMining:
 
     async def _propose(self, block: BlockTemplate, template: HeaderTemplate) -> None:
         """Have the node validate the first block before any hashing (BIP 23)."""
-        if block.signet_challenge not in ("", OP_TRUE):
-            why = "blocks of this signet need a signature: run its miner with --grind-cmd='zlb mine grind'"
-            raise ZlbError(why, ExitCode.USAGE)
         extranonce = bytes(EXTRANONCE_BYTES)
         raw = transactions.serialize_block(block, template, Solution(template.header(extranonce), extranonce))
         reason = await self._rpc.call(str, "getblocktemplate", {"mode": "proposal", "data": raw})
@@ -221,10 +229,13 @@ class SoloMining:
 
     def _on_solution(self, template: HeaderTemplate, solution: Solution) -> None:
         draft = self._drafts.get(template)
-        is_current = draft is not None and draft.round is self._round
         self._rig.note_solution(solution)
-        self._rig.count_share("accepted" if is_current else "stale")
-        if draft is None or solution.value > template.block_target:
+        self._rig.count_share("accepted" if draft is not None and draft.round is self._round else "stale")
+        self._on_candidate(template, solution)
+
+    def _on_candidate(self, template: HeaderTemplate, solution: Solution) -> None:
+        draft = self._drafts.get(template)
+        if draft is None or solution.value > template.block_target or solution.time not in draft.valid_times:
             return
         if draft.round.is_solved or not draft.is_due or self._is_finished:
             return
@@ -232,7 +243,7 @@ class SoloMining:
         mined = MinedBlock(solution.block_hash, block.previousblockhash, block.height, draft.settlement)
         self._keeper.add(mined, transactions.serialize_block(block, template, solution))
         self._refresh()
-        if is_current:
+        if draft.round is self._round:
             self._rig.switch(None)
             every_s = self._options.every_s
             self._due_at = max(self._due_at + every_s, time.monotonic() + every_s / 2)

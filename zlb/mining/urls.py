@@ -32,6 +32,8 @@ class ServerUrl:
 def parse_url(text: str, schemes: Mapping[str, int]) -> ServerUrl:
     """`schemes` maps to default ports, and the first is the default scheme. Raise `ValueError`."""
     expected = ValueError(f"expected {' or '.join(f'{scheme}://HOST:PORT' for scheme in schemes)}")
+    if set(text.split("://", 1)[-1].rpartition("@")[0]) & set("/?#[]"):
+        raise ValueError("write / ? # [ ] % in a password as %2F %3F %23 %5B %5D %25")
     try:
         parts = urlsplit(text if "://" in text else f"{next(iter(schemes))}://{text}")
         port = schemes[parts.scheme] if parts.port is None else parts.port
@@ -41,7 +43,5 @@ def parse_url(text: str, schemes: Mapping[str, int]) -> ServerUrl:
     is_plain = text.isprintable() and " " not in host + parts.path and parts.path.isascii()
     if not (host and port and is_plain and parts.scheme in schemes):
         raise expected
-    if "@" in parts.path + parts.query + parts.fragment:
-        raise ValueError("write /, ? and # in a password as %2F, %3F and %23")
     user, password = unquote(parts.username or ""), unquote(parts.password or "")
     return ServerUrl(parts.scheme, host, port, parts.path or "/", user, password)

@@ -7,14 +7,17 @@ from hashlib import sha256
 import msgspec
 import pytest
 
+from tests.support.mining import ALICE, MAINNET
+from zlb.core import limits
 from zlb.core.config import PeerConfig
-from zlb.core.effects import Send
+from zlb.core.effects import Emit, Send
 from zlb.core.events import (
     SILENT,
     HitFound,
     JobEnded,
     NeighbourLost,
     NeighbourUp,
+    Notice,
     WorkCredited,
     WorkerAccused,
 )
@@ -30,7 +33,15 @@ from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
 from zlb.sim.scenarios.cheaters import CheatingCpu, SimulatedCheat
 from zlb.wire import codec, values
-from zlb.wire.messages import Goodbye
+from zlb.wire.messages import (
+    Goodbye,
+    LeaseReport,
+    TaskReport,
+    TaskRequest,
+    TaskTransfer,
+    WireHit,
+    WireInterval,
+)
 from zlb.wire.mining_messages import MiningAnnouncement
 from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, StatusRequest
 
@@ -211,3 +222,65 @@ def test_a_claim_survives_a_timeout_only_for_a_known_process(incarnation: int, i
     jobs.on_lost(1, "a", True)
     jobs.on_neighbour(2, "a", incarnation)
     assert (jobs._peers["a"].claim is not None) == is_kept
+
+
+def open_job(jobs: JobSequence, name: str) -> None:
+    search = SearchJob(name, "sha256d", PARAMS, ((0, 10**9),), StopRule.ALL, 0)
+    jobs.switch(0, iter([MiningJob(search, HITS.oracle, POOL_WORK)]))
+
+
+def ask_for_lease(jobs: JobSequence, node: str, job: str):
+    jobs.on_neighbour(0, node, 1)
+    effects = jobs.on_message(0, node, TaskRequest(job, 1, 1, 1, 10_000.0, True))
+    (transfer,) = (e.message for e in effects if isinstance(e, Send) and isinstance(e.message, TaskTransfer))
+    return transfer.leases[0]
+
+
+def select(effects: list, kind: type) -> list:
+    return [effect.event for effect in effects if isinstance(effect, Emit) and isinstance(effect.event, kind)]
+
+
+def test_work_without_a_lease_earns_nothing() -> None:
+    jobs = JobSequence("m", 1, random.Random(1), verify, {})
+    open_job(jobs, "j")
+    lost = ask_for_lease(jobs, "a", "j")
+    ask_for_lease(jobs, "b", "j")
+    jobs.on_lost(1, "a", False)
+    orphan = LeaseReport(0, False, (WireInterval(lost.start, lost.count),), (), 1, "")
+    effects = jobs.on_message(2, "b", TaskReport("j", 1, 2, (orphan,)))
+    assert jobs.coordinators[0].ledger.count_adopted("b") == lost.count and not select(effects, WorkCredited)
+
+
+def test_missing_shares_add_up_over_jobs() -> None:
+    jobs = JobSequence("m", 1, random.Random(1), verify, {})
+    for name in ("first", "second"):
+        open_job(jobs, name)
+        ask_for_lease(jobs, "a", name)
+    first, second = (coordinator.supervisor.workers["a"].count_test for coordinator in jobs.coordinators)
+    first.count(0, 5.0)
+    assert second.doubts == first.doubts and max(second.doubts) > 0
+
+
+def test_only_so_many_departed_cheats_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WORKERS_PER_JOB_MAX", 2)
+    jobs = JobSequence("m", 1, random.Random(1), verify, {})
+    open_job(jobs, "j")
+    for node in "abcd":
+        lease = ask_for_lease(jobs, node, "j")
+        lie = LeaseReport(
+            lease.lease, False, (WireInterval(lease.start, 1),), (WireHit(lease.start, b"no"),), 1, ""
+        )
+        assert select(jobs.on_message(0, node, TaskReport("j", 1, 2, (lie,))), WorkerAccused)
+        if node != "a":
+            jobs.on_lost(0, node, False)
+    answers = {node: jobs.on_message(0, node, TaskRequest("old", 1, 3, 1, 1.0, True)) for node in "abcd"}
+    assert [node for node, (sent,) in answers.items() if sent.message.banned] == ["a", "d"]
+
+
+@pytest.mark.parametrize(("address", "notices"), [(ALICE, 0), (MAINNET, 1)])
+def test_an_address_of_another_network_is_reported_once(address: str, notices: int) -> None:
+    jobs = JobSequence("m", 1, random.Random(1), verify, {}, "regtest")
+    open_job(jobs, "j")
+    jobs.on_neighbour(0, "a", 1)
+    effects = [effect for _ in range(2) for effect in jobs.on_claim("a", payee("a", address).claim("j", "a"))]
+    assert len(select(effects, Notice)) == notices

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from tests.support.mining import ALICE, BOB, MAINNET, OPERATOR
 from zlb.core import limits
 from zlb.core.effects import Send
+from zlb.mining.options import COINBASE_BYTES_MIN, COINBASE_OVERHEAD_BYTES
 from zlb.mining.transactions import build_header_template, script_of
 from zlb.protocols.mining import window
 from zlb.protocols.mining.accounts import MinedBlock, PayoutAccounts
@@ -49,15 +50,15 @@ BLOCK = BlockTemplate(
 
 
 def make_accounts(work: dict[str, int]) -> PayoutAccounts:
-    accounts = PayoutAccounts(WorkWindow(None))
+    accounts = PayoutAccounts(WorkWindow(None), OPERATOR)
     for address, hashes in work.items():
         accounts.add_work("honest", address, hashes)
     return accounts
 
 
 def mine(accounts: PayoutAccounts, reward: int, room: int = 1000) -> MinedBlock:
-    _, settlement = accounts.settle(reward, OPERATOR, room, script_of)
-    block = MinedBlock(str(len(accounts.blocks)), "", len(accounts.blocks), settlement)
+    _, settlement = accounts.settle(reward, room, script_of)
+    block = MinedBlock(str(len(accounts.unsaved)), "", len(accounts.unsaved), settlement)
     accounts.record(block)
     accounts.set_in_chain(block, True)
     return block
@@ -112,6 +113,37 @@ def test_the_split_is_proportional_and_exact() -> None:
     assert paid == {ALICE: 3333, BOB: 6667}
 
 
+def test_work_without_an_address_belongs_to_the_current_operator() -> None:
+    accounts = make_accounts({"": 1, ALICE: 1})
+    accounts.operator = BOB
+    assert mine(accounts, 10_000).settlement.paid == {ALICE: 5000, BOB: 5000}
+    assert {line.address: line.hashes for line in accounts.list_credit()} == {ALICE: 1, BOB: 1}
+
+
+@pytest.mark.parametrize("addresses", [ADDRESSES[2::5], ADDRESSES], ids=["small outputs", "mixed"])
+def test_the_coinbase_keeps_to_a_size_limit(addresses: list[str]) -> None:
+    highest = msgspec.structs.replace(BLOCK, height=2**31 - 1)
+    for size in range(COINBASE_BYTES_MIN, 400):
+        paid = mine(make_accounts(dict.fromkeys(addresses[:20], 1)), 10**9, size - COINBASE_OVERHEAD_BYTES)
+        coinbase = build_header_template(highest, paid.settlement.paid, bytes(11)).coinbase(bytes(16))
+        assert size - 2 * 43 < len(coinbase) <= size
+
+
+@pytest.mark.parametrize(
+    ("curtime", "parent_time", "valid", "start"),
+    [
+        (10_000, None, range(9_000, 17_201), 10_000),
+        (16_900, None, range(9_000, 17_201), 16_600),  # fast blocks have pushed the chain's time ahead
+        (10_000, 9_900, range(9_000, 11_101), 10_000),
+        (10_000, 8_900, range(9_000, 10_101), 9_500),  # testnet's difficulty drops in 100 s
+        (10_000, 8_700, range(9_901, 17_201), 10_000),  # it has dropped
+    ],
+)
+def test_rolling_the_time_cannot_invalidate_a_block(curtime, parent_time, valid, start) -> None:
+    block = msgspec.structs.replace(BLOCK, curtime=curtime, mintime=9_000)
+    assert block.valid_times(10_000, parent_time) == valid and block.time_for_rolling(valid) == start
+
+
 def test_dust_is_carried_until_it_can_be_paid() -> None:
     accounts = make_accounts({ALICE: 1, BOB: 99})
     assert [mine(accounts, 10_000).settlement.paid.get(ALICE) for _ in range(3)] == [None, None, 300]
@@ -128,16 +160,15 @@ def test_payouts_that_do_not_fit_take_turns() -> None:
 def test_a_cheat_forfeits_only_its_own_unpaid_credit() -> None:
     accounts = make_accounts({ALICE: 1, OPERATOR: 998})
     accounts.add_work("cheat", ALICE, 1)
-    for _ in range(3):
-        mine(accounts, 100_000)
+    blocks = [mine(accounts, 100_000) for _ in range(3)]
     assert (accounts.paid[ALICE], accounts.owed[ALICE]) == (400, 200)
-    accounts.forfeit("cheat")
+    accounts.forfeit("cheat", reversed(blocks))
     assert accounts.list_credit()[1] == (ALICE, ("honest",), 1, 100, 400)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_no_satoshi_is_lost_or_paid_twice(seed: int) -> None:
-    rng, accounts, chain = random.Random(seed), PayoutAccounts(WorkWindow(10**6)), []
+    rng, accounts, chain = random.Random(seed), PayoutAccounts(WorkWindow(10**6), OPERATOR), []
     for _ in range(60):
         accounts.add_work("w", rng.choice([OPERATOR, *ADDRESSES[:12]]), 10 ** rng.randrange(6))
         reward, room = rng.choice([0, 1, 700, 10**4, 10**9]), rng.choice([43, 150, 1000])
@@ -152,7 +183,6 @@ def test_no_satoshi_is_lost_or_paid_twice(seed: int) -> None:
         earned = sum(block.settlement.earned.get(address, {}).get("w", 0) for block in chain)
         assert accounts.paid[address] + accounts.owed[address] == earned
         assert accounts.owed[address] > -540
-    assert PayoutAccounts(accounts.window, accounts.blocks.values()).list_credit() == accounts.list_credit()
 
 
 @pytest.mark.parametrize(("weight", "sigops"), [(3_992_000, 0), (3_996_000, 0), (0, 79_980)])
@@ -168,7 +198,7 @@ def test_the_coinbase_fits_a_full_block(weight: int, sigops: int) -> None:
 
 def make_spec(stolen: int = 0, hashed: bytes = bytes(16)) -> JobSpec:
     accounts = make_accounts(dict.fromkeys([ALICE, OPERATOR, *ADDRESSES], 1))
-    terms, settlement = accounts.settle(BLOCK.coinbasevalue, OPERATOR, 20_000, script_of)
+    terms, settlement = accounts.settle(BLOCK.coinbasevalue, 20_000, script_of)
     settlement.paid[ALICE] -= stolen
     settlement.paid[OPERATOR] += stolen
     work = build_header_template(BLOCK, settlement.paid, b"")
@@ -192,7 +222,7 @@ def test_a_peer_checks_the_coinbase(change: dict, address: str, verdict: str) ->
     auditor, spec = PayoutAuditor("p", Payee(address, bytes(32), lambda data: b"signed")), make_spec(**change)
     accepted, (*claims, notice) = auditor.review("m", "j", spec)
     assert notice.event.text.startswith(verdict) and accepted == verdict.startswith("mining")
-    assert [type(claim) for claim in claims] == [Send] * accepted
+    assert [type(claim) for claim in claims] == [Send]
     assert auditor.review("m", "j", spec) == (accepted, claims)
 
 

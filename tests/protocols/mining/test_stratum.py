@@ -8,12 +8,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.mining import ALICE, BOB, EASY, MAINNET, WORK, answer, find_share, line, parse_lines
+from tests.support.mining import (
+    ALICE,
+    BOB,
+    EASY,
+    MAINNET,
+    WORK,
+    answer,
+    find_share,
+    line,
+    parse_lines,
+    share_difficulty,
+)
 from zlb.core import limits
 from zlb.core.limits import SECOND
-from zlb.protocols.mining.headers import DIFFICULTY_1_TARGET, Solution
+from zlb.protocols.mining.headers import DIFFICULTY_1_TARGET, Solution, target_for
 from zlb.protocols.mining.miner_session import AcceptedShare, MinerSession
 from zlb.protocols.mining.pool_session import LoginRefused, PoolJob, PoolRedirect, PoolSession, ShareVerdict
+from zlb.protocols.mining.share_credit import CreditFloor
 from zlb.protocols.mining.stratum import NotifyParams, StratumError
 from zlb.protocols.mining.vardiff import SHARE_NS, Vardiff
 
@@ -76,6 +88,100 @@ def test_invalid_shares_are_rejected() -> None:
     assert submit(session, share) is None
 
 
+def test_a_refused_share_can_still_be_a_block() -> None:
+    session, regtest = MinerSession(0, 7, "regtest", EASY), WORK._replace(bits=0x207FFFFF)
+    session.set_work(regtest)
+    list(session.receive(0, LOGIN))
+    job = parse_lines(session.stream.take_output())[-1]["params"]
+
+    def salvage(share: list[str]):
+        (refused,) = session.receive(0, line("mining.submit", *share))
+        return refused.block and refused.block[0]
+
+    late = [*job[:7], f"{WORK.time + 601:08x}"]
+    assert salvage(find_share(late, EXTRANONCE1, USER)) is regtest
+    assert salvage(find_share(job, EXTRANONCE1, "another name")) is regtest
+    assert salvage(find_share(job, EXTRANONCE1, USER, 0, "10000000")) is regtest
+    assert salvage(find_share(job, EXTRANONCE1, USER, 0, "80000000")) is None
+    assert not any(salvage(find_share(job, EXTRANONCE1, USER, n, valid=False)) for n in range(10))
+    session.set_work(regtest._replace(previous=bytes(32)))
+    assert salvage(find_share(job, EXTRANONCE1, USER)) is regtest
+
+
+def test_versions_may_be_rolled_without_asking() -> None:
+    session = MinerSession(0, 7, "regtest", EASY)
+    session.set_work(WORK)
+    list(session.receive(0, line("mining.subscribe") + line("mining.authorize", USER, "x")))
+    job = parse_lines(session.stream.take_output())[-1]["params"]
+    assert submit(session, find_share(job, EXTRANONCE1, USER, 0, "1fc00000")) is None
+
+
+def test_shares_below_a_suggestion_earn_nothing_in_jobs_issued_under_it() -> None:
+    """If the value of a job's shares could change, a miner could be credited twice by sorting them."""
+    session, _ = open_server()
+    session.set_work(WORK._replace(after=b"more"))
+    list(session.receive(0, line("mining.suggest_difficulty", 3 * EASY)))
+    job = parse_lines(session.stream.take_output())[-1]["params"]
+    shares = [find_share(job, EXTRANONCE1, USER, n) for n in range(15)]
+    accepted = list(session.receive(0, b"".join(line("mining.submit", *share) for share in shares)))
+    earned = {(share.solution.value <= target_for(3 * EASY), share.hashes) for share in accepted}
+    assert earned == {(True, 128), (False, 0)}
+
+
+def test_a_miner_that_withholds_easy_shares_is_credited_at_its_own_minimum() -> None:
+    session, job = open_server()
+    earned = []
+    for number in range(2000):
+        share = find_share(job, EXTRANONCE1, USER, number)
+        if share_difficulty(job, EXTRANONCE1, share) >= 30 * EASY:
+            earned += [event.hashes for event in session.receive(0, line("mining.submit", *share))]
+            job = (
+                [job]
+                + [
+                    m["params"]
+                    for m in parse_lines(session.stream.take_output())
+                    if m.get("method") == "mining.notify"
+                ]
+            )[-1]
+        if len(earned) == 8:
+            break
+    assert earned[0] == 42 and max(earned) >= 30 * 42
+
+
+@pytest.mark.parametrize("suggested", [0, 1, 256, 1000])
+@pytest.mark.parametrize(
+    ("hashes_per_s", "minimum", "network"),
+    [(8e10, 256, 1e14), (4e11, 256, 1e14), (1e12, 256, 1), (1e12, 0, 1e14), (8e10, 0, 1e14)],
+)
+def test_hardware_with_a_minimum_difficulty_gets_its_credit(
+    hashes_per_s, minimum, network, suggested
+) -> None:
+    """An hour's mining. Credit is summed as its mean, given what the server knew before each share."""
+    rng, vardiff, floor, now = random.Random(1), Vardiff(0, suggested or 0.01), CreditFloor(), 0
+    vardiff.network_difficulty, floor.suggested = network, suggested
+    credited = proven = 0.0
+    while now < 3600 * SECOND:
+        asked = vardiff.job_difficulty
+        reported = max(asked, minimum)
+        now += int(rng.expovariate(hashes_per_s / 2**32 / reported) * SECOND)
+        credited, proven = credited + min(max(asked, floor.difficulty), reported), proven + reported
+        floor.add_share(asked, reported / (1 - rng.random()))
+        vardiff.add_share(asked)
+        vardiff.retarget(now)
+    assert credited >= 0.97 * proven
+    assert floor.difficulty <= 1.05 * max(minimum, vardiff.job_difficulty), "nearly every share counts"
+
+
+def test_a_minimum_holds_against_silence_suggestions_and_an_easy_network() -> None:
+    vardiff = Vardiff(0, 0.01, minimum=256)
+    assert vardiff.job_difficulty == 256
+    vardiff.set(0, 1)
+    vardiff.retarget(600 * SECOND)
+    assert vardiff.job_difficulty == 256
+    vardiff.network_difficulty = 1
+    assert vardiff.job_difficulty == 256
+
+
 def test_only_a_new_parent_makes_shares_stale() -> None:
     session, job = open_server()
     for work, is_clean in [(WORK._replace(after=b"more"), False), (WORK._replace(previous=bytes(32)), True)]:
@@ -88,7 +194,7 @@ def test_a_job_keeps_its_difficulty_and_takes_a_bounded_number_of_shares() -> No
     session, job = open_server()
     shares = [find_share(job, EXTRANONCE1, USER, n) for n in range(limits.MINER_SHARES_PER_JOB_MAX + 1)]
     *accepted, last = session.receive(SECOND, b"".join(line("mining.submit", *share) for share in shares))
-    assert {(share.address, share.hashes) for share in accepted} == {(ALICE, 42)} and last.outcome == "stale"
+    assert {(share.address, share.hashes) for share in accepted} == {(ALICE, 42)} and last.code == 21
     sent = parse_lines(session.stream.take_output())
     assert [m["params"] for m in sent if m.get("method") == "mining.set_difficulty"] == [[8e-7]]
 

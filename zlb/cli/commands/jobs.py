@@ -207,16 +207,31 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     help="Split this many units (cents, satoshis) in proportion to credit.",
 )
 @option("--mining", is_flag=True, help="Show only mining credit, and ask no tracker.")
+@option(
+    "--settle",
+    is_flag=True,
+    help="With --mining and --reward: split it over the work for pools, and restart that count.",
+)
 @shared.tracker_question_options(AT, "One JSON object per peer, or with --mining per address.")
-def credit(jobs: tuple[JobId, ...], reward: int | None, mining: bool, tracker: Endpoints, json: bool) -> None:
+def credit(
+    jobs: tuple[JobId, ...], reward: int | None, mining: bool, settle: bool, tracker: Endpoints, json: bool
+) -> None:
     """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid."""
     from zlb.cli.output import tables
-    from zlb.cli.output.mining_credit import mining_credit_lines
-    from zlb.mining.store import read_reports
+    from zlb.cli.output.mining_credit import explain_mining_credit, mining_credit_lines
+    from zlb.mining.store import read_reports, settle_pool
     from zlb.protocols.tracker import queries
 
     if mining and jobs:
         raise click.UsageError("--mining takes no JOB")
+    if settle:
+        if not mining or reward is None:
+            raise click.UsageError("--settle needs --mining and --reward")
+        kept = settle_pool(
+            shared.chosen_state_dir(), lambda report: _echo(mining_credit_lines([report], reward, json))
+        )
+        click.echo(f"the count of work for pools starts again; the settled ledger is {kept}", err=True)
+        return
     reports = [] if jobs else read_reports(shared.chosen_state_dir())
     mined, searched = mining_credit_lines(reports, reward, json), []
     if not mining:
@@ -235,6 +250,8 @@ def credit(jobs: tuple[JobId, ...], reward: int | None, mining: bool, tracker: E
         _echo(tables.credit_json(searched, reward) if json else tables.credit_lines(searched, reward))
     if mined:
         _echo(["", *mined] if searched else mined)
+        for note in () if json else explain_mining_credit(reports, reward):
+            click.echo(note, err=True)
     if not (searched or mined or json):
         click.echo("no peer has contributed anything yet", err=True)
 

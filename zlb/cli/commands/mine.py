@@ -22,13 +22,19 @@ from zlb.core.limits import SECOND
 from zlb.drivers.system.this_process import hide_argument
 from zlb.kernels.hashes.bitcoin import HEADER_BYTES
 from zlb.membership.grid_target import GridTarget, find_grid_peers
-from zlb.mining.options import SHARE_DIFFICULTY, PoolOptions, SoloOptions
+from zlb.mining.options import (
+    COINBASE_BYTES_MAX,
+    COINBASE_BYTES_MIN,
+    SHARE_DIFFICULTY,
+    PoolOptions,
+    SoloOptions,
+)
 from zlb.mining.urls import POOL_SCHEMES, RPC_SCHEMES, ServerUrl, parse_url
 
 SOLO, SERVER, POOL, WHERE, OUTPUT = "Solo mining", "Stratum server", "Pool mining", "Where", "Output"
 NEEDS = {
     "rpc": ("cookie", "address", "blocks", "every", "refresh", "window", "serve"),
-    "serve": ("share_difficulty", "serve_only"),
+    "serve": ("share_difficulty", "min_difficulty", "max_coinbase", "serve_only"),
     "pool": ("user", "password", "pool_ca", "shares"),
 }
 EPILOG = """\b
@@ -108,6 +114,20 @@ def _target_options(function: shared.Function) -> shared.Function:
     default=SHARE_DIFFICULTY,
     metavar="D",
     help="A miner's initial difficulty, which then adapts.",
+)
+@option(
+    "--min-difficulty",
+    type=types.FiniteRange(0, 1e14),
+    default=0.0,
+    metavar="D",
+    help="Never ask a miner for easier shares, even if that misses blocks.",
+)
+@option(
+    "--max-coinbase",
+    type=click.IntRange(COINBASE_BYTES_MIN, COINBASE_BYTES_MAX),
+    default=COINBASE_BYTES_MAX,
+    metavar="BYTES",
+    help="Size limit of the coinbase; NerdMiner needs 255. Payouts that do not fit are deferred.",
 )
 @option("--serve-only", is_flag=True, help="Leave all hashing to the Stratum miners.")
 @option(
@@ -202,7 +222,17 @@ def _choose_source(given: dict[str, Any], typed: set[str]) -> SoloOptions | Pool
         raise click.UsageError("--rpc needs --address")
     if bool(given["cookie"]) == bool(given["rpc"].user):
         raise click.UsageError("--rpc needs either --cookie or USER:PASSWORD@ in its URL")
-    same = ("rpc", "cookie", "address", "blocks", "window", "serve", "share_difficulty")
+    same = (
+        "rpc",
+        "cookie",
+        "address",
+        "blocks",
+        "window",
+        "serve",
+        "share_difficulty",
+        "min_difficulty",
+        "max_coinbase",
+    )
     every_s, refresh_s = (given["every"] or 0) / SECOND, given["refresh"] / SECOND
     if refresh_s < 0.1:
         raise click.UsageError("--refresh must be at least 100ms")

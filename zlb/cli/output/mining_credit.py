@@ -5,6 +5,7 @@ from __future__ import annotations
 from zlb.cli.options.command import as_json
 from zlb.core import humanize
 from zlb.mining.store import MiningReport
+from zlb.protocols.mining.addresses import POOL
 from zlb.protocols.verification.credit import split
 
 HEAD = ("CHAIN", "ADDRESS", "HASHES", "OWED (SAT)", "PAID (SAT)", "WORKERS")
@@ -19,7 +20,15 @@ def mining_credit_lines(reports: list[MiningReport], reward: int | None, json: b
         for line in report.credit:
             extra = {} if reward is None else {"reward": str(parts[line.address])}
             objects.append(
-                as_json({"chain": report.chain, **line._asdict(), "hashes": str(line.hashes), **extra})
+                as_json(
+                    {
+                        "event": "mining_credit",
+                        "chain": report.chain,
+                        **line._asdict(),
+                        "hashes": str(line.hashes),
+                        **extra,
+                    }
+                )
             )
             workers = ", ".join(line.workers[:WORKERS_SHOWN]) + ", …" * (len(line.workers) > WORKERS_SHOWN)
             amounts = humanize.number(line.hashes), f"{line.owed:,}", f"{line.paid:,}"
@@ -35,3 +44,15 @@ def mining_credit_lines(reports: list[MiningReport], reward: int | None, json: b
     if json or not rows:
         return objects
     return humanize.table(HEAD if reward is None else (*HEAD, "REWARD"), rows)
+
+
+def explain_mining_credit(reports: list[MiningReport], reward: int | None) -> list[str]:
+    """Return what the table cannot know."""
+    notes = [
+        f"{report.chain}: as of block {report.height:,}; the next zlb mine applies any later reorganisation"
+        for report in reports
+        if report.height and report.credit
+    ]
+    if reward is not None and any(report.chain == POOL and report.credit for report in reports):
+        notes.append("pool: this includes all work since the last --settle; add it when you pay this reward")
+    return notes

@@ -93,6 +93,7 @@ def describe_status(status: RigStatus) -> str:
         humanize.count(status.stratum_miners, "miner") if status.stratum_miners else "",
         f"shares {status.accepted} accepted, {status.stale} stale",
         f"{status.rejected} rejected" if status.rejected else "",
+        f"{humanize.seconds(status.seconds_per_share)} per share" if status.seconds_per_share else "",
         f"best {humanize.number(status.best_share)}",
     ]
     return " | ".join(filter(None, parts))

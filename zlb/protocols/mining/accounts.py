@@ -1,7 +1,7 @@
 """What each address has earned and been paid.
 
-Balances are sums over those of our blocks that are in the node's best chain, and are never stored. A crash, a repeated
-submission or a reorganisation can only change which blocks those are, so nothing is lost or paid twice.
+Balances are sums over those of our blocks that are in the node's best chain. A crash, a repeated submission or a
+reorganisation can only change which blocks those are, so nothing is lost or paid twice.
 """
 
 from __future__ import annotations
@@ -59,22 +59,19 @@ class MiningSummary(NamedTuple):
 
 
 class PayoutAccounts:
-    def __init__(self, window: WorkWindow, blocks: Iterable[MinedBlock] = ()) -> None:
-        self.window = window
-        self.blocks = {block.hash: block for block in blocks}
-        self.unsaved: set[str] = set()
-        """Hashes of blocks that were changed."""
+    def __init__(self, window: WorkWindow, operator: str = "") -> None:
+        self.window, self.operator = window, operator
         self.owed: Counter[str] = Counter()
         self.paid: Counter[str] = Counter()
-        for block in self.blocks.values():
-            if block.in_chain:
-                self._apply(block.settlement, 1)
+        self.unsaved: dict[str, MinedBlock] = {}
+        """Blocks that were changed, by hash. The others are only in the store."""
+        self.unsaved_balances: set[str] = set()
 
     def settle(
-        self, reward: int, operator: str, room: int, script_of: Callable[[str], bytes]
+        self, reward: int, room: int, script_of: Callable[[str], bytes]
     ) -> tuple[PayoutTerms, Settlement]:
         """Plan the coinbase of the next block. Nothing changes until such a block is in the chain."""
-        work = self._group_work()
+        work, operator = self._group_work(), self.operator
         creditors = heapq.nlargest(PAYOUT_ACCOUNTS_MAX, +self.owed, key=self.owed.__getitem__)
         shift = max(0, self.window.work.total().bit_length() - WEIGHT_BITS)
         addresses = {script_of(address): address for address in (*work, *creditors)}
@@ -95,36 +92,30 @@ class PayoutAccounts:
 
     def record(self, block: MinedBlock) -> None:
         """Add a block that is not in the chain yet, or note a new answer for a known one."""
-        self.blocks[block.hash] = block
-        self.unsaved.add(block.hash)
+        self.unsaved[block.hash] = block
 
     def set_in_chain(self, block: MinedBlock, in_chain: bool) -> None:
         if block.in_chain != in_chain:
             block.in_chain = in_chain
-            self._apply(block.settlement, 1 if in_chain else -1)
-            self.unsaved.add(block.hash)
+            self.apply(block.settlement, 1 if in_chain else -1)
+            self.record(block)
 
-    def evict_blocks(self, height: int) -> None:
-        """Drop saved, answered blocks up to `height` from memory. Reload them before a reorganisation or `forfeit`."""
-        self.blocks = {
-            key: block
-            for key, block in self.blocks.items()
-            if block.height > height or not block.answer or key in self.unsaved
-        }
-
-    def forfeit(self, worker: str) -> None:
+    def forfeit(self, worker: str, newest_in_chain: Iterable[MinedBlock]) -> None:
         """Remove a cheat's work and unpaid earnings. Other workers with the same address keep theirs."""
         for account in [account for account in self.window.work if account.worker == worker]:
             self.window.remove(account)
         unpaid = +self.owed  # payouts settle the oldest earnings first, so this is the newest
-        for block in reversed(self.blocks.values()):
-            for address, earned in block.settlement.earned.items() if block.in_chain else ():
+        for block in newest_in_chain:
+            if not unpaid.total():
+                break
+            for address, earned in block.settlement.earned.items():
                 parts = split(earned, min(unpaid[address], sum(earned.values())))
                 unpaid[address] -= sum(parts.values())
                 if lost := parts.get(worker):
                     earned[worker] -= lost
                     self.owed[address] -= lost
-                    self.unsaved.add(block.hash)
+                    self.unsaved_balances.add(address)
+                    self.record(block)
 
     def list_credit(self) -> list[AddressCredit]:
         """List all addresses, most work first."""
@@ -141,10 +132,12 @@ class PayoutAccounts:
     def _group_work(self) -> defaultdict[str, Counter[str]]:
         work = defaultdict[str, Counter[str]](Counter)
         for (worker, address), hashes in self.window.work.items():
-            work[address][worker] += hashes
+            work[address or self.operator][worker] += hashes
         return work
 
-    def _apply(self, settlement: Settlement, sign: int) -> None:
+    def apply(self, settlement: Settlement, sign: int) -> None:
+        """Add a block's settlement to the balances, or with -1 take it back."""
+        self.unsaved_balances.update(settlement.earned, settlement.paid)
         for address, earned in settlement.earned.items():
             self.owed[address] += sign * sum(earned.values())
         for address, amount in settlement.paid.items():

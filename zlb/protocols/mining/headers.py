@@ -52,6 +52,10 @@ class Solution(NamedTuple):
         return int.from_bytes(hash256(self.header), "little")
 
     @property
+    def time(self) -> int:
+        return int.from_bytes(self.header[68:72], "little")
+
+    @property
     def block_hash(self) -> str:
         return f"{self.value:064x}"
 

@@ -10,7 +10,7 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct, field
 
@@ -23,6 +23,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Oracle, SearchJob, Standing
 from zlb.protocols.membership.admission import Verify
+from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.volunteer import claim_payload
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.verification.samples import CountTest
@@ -53,20 +54,26 @@ class _MiningPeer(Struct):
 
 
 class JobSequence(Core):
-    """Emits `HitFound`, `WorkCredited`, `WorkerAccused` and `JobEnded`."""
+    """Emits `HitFound`, `WorkCredited`, `WorkerAccused` and `JobEnded`. Addresses are checked against `chain`."""
 
     def __init__(
-        self, me: NodeId, incarnation: int, rng: random.Random, verify: Verify, trust: dict[NodeId, Trust]
+        self,
+        me: NodeId,
+        incarnation: int,
+        rng: random.Random,
+        verify: Verify,
+        trust: dict[NodeId, Trust],
+        chain: str = "",
     ) -> None:
         super().__init__()
         self.me, self.incarnation = me, incarnation
-        self._rng, self._verify, self._trust = rng, verify, trust
+        self._rng, self._verify, self._trust, self._chain = rng, verify, trust, chain
         self._adverts = itertools.count(1)
         self._upcoming: Iterator[MiningJob] = iter(())
         self._open: dict[str, _OpenJob] = {}
         self._neighbours: dict[NodeId, None] = {}
         self._peers: dict[NodeId, _MiningPeer] = {}
-        self._cheats: set[NodeId] = set()
+        self._cheats: dict[NodeId, None] = {}
 
     @property
     def is_idle(self) -> bool:
@@ -101,8 +108,7 @@ class JobSequence(Core):
         # A claim survives a timeout only if the same process returns. For a browser that is unknown (0).
         if not incarnation or known.incarnation != incarnation:
             known.incarnation, known.claim = incarnation, None
-        if len(self._peers) > limits.WORKERS_PER_JOB_MAX:
-            del self._peers[next(peer for peer in self._peers if peer not in self._neighbours)]
+        self._bound(self._peers)
         for coordinator in self.coordinators:
             self._absorb(coordinator.on_neighbour(now, node))
         if not self._open:  # the last job may have failed for lack of usable peers
@@ -129,7 +135,12 @@ class JobSequence(Core):
             claim.key, claim.signature, claim_payload(claim.job, src, claim.address)
         ):
             peer.claim = claim
-        return []
+            try:
+                if self._chain:
+                    parse_address(claim.address, self._chain)
+            except ValueError as error:
+                self._emit(Notice(f"{src} cannot be paid, so it refuses to mine: {error}"))
+        return self.flush()
 
     def on_message(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> list[Effect]:
         job = self._open.get(message.job)
@@ -165,6 +176,12 @@ class JobSequence(Core):
         for node in self._neighbours:
             self._absorb(coordinator.on_neighbour(now, node))
 
+    def _bound(self, table: dict[NodeId, Any]) -> None:
+        """Forget the oldest node that has left. Browsers can return under any number of new names."""
+        departed = (node for node in table if node not in self._neighbours)
+        if len(table) > limits.WORKERS_PER_JOB_MAX and (oldest := next(departed, None)):
+            del table[oldest]
+
     def _credit(self, job: _OpenJob, node: NodeId) -> None:
         record, peer = job.coordinator.supervisor.workers.get(node), self._peers[node]
         if record is None or record.accused:
@@ -188,10 +205,12 @@ class JobSequence(Core):
                     if status == "failed":
                         self._emit(Notice(f"hashing has stopped until the next work: {detail}"))
                 case Emit(WorkerAccused(node=node)):
-                    self._cheats.add(node)
+                    self._cheats[node] = None
+                    self._bound(self._cheats)
                 case Persist(Standing() as standing):
                     known = self._trust.get(standing.node)
                     if standing.node in self._cheats and known and known.correct.bad > standing.correct_bad:
                         continue  # from an overlapping job that did not see the failed check
                     self._trust[standing.node] = read_standing(standing)
+                    self._bound(self._trust)
             self._out.append(effect)

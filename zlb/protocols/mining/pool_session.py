@@ -129,6 +129,10 @@ class PoolSession:
         )
         return True
 
+    def suggest_difficulty(self, difficulty: float) -> None:
+        """Pools may ignore it, or refuse the method."""
+        self._request("mining.suggest_difficulty", float(f"{difficulty:.3g}"))
+
     def _request(self, method: str, *params: object) -> None:
         number = next(self._ids)
         self._pending[str(number)] = method

@@ -13,6 +13,11 @@ OVERHEAD_BYTES = 240
 """The header, the transaction count, and our coinbase without its paying outputs, rounded up."""
 P2PKH_OUTPUT_BYTES, P2PKH_SIGOP_COST = 34, 4
 WEIGHT_PER_BYTE = 4
+TIME_ROLL_S_MAX = 600
+"""How far a Stratum miner may advance a job's time and still earn credit."""
+FUTURE_S_MAX = 7200
+TESTNET_DELAY_S = 1200
+"""On testnet, a block more than this after its parent must have the minimum difficulty in its header."""
 
 
 class TemplateTransaction(Struct, gc=False):
@@ -36,6 +41,24 @@ class BlockTemplate(Struct):
     sizelimit: Count = 4_000_000
     weightlimit: Count = 4_000_000
     sigoplimit: Count = 80_000
+    mintime: Word | None = None
+
+    def valid_times(self, now: int, testnet_parent_time: int | None) -> range:
+        """Return the header times with which the node would accept this block."""
+        first = self.curtime if self.mintime is None else self.mintime
+        last = max(
+            self.curtime, min(self.curtime, now) + FUTURE_S_MAX
+        )  # the node's clock is at most `curtime`
+        if testnet_parent_time is not None:
+            boundary = testnet_parent_time + TESTNET_DELAY_S
+            first, last = (
+                (max(first, boundary + 1), last) if self.curtime > boundary else (first, min(last, boundary))
+            )
+        return range(first, last + 1)
+
+    def time_for_rolling(self, valid: range) -> int:
+        """Return the latest time up to `curtime` that a miner cannot roll out of the valid ones, if there is one."""
+        return max(valid.start, min(self.curtime, valid.stop - 1 - TIME_ROLL_S_MAX))
 
     def room_for_payouts(self) -> int:
         """Return how many bytes of outputs fit without dropping a transaction."""

@@ -20,8 +20,10 @@ _THREE_DIGITS = Context(prec=3, rounding=ROUND_DOWN)
 
 
 class Vardiff:
-    def __init__(self, now: int, difficulty: float) -> None:
-        self.difficulty = difficulty
+    """No job's difficulty is below `minimum`, even if blocks are then missed."""
+
+    def __init__(self, now: int, difficulty: float, minimum: float = 0.0) -> None:
+        self.difficulty, self._minimum = max(difficulty, minimum), minimum
         self.network_difficulty = DIFFICULTY_MAX
         self._floor = min(difficulty, DIFFICULTY_MIN)
         self._since, self._shares = now, 0.0
@@ -34,14 +36,17 @@ class Vardiff:
         """
         if not DIFFICULTY_MIN <= self.network_difficulty < self.difficulty:
             return self.difficulty
-        return float(_THREE_DIGITS.create_decimal(max(self.network_difficulty, self.difficulty / EASING_MAX)))
+        eased = _THREE_DIGITS.create_decimal(max(self.network_difficulty, self.difficulty / EASING_MAX))
+        return max(float(eased), self._minimum)
 
     def add_share(self, difficulty: float) -> None:
         self._shares += difficulty / self.job_difficulty
 
     def set(self, now: int, difficulty: float) -> None:
         """Round to three digits, so that the miner parses exactly the number that its shares are checked with."""
-        self.difficulty = float(f"{max(self._floor, min(difficulty, DIFFICULTY_MAX)):.3g}")
+        self.difficulty = max(
+            float(f"{max(self._floor, min(difficulty, DIFFICULTY_MAX)):.3g}"), self._minimum
+        )
         self._since, self._shares = now, 0.0
 
     def retarget(self, now: int) -> None:

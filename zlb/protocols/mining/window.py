@@ -10,10 +10,12 @@ from zlb.core.limits import PAYOUT_ACCOUNTS_MAX
 
 SLICES = 64
 """The window moves in steps of this fraction of its size, which bounds its memory."""
+LOCAL_WORKER, STRATUM_WORKER = "local", "stratum miners"
+"""The miner's own threads, and all its Stratum miners together. No node can have a space in its name."""
 
 
 class Account(NamedTuple):
-    """Work stays with the address that its worker had at the time. Only work for a pool may have none."""
+    """Work stays with the address that its worker had at the time. Without one, it belongs to the current operator."""
 
     worker: str
     address: str

@@ -1,0 +1,119 @@
+"""The tables of `ledger.db`, and the migration from format 1. A new ledger is created as format 1 and then migrated."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from zlb.core.formats import StoredFormat
+from zlb.protocols.mining.accounts import MinedBlock, PayoutAccounts
+from zlb.protocols.mining.window import LOCAL_WORKER, STRATUM_WORKER, Account, WorkWindow
+
+FORMAT = StoredFormat("mining ledger", 2)
+_FORMAT_1 = (
+    "CREATE TABLE slices (number INTEGER PRIMARY KEY, work TEXT NOT NULL)",
+    "CREATE TABLE blocks (hash TEXT PRIMARY KEY, record BLOB NOT NULL)",
+    "CREATE TABLE raw_blocks (hash TEXT PRIMARY KEY, hex TEXT NOT NULL)",
+)
+_FORMAT_2 = (
+    "ALTER TABLE blocks ADD height INTEGER AS (json_extract(CAST(record AS TEXT), '$.height'))",
+    "ALTER TABLE blocks ADD in_chain INTEGER AS (json_extract(CAST(record AS TEXT), '$.in_chain'))",
+    "CREATE INDEX all_heights ON blocks (height)",
+    "CREATE INDEX heights_in_chain ON blocks (in_chain, height)",
+    "CREATE TABLE balances (address TEXT PRIMARY KEY, owed INTEGER NOT NULL, paid INTEGER NOT NULL)",
+    "CREATE TABLE head (id INTEGER PRIMARY KEY, record BLOB NOT NULL)",
+)
+
+
+class ChainPoint(NamedTuple):
+    height: int
+    hash: str | None
+
+
+GENESIS = ChainPoint(0, None)
+
+
+class LedgerHead(Struct, frozen=True):
+    operator: str = ""
+    """The `--address` of the latest run."""
+    tip: ChainPoint = GENESIS
+    """Up to this height, `in_chain` is right for the chain that contains this block."""
+    first_block: ChainPoint | None = None
+    """Identifies a private chain, once the node has flushed it. All of them have the same genesis block."""
+
+
+def migrate(database: sqlite3.Connection, version: int, operator: str) -> None:
+    """Bring format 1, or an empty database (0), to the current format in one transaction."""
+    with database:
+        database.execute("BEGIN")
+        for statement in (*(() if version else _FORMAT_1), *_FORMAT_2):
+            database.execute(statement)
+        accounts, tip = PayoutAccounts(WorkWindow(None)), GENESIS
+        slices = read_slices(database)
+        operators = [to for work in slices.values() for worker, to in work if worker == LOCAL_WORKER]
+        for block in read_blocks(database, "ORDER BY rowid"):
+            if block.settlement.operator not in operators[-1:]:
+                operators.append(block.settlement.operator)
+            if block.in_chain:
+                accounts.apply(block.settlement, 1)
+                tip = max(tip, ChainPoint(block.height, block.hash))
+        for number, work in slices.items():
+            write_slice(database, number, _release_addresses(work, {operator, *operators}))
+        write_balances(database, accounts)
+        write_head(database, LedgerHead(operator or "".join(operators[-1:]), tip))
+        database.execute(f"PRAGMA user_version = {FORMAT.version}")
+
+
+def _release_addresses(work: Counter[Account], operators: set[str]) -> Counter[Account]:
+    """Format 1 stored work without an address under the `--address` of its run. Stratum miners always name one."""
+    released = Counter[Account]()
+    for (worker, address), hashes in work.items():
+        released[Account(worker, "" if address in operators and worker != STRATUM_WORKER else address)] += (
+            hashes
+        )
+    return released
+
+
+def read_blocks(database: sqlite3.Connection, clause: str, *parameters: object) -> Iterator[MinedBlock]:
+    records = database.execute(f"SELECT record FROM blocks {clause}", parameters)
+    return (msgspec.json.decode(record, type=MinedBlock) for (record,) in records)
+
+
+def read_slices(database: sqlite3.Connection) -> dict[int, Counter[Account]]:
+    return {
+        number: Counter[Account](dict(msgspec.convert(json.loads(work), list[tuple[Account, int]])))
+        for number, work in database.execute("SELECT number, work FROM slices")
+    }
+
+
+def read_ledger(database: sqlite3.Connection) -> tuple[LedgerHead, PayoutAccounts]:
+    """Read everything but the blocks, so that the time does not grow with their number."""
+    (record,) = database.execute("SELECT record FROM head").fetchone() or (b"",)
+    head = msgspec.json.decode(record, type=LedgerHead)
+    accounts = PayoutAccounts(WorkWindow(None, read_slices(database)), head.operator)
+    for address, owed, paid in database.execute("SELECT address, owed, paid FROM balances"):
+        accounts.owed[address], accounts.paid[address] = owed, paid
+    return head, accounts
+
+
+def write_slice(database: sqlite3.Connection, number: int, work: Counter[Account] | None) -> None:
+    database.execute("DELETE FROM slices WHERE number = ?", (number,))
+    if work:
+        database.execute("INSERT INTO slices VALUES (?, ?)", (number, json.dumps(list(work.items()))))
+
+
+def write_balances(database: sqlite3.Connection, accounts: PayoutAccounts) -> None:
+    rows = [
+        (address, accounts.owed[address], accounts.paid[address]) for address in accounts.unsaved_balances
+    ]
+    database.executemany("REPLACE INTO balances VALUES (?, ?, ?)", rows)
+
+
+def write_head(database: sqlite3.Connection, head: LedgerHead) -> None:
+    database.execute("REPLACE INTO head VALUES (0, ?)", (msgspec.json.encode(head),))
