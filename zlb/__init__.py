@@ -11,6 +11,7 @@ TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
     from zlb.api.grid import Grid
     from zlb.calls.future import Future
+    from zlb.calls.input_files import File
     from zlb.calls.named_tasks import task
     from zlb.calls.shared import Shared
     from zlb.core.errors import ZlbError
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from zlb.search.job import Job
 
 __all__ = [
+    "File",
     "Future",
     "Grid",
     "Hit",
@@ -35,6 +37,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "File": "zlb.calls.input_files",
     "Future": "zlb.calls.future",
     "Grid": "zlb.api.grid",
     "Hit": "zlb.core.work",

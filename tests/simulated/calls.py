@@ -42,14 +42,16 @@ SIGNER = RunSigner(bytes(32), lambda data: bytes(64), "3.11")
 
 
 class Data:
+    is_streamed = False
+
     def __init__(self, number: int, size: int) -> None:
         self.id, self.size = number, size
 
     def to_bytes(self) -> bytes:
         return bytes([self.id % 256]) * self.size
 
-    def view(self) -> memoryview:
-        return memoryview(self.to_bytes())
+    def read(self, offset: int, size: int) -> memoryview:
+        return memoryview(self.to_bytes())[offset : offset + size]
 
 
 FUNCTION = Data(1, 100)

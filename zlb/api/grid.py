@@ -14,16 +14,18 @@ from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, get_args, overload
 
 from zlb.calls.call_batch import NextBatch, OnOutput
 from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
 from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
+from zlb.calls.input_files import CommonFiles, read_patterns
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
+from zlb.calls.map_input import order_by_cost
 from zlb.calls.map_results import Results
-from zlb.calls.pickled_calls import name_of, pack_function
+from zlb.calls.pickled_calls import name_of
 from zlb.calls.program import ProgramTracker
 from zlb.calls.resources import call_depth, cores_here
 from zlb.calls.shared import Shared
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
     from zlb.search.job import Job, TaskJob
     from zlb.tasks.task_queue import TaskQueue
 
+IfChanged = Literal["error", "restart", "reuse"]
 P = ParamSpec("P")
 T = TypeVar("T")
 log = logging.getLogger("zlb")
@@ -58,7 +61,8 @@ class Grid(Executor):
 
     With peers, `max_workers` limits how many calls run at once. Each worker process first calls
     `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls. `requirements` are packages to install
-    for the workers: a list, a requirements file, or "auto" for those that this program imports.
+    for the workers: a list, a requirements file, or "auto" for those that this program imports. Every call finds
+    the files and directories `files` at the same relative paths as this program does.
 
     With an `engine`, such as a `ProcessPoolExecutor`, a Dask client or `ray.init()`, all work runs there.
     """
@@ -73,6 +77,7 @@ class Grid(Executor):
         initargs: Iterable[Any] = (),
         max_tasks_per_child: int | None = None,
         requirements: Iterable[str] | str | os.PathLike[str] | None = None,
+        files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
     ) -> None:
         if len(where) == 1 and isinstance(where[0], int):
             if max_workers not in (None, where[0]):
@@ -101,7 +106,8 @@ class Grid(Executor):
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
         self._calls = CallQueue(
-            self._start, _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements)
+            self._start,
+            _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements, files),
         )
         self._owner = _Owner()
         weakref.finalize(self._owner, self._calls.shutdown, False, False).atexit = False
@@ -152,6 +158,9 @@ class Grid(Executor):
         buffersize: int | None = None,
         costs: Sequence[float] | None = None,
         ordered: bool = True,
+        return_exceptions: bool = False,
+        checkpoint: str | os.PathLike[str] | None = None,
+        if_changed: IfChanged = "error",
     ) -> Results[T]: ...
     def map(
         self,
@@ -162,6 +171,9 @@ class Grid(Executor):
         buffersize: int | None = None,
         costs: Sequence[float] | None = None,
         ordered: bool = True,
+        return_exceptions: bool = False,
+        checkpoint: str | os.PathLike[str] | None = None,
+        if_changed: IfChanged = "error",
     ) -> Results[Any] | TaskJob:
         """Call `fn` for each item, as `map` does, in other processes.
 
@@ -169,11 +181,20 @@ class Grid(Executor):
         length if the input has one. `costs` says how long each call takes compared with the others: long ones start
         first. With `ordered=False` results come as soon as they are there. Short calls travel together,
         at least `chunksize` of them. Raises `TimeoutError` `timeout` seconds after the call of `map`.
+        With `return_exceptions`, the exception of a call takes the place of its result and the map goes on.
+
+        The file `checkpoint` stores each result as it arrives, and a later run computes only those that it lacks. If
+        `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
 
         Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
         """
         self._check_process()
         if (task := find_name(fn)) is not None:
+            if checkpoint is not None or return_exceptions:
+                raise ValueError(
+                    f"checkpoint and return_exceptions need a function, not the named task {task}: "
+                    "to keep its results, submit it to a tracker"
+                )
             if (chunksize, buffersize, ordered) != (1, None, True) or costs is not None:
                 log.warning(
                     "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
@@ -190,16 +211,24 @@ class Grid(Executor):
             if ordered and buffersize is not None:
                 log.warning("buffersize has no effect with costs, unless ordered=False")
                 buffersize = None
-            rows = list(zip(*iterables, strict=False))
-            if len(costs) != len(rows):
-                raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls")
-            long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
-            iterables = tuple(zip(*(rows[number] for number in long_first), strict=True))
-            order = [0] * len(rows)
-            for position, number in enumerate(long_first):
-                order[number] = position
-        calls = MapCalls(self._calls, self._options, fn, iterables, buffersize, ordered)
-        return calls.start(timeout, chunksize, order if ordered else None)
+            iterables, order = order_by_cost(iterables, costs)
+        if if_changed not in get_args(IfChanged):
+            raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
+        if checkpoint is None and if_changed != "error":
+            raise ValueError("if_changed needs a checkpoint")
+        store = None
+        if checkpoint is not None:
+            from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint, list_code
+
+            self._calls.check_open()
+            store = MapCheckpoint(checkpoint, if_changed, list_code(fn, self._options, self._calls.program))
+        try:
+            calls = MapCalls(self._calls, self._options, fn, iterables, buffersize, ordered, store)
+        except BaseException:
+            if store:
+                store.discard()
+            raise
+        return calls.start(timeout, chunksize, order if ordered else None, return_exceptions)
 
     def options(
         self,
@@ -210,6 +239,7 @@ class Grid(Executor):
         memory: int | None = None,
         verify: str | None = None,
         cores: int | None = None,
+        outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
     ) -> Grid:
         """Return the same grid with other rules for calls: `grid.options(timeout=60).submit(fit, x)`.
 
@@ -219,7 +249,13 @@ class Grid(Executor):
         """
         grid = copy.copy(self)
         grid._options = self._options.change(
-            timeout=timeout, retries=retries, priority=priority, memory=memory, verify=verify, cores=cores
+            timeout=timeout,
+            retries=retries,
+            priority=priority,
+            memory=memory,
+            verify=verify,
+            cores=cores,
+            outputs=None if outputs is None else read_patterns(outputs),
         )
         return grid
 
@@ -417,6 +453,7 @@ def _track_program(
     initargs: tuple[Any, ...],
     max_tasks_per_child: int | None,
     requirements: Iterable[str] | str | os.PathLike[str] | None,
+    files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None,
 ) -> ProgramTracker:
     if initializer is not None and not callable(initializer):
         raise TypeError("initializer must be a callable")
@@ -436,8 +473,11 @@ def _track_program(
         depth=call_depth(),
         requirements=packages,
     )
+    common = None if files is None else CommonFiles(files)
     return ProgramTracker(
-        setup, None if initializer is None else pack_function(partial(initializer, *initargs))
+        setup,
+        None if initializer is None else partial(initializer, *initargs),
+        common if common and common.files else None,
     )
 
 

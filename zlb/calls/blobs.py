@@ -12,7 +12,7 @@ import re
 import sys
 import threading
 import weakref
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,7 +38,7 @@ _by_memory: weakref.WeakValueDictionary[int, Blob] = weakref.WeakValueDictionary
 class Blob:
     """Data in memory, or in a file that the blob owns."""
 
-    __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "size")
+    __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "is_streamed", "size")
 
     def __init__(self, data: bytes | memoryview) -> None:
         self.id, self.size = next(_ids), len(data)
@@ -46,6 +46,8 @@ class Blob:
         self._path = ""
         self.is_lent = False
         """Whether a handle of the program decides how long it lives."""
+        self.is_streamed = False
+        """Whether it holds the contents of files, which `read` never keeps in memory."""
 
     @classmethod
     def from_file(cls, path: str, size: int) -> Blob:
@@ -69,6 +71,13 @@ class Blob:
         if data is None:
             data = self._data = open_source(self._path)
         return memoryview(data)
+
+    def read(self, offset: int, size: int) -> memoryview:
+        if not self.is_streamed:
+            return self.view()[offset : offset + size]
+        with open(self._path, "rb") as file:  # a mapping would count as this process's memory
+            file.seek(offset)
+            return memoryview(file.read(size))
 
     def lend(self) -> memoryview:
         """Return a read-only view that `intern` recognises without reading it."""
@@ -181,7 +190,13 @@ class RecentBlobs:
     def __init__(self) -> None:
         self._blobs: dict[Blob, None] = {}
         self._size, self._size_max = 0, RECENT_BLOB_BYTES_MAX
+        self._large_files: list[Blob] = []
+        """Those of the latest call that had any beyond the limit. They take no memory here."""
         self._lock = threading.RLock()
+
+    def keep_files(self, blobs: Sequence[Blob]) -> None:
+        self._large_files = [blob for blob in blobs if blob.size > self._size_max] or self._large_files
+        self.keep(blobs)
 
     def keep(self, blobs: Iterable[Blob]) -> None:
         with self._lock:
@@ -199,12 +214,11 @@ class RecentBlobs:
     def shrink(self, needed: Container[Blob]) -> bool:
         """Keep less from now on, as a machine may lack room. Return whether large blobs besides `needed` are freed."""
         with self._lock:
-            spare = sum(
-                blob.size for blob in self._blobs if blob.size >= BUFFER_BYTES_MIN and blob not in needed
-            )
+            kept = (*self._blobs, *self._large_files)
+            spare = sum(blob.size for blob in kept if blob.size >= BUFFER_BYTES_MIN and blob not in needed)
             if spare:
                 self._blobs.clear()
-                self._size, self._size_max = 0, spare // 4
+                self._large_files, self._size, self._size_max = [], 0, min(spare // 4, self._size_max)
             return spare > 0
 
 

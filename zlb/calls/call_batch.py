@@ -51,6 +51,8 @@ class Batch:
     dropped_bytes = 0
     """The size of its results, if this process had no memory to receive them."""
     calls = 1
+    files: tuple[Blob, ...] = ()
+    """See `wire.call_messages.CallBatch.files`."""
     backlog = 0
     """About how many calls waited behind it when it left the queue."""
     cores = 0

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, Protocol
 from zlb.calls.blobs import RecentBlobs
 from zlb.calls.call_batch import Batch, NextBatch, OnOutput, Program
 from zlb.calls.function_cache import FunctionCache
+from zlb.calls.output_files import OutputWriter
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.printed_output import show_output
 from zlb.calls.program import ProgramTracker
@@ -65,6 +66,7 @@ class Options(NamedTuple):
     memory: int = 0
     verify: str | None = None
     cores: int = 0
+    outputs: tuple[str, ...] = ()
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -158,6 +160,7 @@ class CallQueue:
         self._open: dict[BatchSource, None] = {}
         self._shut = False
         self._runner: Runner | None = None
+        self._output_writer: OutputWriter | None = None
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""
@@ -190,6 +193,12 @@ class CallQueue:
         with self._lock:
             self.check_open()
             self._open[work] = None
+
+    def open_output_writer(self) -> OutputWriter:
+        """Called at `submit`, because no thread can be started while the interpreter exits."""
+        with self._lock:
+            self._output_writer = self._output_writer or OutputWriter()
+            return self._output_writer
 
     def enqueue(self, work: BatchSource) -> None:
         self._queues[work.options.priority].append(work)
@@ -249,6 +258,8 @@ class CallQueue:
     def _close(self) -> None:
         if self._runner is not None:
             self._runner.close()
+        if self._output_writer is not None:
+            self._output_writer.close()
         self.functions, self.recent = FunctionCache(), RecentBlobs()
         _live.pop(self, None)
 

@@ -6,12 +6,14 @@ that is stopped ends with its slice.
 
 from __future__ import annotations
 
+import io
 import itertools
 import logging
 import pickle
+import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from functools import lru_cache, partial
 from typing import Any
@@ -35,6 +37,7 @@ KERNELS_MAX = 32
 RECOUNT_S = 0.5
 """How often a cluster is asked for its size while it has calls."""
 
+_directory_lock = threading.Lock()
 _thread = threading.local()
 """Has the `loader` of one thread of an engine."""
 
@@ -142,8 +145,11 @@ class EngineRunner:
                 return
             calls, batch.started = batch.flatten(), True
             settings = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())["numeric"]
+            common = [batch.program.blobs[blob].to_bytes() for blob in batch.program.setup.files]
+            files = common, [blob.to_bytes() for blob in batch.files]
+            run = partial(call_with_files, *files) if any(files) else call_all
             try:
-                future = self._engine.submit(call_all, next(self._numbers), settings, *calls)
+                future = self._engine.submit(run, next(self._numbers), settings, *calls)
             except Exception as error:  # noqa: BLE001 - any error of any engine
                 batch.end(NotRun(f"{type(error).__name__}: {error}"))
                 continue
@@ -217,7 +223,12 @@ def _prepare(kernel: str, params: bytes) -> Any:
 
 
 def call_all(
-    number: int, settings: bytes, function: bytes, calls: bytes, buffers: Sequence[bytes]
+    number: int,
+    settings: bytes,
+    function: bytes,
+    calls: bytes,
+    buffers: Sequence[bytes],
+    on_success: Callable[[], None] = lambda: None,
 ) -> tuple[bytes, int]:
     """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
     if not hasattr(_thread, "loader"):
@@ -238,4 +249,28 @@ def call_all(
         except Exception as error:  # noqa: BLE001 - raised in the submitter
             errors[len(values)] = describe_error(error)
             values.append(None)
+    try:
+        if not errors:
+            on_success()
+    except OSError as error:
+        errors[-1] = describe_error(error)
     return pack_values(values, errors), time.perf_counter_ns() - began
+
+
+def call_with_files(common: Sequence[bytes], own: Sequence[bytes], *call: Any) -> tuple[bytes, int]:
+    """Like `call_all`, in a directory with the calls' files. A process has one, so its threads take turns."""
+    from zlb.calls.worker.work_directory import Outputs, WorkDirectory
+
+    collected: list[Outputs | None] = []
+    with _directory_lock, tempfile.TemporaryDirectory(prefix="zlb-", ignore_cleanup_errors=True) as path:
+        directory = WorkDirectory(path)
+        directory.set_common(common)
+        try:
+            directory.enter(own)
+            results, busy_ns = call_all(*call, on_success=lambda: collected.append(directory.collect()))  # type: ignore[misc]
+            if collected and collected[0]:
+                collected[0].write(container := io.BytesIO(), [results])
+                results = container.getvalue()
+        finally:
+            directory.leave()
+    return results, busy_ns

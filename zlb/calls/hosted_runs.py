@@ -102,17 +102,18 @@ class HostedRuns:
             arguments = PackedArguments(
                 tuple(map(find, sent.head)), sent.tail, tuple(map(find, sent.buffers))
             )
+            files = tuple(map(find, sent.files)) if sent.files else ()
         except KeyError:
             why = f"its data could not be stored in the temporary directory: {run.storage_error}"
             self._report(number, BatchEnded(sent.number, NotRun(why)))
             # Only after a batch has failed, so that a disk that stays full cannot cause endless transfers.
-            for blob in sent.function + sent.head + sent.buffers + setup.blobs:
+            for blob in sent.blobs + setup.blobs:
                 if blob not in run.blobs:
                     self._report(number, BlobWanted(blob))
             return None
         on_end = partial(self._on_end, number, run.batches)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
-        batch.number, batch.cores = sent.number, sent.cores
+        batch.number, batch.cores, batch.files = sent.number, sent.cores, files
         run.batches[sent.number] = batch
         return batch
 

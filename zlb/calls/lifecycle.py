@@ -20,14 +20,19 @@ and errors concern single calls. Calls with a timeout, a memory limit or cores n
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import CancelledError, Future
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any, NamedTuple, TypeGuard
 
+from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import Batch, BatchEnd, Program, Returned
 from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results
+from zlb.calls.file_blobs import FileBlob
+from zlb.calls.input_files import CallFiles, collect_files
+from zlb.calls.output_files import has_outputs, write_outputs
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results, name_of
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
@@ -66,6 +71,18 @@ class CallSpec(NamedTuple):
     function: PackedFunction
     program: Program
     options: Options
+    files: CallFiles | None
+    """The files that the function holds, and the outputs of `options`."""
+
+
+def pack_spec(
+    queue: CallQueue, options: Options, function: Callable[..., Any], arguments: PackedArguments | None = None
+) -> CallSpec:
+    """Take a snapshot of the function and the program."""
+    packed, files = collect_files(queue.functions.pack, function)
+    if options.outputs:
+        files = CallFiles(outputs=options.outputs).merge(files)
+    return CallSpec(name_of(function), packed, queue.capture(packed, arguments), options, files)
 
 
 def may_prefetch(options: Options) -> bool:
@@ -83,12 +100,25 @@ class Call(ABC):
     deaths: Deaths = ()
     count = 1
     """How many calls of a `map` travel together."""
+    where = ""
+    """The peer of its latest attempt."""
+    outputs: Sequence[str] = ()
+    """The names of the files that it has delivered."""
     _batch: Batch | None = None
+    _files: tuple[Blob, ...] = ()
+    _patterns: tuple[str, ...] = ()
 
     def __init__(
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
     ) -> None:
         self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+
+    def add_files(self, files: CallFiles, directory: str) -> None:
+        """Called before `start`. Outputs go to `directory`."""
+        self._files, self._patterns, self._directory = files.pack(directory), files.outputs, directory
+        self._queue.recent.keep_files(self._files)
+        if files.outputs:
+            self._queue.open_output_writer()
 
     @abstractmethod
     def _enqueue(self, is_retry: bool) -> None:
@@ -132,7 +162,7 @@ class Call(ABC):
         """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
         if self._inputs and not self._insert_inputs():
             return None
-        _, function, program, options = self._spec
+        _, function, program, options, _ = self._spec
         deaths = self.deaths
         cost_ns = (
             int(expected_ns) + OVERHEAD_NS if expected_ns and not deaths and may_prefetch(options) else 0
@@ -146,9 +176,10 @@ class Call(ABC):
             options.timeout_ns,
             cost_ns,
             options.retries - len(deaths),
-            "" if options.retries else "retries=0",
+            "a call with files" if self._files else "" if options.retries else "retries=0",
         )
         batch.calls, batch.cores, batch.deaths = self.count, options.cores, deaths
+        batch.files = self._files
         with self._queue.state_lock:
             if self.state is not QUEUED:
                 return None
@@ -187,14 +218,37 @@ class Call(ABC):
         return self.state is QUEUED
 
     def _on_end(self, batch: Batch, end: BatchEnd) -> None:
-        has_results = type(end) is Returned and not (end.interrupted or batch.expired)
-        if has_results:
-            assert isinstance(end, Returned)
+        if (self._files or batch.program.setup.files) and (path := _find_damaged(batch)):
+            text = f"{path} has changed since {self._describe()} was submitted, and before it was read"
+            self._conclude(
+                batch, end, OSError(f"{text}: keep a large file unchanged until its calls have ended")
+            )
+        elif self._patterns and _has_results(end, batch) and has_outputs(end.results):
+            self._queue.open_output_writer().submit(partial(self._write_outputs, batch, end))
+        else:
+            self._conclude(batch, end)
+
+    def _write_outputs(self, batch: Batch, end: Returned) -> None:
+        """The call stays `SENT` meanwhile, so its future completes only after this, and it can still be cancelled."""
+        try:
+            results, self.outputs = write_outputs(
+                end.results, self._directory, self._patterns, lambda: self.state is not INTERRUPTED
+            )
+        except Exception as error:  # noqa: BLE001 - the call fails
+            text = f"the output files of {self._describe()} cannot be stored: {error}"
+            self._conclude(batch, end, JobFailed(text))
+        else:
+            self._conclude(batch, end._replace(results=results))
+
+    def _conclude(self, batch: Batch, end: BatchEnd, error: Exception | None = None) -> None:
+        if error:
+            is_repeated = False
+        elif _has_results(end, batch):
             is_repeated = end.load_failed and self.count > 1  # perhaps for one argument only
         else:
             is_repeated = self._should_repeat(batch, end)
         with self._queue.state_lock:
-            state, self._batch = self.state, None
+            state, self._batch, self.where = self.state, None, batch.where
             self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
         if state is INTERRUPTED or type(end) is Recalled or (is_repeated and state is WITHDRAWN):
             self._on_cancelled()
@@ -203,11 +257,10 @@ class Call(ABC):
             return
         elif is_repeated:
             self._separate()
-        elif has_results:
-            assert isinstance(end, Returned)
+        elif not error and _has_results(end, batch):
             self._on_returned(batch, end)
         else:
-            self._on_failed(_explain_failure(self._describe(), self._spec.options, batch, end))
+            self._on_failed(error or _explain_failure(self._describe(), self._spec.options, batch, end))
         self._release()
 
     def _should_repeat(self, batch: Batch, end: BatchEnd) -> bool:
@@ -217,12 +270,12 @@ class Call(ABC):
         # A call that has not started loses no attempt. Perhaps its data did not fit beside that of earlier calls.
         if not isinstance(end, NotRun):
             return False
-        needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers}
+        needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers, *batch.files}
         return self._queue.recent.shrink(needed) or self.count > 1
 
     def _release(self) -> None:
         """Free the arguments, although a queue or a future among them may still refer to this call."""
-        self._arguments, self._inputs = NO_ARGUMENTS, {}
+        self._arguments, self._inputs, self._files = NO_ARGUMENTS, {}, ()
 
 
 class _InputWatcher:
@@ -241,6 +294,15 @@ class _InputWatcher:
                 future.add_done_callback(self._wait_for_next)
                 return
         self._calls.pop().on_inputs_done()
+
+
+def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
+    return type(end) is Returned and not (end.interrupted or batch.expired)
+
+
+def _find_damaged(batch: Batch) -> str:
+    blobs = (*batch.files, *batch.program.blobs.values())
+    return next((blob.original for blob in blobs if isinstance(blob, FileBlob) and blob.is_damaged), "")
 
 
 def _explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) -> BaseException:

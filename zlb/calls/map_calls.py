@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import CancelledError
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_batch import Batch, Returned
 from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.lifecycle import Call, CallSpec, Deaths, may_prefetch
-from zlb.calls.map_input import MapInput, pack_rows
+from zlb.calls.deliveries import Delivery
+from zlb.calls.lifecycle import Call, Deaths, may_prefetch, pack_spec
+from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
-from zlb.calls.mapping import CallRows, Delivery, Mapping
-from zlb.calls.pickled_calls import name_of
+from zlb.calls.mapping import CallRows, Mapping
+from zlb.calls.worker.results import DISCARDED_TOPIC
+from zlb.drivers.system.this_process import DirectoryReader
+
+if TYPE_CHECKING:
+    from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint
 
 
 class MapCalls:
@@ -28,11 +33,13 @@ class MapCalls:
         iterables: tuple[Iterable[Any], ...],
         read_ahead: int | None,
         ordered: bool,
+        checkpoint: MapCheckpoint | None = None,
     ) -> None:
         self.options, self.queue = options, queue
-        name, packed = name_of(function), queue.functions.pack(function)
-        self.mapping = Mapping(MapInput(iterables, name), read_ahead, ordered, self._kick, self._stop)
-        self.spec = CallSpec(name, packed, queue.capture(packed), options)
+        self.spec, self._checkpoint = pack_spec(queue, options, function), checkpoint
+        self.directory = DirectoryReader().read()
+        source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
+        self.mapping = Mapping(source, read_ahead, ordered, self._kick, self._stop)
         self._is_queued = False
         self._calls: dict[_MapCall, None] = {}
         """Those that have left the mapping and have not ended."""
@@ -40,19 +47,26 @@ class MapCalls:
         """Of these, the ones that wait for a slot. They go before new rows."""
         self._cancels_running: bool | None = None
         """The argument of `cancel`, once that was called."""
-        self._alone = not may_prefetch(options) or queue.program.setup.max_tasks_per_child > 0
+        self.mapping.is_alone = bool(
+            not may_prefetch(options) or self.spec.files or queue.program.setup.max_tasks_per_child
+        )
 
     @property
     def is_cancelled(self) -> bool:
         return self._cancels_running is not None
 
-    def start(self, timeout: float | None, chunksize: int, order: list[int] | None) -> Results[Any]:
-        """See `Results` for `order`."""
+    def start(
+        self, timeout: float | None, chunksize: int, order: list[int] | None, return_exceptions: bool = False
+    ) -> Results[Any]:
+        """See `Results` for the last two."""
         self.mapping.chunksize = chunksize
-        self._alone |= order is not None
+        self.mapping.is_alone |= order is not None
         self.queue.begin(self)
+        if self._checkpoint:
+            self.mapping.is_saving = True
+            self._checkpoint.start(self._deliver_now, self._on_saved)
         deadline = None if timeout is None else time.monotonic() + timeout
-        results: Results[Any] = Results(self.mapping, deadline, order)
+        results: Results[Any] = Results(self.mapping, deadline, order, return_exceptions)
         try:
             self.mapping.read(0, deadline)
         except BaseException:  # a Ctrl-C, or a `SystemExit` of the input
@@ -76,7 +90,7 @@ class MapCalls:
                         self._is_queued = True
                         self.queue.enqueue(self)
                     return batch
-            elif rows := self.mapping.take(self.queue.count_slots(), self._alone):
+            elif rows := self.mapping.take(self.queue.count_slots()):
                 self._is_queued = True  # so that the new call does not kick the runner, which is here already
                 self.add_call(rows)
                 self._is_queued = False
@@ -92,6 +106,8 @@ class MapCalls:
         self.mapping.withdraw()
         for call in reversed(list(self._calls)):  # else cancelling one would start the next
             call.cancel(running)
+        if running and self._checkpoint:  # no more results will count
+            self._checkpoint.finish()
         self._end_if_over()
 
     # -- for its calls
@@ -100,12 +116,18 @@ class MapCalls:
         try:
             call = _MapCall(self, rows, deaths)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
-            self.mapping.deliver(rows.first, Delivery(len(rows.rows), error))
+            self.deliver(rows.first, Delivery(len(rows.rows), error))
             return
         self._calls[call] = None
         call.start()
         if self._cancels_running is not None:  # `cancel` may have missed it
             call.cancel(self._cancels_running)
+
+    def deliver(self, first: int, delivery: Delivery, outputs: Sequence[str] = ()) -> None:
+        if self._checkpoint:
+            self._checkpoint.add(first, delivery, outputs)
+        else:
+            self.mapping.deliver(first, delivery)
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)
@@ -117,7 +139,7 @@ class MapCalls:
 
     def _kick(self) -> None:
         if self.mapping.is_over:
-            self.queue.end(self)
+            self._end_if_over()
         elif not self._is_queued:
             self._is_queued = True
             self.queue.offer(self)
@@ -126,8 +148,24 @@ class MapCalls:
         self.cancel(running=True)
 
     def _end_if_over(self) -> None:
-        if self.mapping.is_over:
+        if not self.mapping.is_over:
+            return
+        if self._checkpoint and self.mapping.is_saving:
+            self._checkpoint.finish()
+        else:
             self.queue.end(self)
+
+    # -- for the checkpoint's thread
+
+    def _deliver_now(self, first: int, delivery: Delivery) -> None:
+        self.mapping.deliver(first, delivery)
+        self._end_if_over()
+
+    def _on_saved(self, error: BaseException | None) -> None:
+        self.mapping.end_saving(error)
+        if error:  # further results would be lost
+            self.cancel(running=True)
+        self._end_if_over()
 
 
 class _MapCall(Call):
@@ -137,6 +175,9 @@ class _MapCall(Call):
         super().__init__(owner.queue, owner.spec, *pack_rows(rows.rows, owner.spec.name))
         self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths
         owner.queue.recent.keep(self._arguments.buffers)
+        files = row.files if isinstance(row := rows.rows[0], PackedRow) else None
+        if files := owner.spec.files.merge(files) if owner.spec.files else files:
+            self.add_files(files, owner.directory)
 
     def _enqueue(self, is_retry: bool) -> None:
         self._owner.enqueue(self)
@@ -156,11 +197,16 @@ class _MapCall(Call):
             mapping.measure(returned.busy_ns / count)
         if count < self.count:
             mapping.put_back(CallRows(first + count, rows[count:]))
-        mapping.deliver(first, Delivery(count, returned.results, batch.where))
+        delivery = Delivery(count, returned.results, batch.where)
+        if isinstance(returned.results, bytes) and DISCARDED_TOPIC.encode() in returned.results:
+            delivery = delivery._replace(
+                results=delivery.unpack()
+            )  # which warns, also if nobody takes the results
+        self._owner.deliver(first, delivery, self.outputs)
         self._owner.remove(self)
 
     def _on_failed(self, error: BaseException) -> None:
-        self._owner.mapping.deliver(self._rows.first, Delivery(self.count, error))
+        self._owner.deliver(self._rows.first, Delivery(self.count, error, self.where))
         self._owner.remove(self)
 
     def _on_cancelled(self) -> None:

@@ -10,13 +10,15 @@ from __future__ import annotations
 import operator
 import pickle
 import sys
+import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from concurrent.futures import Future
 from functools import partial
 from itertools import chain, islice, repeat
-from typing import Any
+from typing import Any, NamedTuple
 
+from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.pickled_calls import PackedArguments, pack_calls
 from zlb.calls.process_state import CallOnLoad
 from zlb.calls.shared import Shared
@@ -27,6 +29,7 @@ SHORT_TEXT = 1024
 SHORT_TUPLE = 8
 CHUNK_ROWS, CHUNK_BYTES = 1024, 1 << 20
 """A collection is read in steps of at most this size."""
+LOOKUP_S = 0.02
 _COLLECTIONS = (range, list, tuple, str, bytes, repeat)
 
 PlainRow = tuple[Any, ...]
@@ -36,20 +39,21 @@ PlainRow = tuple[Any, ...]
 class PackedRow:
     """The arguments of one call, or the error that says why they cannot be sent."""
 
-    __slots__ = ("arguments", "error", "inputs", "is_alone", "size")
+    __slots__ = ("arguments", "error", "files", "inputs", "is_alone", "size")
 
     def __init__(self, row: Sequence[object], name: str) -> None:
         self.error: Exception | None = None
         self.inputs: dict[int, Future[Any]] = {}
+        self.files: CallFiles | None = None
         try:
-            self.arguments, self.inputs = pack_calls([row], {}, name)
+            (self.arguments, self.inputs), self.files = collect_files(pack_calls, [row], {}, name)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
             self.arguments, self.error = PackedArguments((), b"", ()), error
         head, tail, buffers = self.arguments[:3]
         own = [blob.size for blob in head + buffers if not blob.is_lent]
-        self.size = max(1, len(tail) + sum(own))
-        self.is_alone = bool(own or self.inputs or self.error)
-        """Whether it needs a batch of its own: it has large data, futures or an error."""
+        self.size = max(1, len(tail) + sum(own) + (self.files.size if self.files else 0))
+        self.is_alone = bool(own or self.inputs or self.files or self.error)
+        """Whether it needs a batch of its own: it has large data, futures, files or an error."""
 
     def __iter__(self) -> Iterator[PackedRow]:
         """To `pack_calls` it is a row, and not one of scalars."""
@@ -67,38 +71,64 @@ class PackedRow:
 Row = PlainRow | PackedRow
 
 
+class StoredResult(NamedTuple):
+    """Takes the place of a row whose result is in the checkpoint."""
+
+    value: Any
+    size: int
+
+
+FindStored = Callable[[int, Sequence[PlainRow]], Sequence[StoredResult | None]]
+"""Looks up consecutive rows, given the number of the first."""
+
+
 class MapInput:
     """The rows of `zip(*iterables)`. One thread at a time may read."""
 
-    def __init__(self, iterables: tuple[Iterable[Any], ...], name: str) -> None:
+    def __init__(
+        self, iterables: tuple[Iterable[Any], ...], name: str, find_stored: FindStored | None
+    ) -> None:
         sizes = [_measure(iterable) for iterable in iterables]
         self.size = None if None in sizes else min((size for size in sizes if size is not None), default=0)
         self.is_collection = all(map(_is_collection, iterables))
         """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
         self._rows, self._name = zip(*iterables, strict=False), name
         self._chunk: deque[PlainRow] = deque()
+        self._find_stored, self._looked_up = find_stored, 0
+        self._step = 1 if find_stored else CHUNK_ROWS
 
     def read(self, count_max: int) -> tuple[list[Row], int]:
-        """Return the next rows and their size in bytes; no rows at the end. Raise what the input raises.
+        """Return the next rows, or `StoredResult`s, and the bytes of the rows; nothing at the end.
 
-        From an iterator this is a single row, which can then start while the iterator blocks.
+        From an iterator this is a single row, which can then start while the iterator blocks. Raise what it raises.
         """
         if not self._chunk:
-            chunk: list[Any] = list(
-                islice(self._rows, min(count_max, CHUNK_ROWS) if self.is_collection else 1)
-            )
-            if SCALARS.issuperset(map(type, chain.from_iterable(chunk))):
+            count = min(count_max, self._step)
+            chunk: list[Any] = list(islice(self._rows, count if self.is_collection else 1))
+            is_plain = SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
+            if self._find_stored:
+                chunk = self._replace_stored(self._find_stored, chunk)
+            if is_plain:
                 return chunk, 0
             self._chunk.extend(chunk)
         rows: list[Row] = []
         size = 0
         while self._chunk and size < CHUNK_BYTES and len(rows) < count_max:
-            if all(map(_is_plain, row := self._chunk.popleft())):
+            if type(row := self._chunk.popleft()) is StoredResult or all(map(_is_plain, row)):
                 rows.append(row)
             else:
                 rows.append(packed := PackedRow(row, self._name))
                 size += packed.size
         return rows, size
+
+    def _replace_stored(self, find: FindStored, rows: list[PlainRow]) -> list[PlainRow]:
+        """A lookup may hash a large file or load a large result, so steps grow only while they are cheap."""
+        began = time.monotonic()
+        found = find(self._looked_up, rows)
+        self._looked_up += len(rows)
+        is_cheap = time.monotonic() - began < LOOKUP_S and sum(hit.size for hit in found if hit) < CHUNK_BYTES
+        self._step = max(1, min(2 * len(rows), CHUNK_ROWS) if is_cheap else len(rows) // 2)
+        return [hit or row for hit, row in zip(found, rows, strict=True)]
 
 
 def pack_rows(rows: Sequence[Row], name: str) -> tuple[PackedArguments, dict[int, Future[Any]]]:
@@ -108,6 +138,18 @@ def pack_rows(rows: Sequence[Row], name: str) -> tuple[PackedArguments, dict[int
             raise row.error
         return row.arguments, row.inputs
     return pack_calls(rows, {}, name)  # type: ignore[arg-type]  # see `PackedRow.__iter__`
+
+
+def order_by_cost(
+    iterables: tuple[Iterable[Any], ...], costs: Sequence[float]
+) -> tuple[tuple[Iterable[Any], ...], list[int]]:
+    """Return the input with the most expensive calls first, and where each call has gone."""
+    rows = list(zip(*iterables, strict=False))
+    if len(costs) != len(rows):
+        raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls")
+    long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
+    positions = sorted(range(len(rows)), key=long_first.__getitem__)
+    return tuple(zip(*(rows[number] for number in long_first), strict=True)), positions
 
 
 def _is_plain(value: Any) -> bool:

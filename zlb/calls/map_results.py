@@ -6,8 +6,8 @@ import threading
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeVar
 
+from zlb.calls.deliveries import Delivery
 from zlb.calls.mapping import Mapping
-from zlb.calls.pickled_calls import unpack_results
 
 T = TypeVar("T")
 
@@ -18,16 +18,28 @@ class _Raised(NamedTuple):
     error: BaseException
 
 
+class CallOutcome(NamedTuple):
+    """How call `number` of a map has ended. See `Delivery` for the last two."""
+
+    number: int
+    value: Any
+    error: BaseException | None
+    where: str
+    is_resumed: bool
+
+
 class Results(Iterator[T]):
     """Results of a `map`, in order unless it was told otherwise. It has a length if the input has one.
 
-    An exception that a call raised is raised here in its place, which ends the map. So does `close`. With an `order`,
-    result i is that of call `order[i]`, and calls travel alone.
+    An exception that a call raised is raised here in its place, which ends the map, or with `return_exceptions` it is
+    yielded. `close` ends the map too. With an `order`, result i is that of call `order[i]`, and calls travel alone.
     """
 
-    def __init__(self, mapping: Mapping, deadline: float | None, order: list[int] | None = None) -> None:
-        self._mapping, self._order = mapping, order
-        self._deadline = deadline
+    def __init__(
+        self, mapping: Mapping, deadline: float | None, order: list[int] | None, return_exceptions: bool
+    ) -> None:
+        self._mapping, self._order, self._deadline = mapping, order, deadline
+        self._return_exceptions = return_exceptions
         self._values: list[Any] = []
         """Those that have arrived, the next one last, so that none is kept once it was taken."""
         self._number = 0
@@ -63,40 +75,43 @@ class Results(Iterator[T]):
         with self._turn:
             if self._values:
                 return
-            try:
-                self._values = self._take_batch()
-            except StopIteration:
-                raise
-            except BaseException:
-                self.close()
-                raise
+            if (found := self._wait()) is None:
+                raise StopIteration
+            values, errors, _ = found[1].unpack()
+            for index, error in errors.items():
+                values[index] = error if self._return_exceptions else _Raised(error)
+            values.reverse()
+            self._values = values
 
-    def _take_batch(self) -> list[Any]:
-        if self._order is not None and self._number == len(self._order):
-            raise StopIteration
-        number = self._number if self._order is None else self._order[self._number]
-        batch = self._mapping.wait(number, self._deadline)
-        if batch is None:
-            raise StopIteration
-        count, results, where = batch
-        self._number += count
-        if isinstance(results, BaseException):
-            raise results
-        values, errors = unpack_results(results, where)
-        if -1 in errors:
-            raise errors[-1]
-        for index, error in errors.items():
-            values[index] = _Raised(error)
-        values.reverse()
-        return values
+    def _wait(self) -> tuple[int, Delivery] | None:
+        try:
+            order, number = self._order or (), self._number
+            number = order[number] if number < len(order) else number
+            found = self._mapping.wait(number, self._deadline)
+        except BaseException:
+            self.close()
+            raise
+        self._number += found[1].calls if found else 0
+        return found
 
     def close(self) -> None:
-        """Cancel what has not ended yet."""
+        """Cancel what has not ended yet. A checkpoint is complete afterwards."""
         self._values = []
         self._mapping.close()
+        self._mapping.wait_until_saved()
 
     def __del__(self) -> None:
         if self._begun:
             self._mapping.close()
         else:
             self._mapping.abandon()
+
+
+def list_outcomes(results: Results[Any]) -> Iterator[CallOutcome]:
+    """Iterate over a map without `costs`, and learn which call each result or exception belongs to."""
+    results._begun = True
+    while found := results._wait():
+        first, delivery = found
+        values, errors, _ = delivery.unpack()
+        for index, value in enumerate(values):
+            yield CallOutcome(first + index, value, errors.get(index), delivery.where, delivery.is_resumed)

@@ -18,11 +18,11 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
-from itertools import repeat, starmap
-from typing import NamedTuple
+from itertools import groupby, repeat, starmap
+from typing import Any, NamedTuple
 
-from zlb.calls.blobs import Blob
-from zlb.calls.map_input import MapInput, PackedRow, Row
+from zlb.calls.deliveries import Delivery, Unpacked
+from zlb.calls.map_input import MapInput, PackedRow, Row, StoredResult
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.signals import limit_wait
@@ -45,20 +45,6 @@ class CallRows(NamedTuple):
 
     first: int
     rows: list[Row]
-
-
-class Delivery(NamedTuple):
-    """What has come of `calls` consecutive calls on the peer `where`: their packed results, or why there are none."""
-
-    calls: int
-    results: bytes | Blob | BaseException
-    where: str = ""
-
-    @property
-    def size(self) -> int:
-        if isinstance(self.results, Blob):
-            return self.results.size
-        return len(self.results) if isinstance(self.results, bytes) else 0
 
 
 @dataclass(slots=True)
@@ -101,6 +87,11 @@ class Mapping:
         """Whether no more rows will come. If that is premature, `_end_error` follows the last result."""
         self._end_error: BaseException | None = None
         self._is_withdrawn = self._is_closed = self._is_abandoned = False
+        self.is_saving = False
+        """Whether a checkpoint is open. The consumer's last step waits until all is committed."""
+        self._save_error: BaseException | None = None
+        self.is_alone = False
+        """Whether each call needs a batch, and so a delivery, of its own."""
         self.call_ns = 0.0
         self.chunksize = 1
         """The smallest batch that the program wants."""
@@ -119,8 +110,8 @@ class Mapping:
 
     # -- for the runner
 
-    def take(self, slots: int, alone: bool) -> CallRows | None:
-        """Return the next calls to run together, if there are any now. `alone`: one at a time."""
+    def take(self, slots: int) -> CallRows | None:
+        """Return the next calls to run together, if there are any now."""
         with self._changed:
             if not self._waiting:
                 return None
@@ -128,7 +119,7 @@ class Mapping:
             # The consumer may need rows that were put back before it can take the results behind them.
             if self._is_full() and waiting.first > max(self._results):
                 return None
-            rows = self._pop_rows(waiting.rows, min(self._choose_count(slots, alone), len(waiting.rows)))
+            rows = self._pop_rows(waiting.rows, min(self._choose_count(slots), len(waiting.rows)))
             taken = CallRows(waiting.first, rows)
             waiting.first += len(rows)
             if not waiting.rows:
@@ -161,9 +152,9 @@ class Mapping:
         """Whether new calls may queue at a busy slot."""
         return 0 < self.call_ns * self.chunksize <= ahead_ns
 
-    def _choose_count(self, slots: int, alone: bool) -> int:
-        if alone or not self.call_ns:
-            return 1 if alone else self.chunksize
+    def _choose_count(self, slots: int) -> int:
+        if self.is_alone or not self.call_ns:
+            return 1 if self.is_alone else self.chunksize
         count = min(self._batch * GROWTH, int(BATCH_NS / self.call_ns))
         available = int(min(self.backlog, self._read_ahead))
         self._batch = max(min(count, available // (SHARES_PER_SLOT * slots)), self.chunksize)
@@ -203,7 +194,7 @@ class Mapping:
 
     def _count_room(self) -> int:
         """Return how many rows may be read now."""
-        if self._is_read or self._waiting_bytes >= MAP_INPUT_BYTES_MAX:
+        if self._is_read or self._waiting_bytes >= MAP_INPUT_BYTES_MAX or self._is_full():
             return 0
         if self._read_ahead == math.inf:
             return MAP_READ_AHEAD - self._waiting_rows
@@ -238,13 +229,8 @@ class Mapping:
         with self._changed:
             if self._is_read:  # cancelled meanwhile
                 return
-            if rows:
-                last = self._waiting[-1] if self._waiting else None
-                if last is None or last.first + len(last.rows) != self._read:
-                    self._waiting.append(last := _WaitingRows(self._read, deque()))
-                last.rows.extend(rows)
-            self._read += len(rows)
-            self._waiting_rows += len(rows)
+            for kind, group in groupby(rows, type) if self.is_saving else [(tuple, iter(rows))]:
+                (self._add_stored if kind is StoredResult else self._add_waiting)(list(group))
             self._waiting_bytes += size
             # A length may be wrong, so it ends the input only where the next row must not be read.
             if not rows or (self._read == self.size and self._count_room() <= 0):
@@ -254,6 +240,22 @@ class Mapping:
             is_kick_due = self._is_read or not (self._out and 0 < self.call_ns < MS and len(rows) == 1)
         if is_kick_due:
             self._kick()
+
+    def _add_waiting(self, rows: list[Any]) -> None:
+        last = self._waiting[-1] if self._waiting else None
+        if last is not None and last.first + len(last.rows) == self._read:
+            last.rows.extend(rows)
+        elif rows:
+            self._waiting.append(_WaitingRows(self._read, deque(rows)))
+        self._read += len(rows)
+        self._waiting_rows += len(rows)
+
+    def _add_stored(self, stored: list[Any]) -> None:
+        for group in [[hit] for hit in stored] if self.is_alone else [stored]:
+            results = Unpacked([hit.value for hit in group], {}, sum(hit.size for hit in group))
+            self._out += len(group)
+            self.deliver(self._read, Delivery(len(group), results, is_resumed=True))
+            self._read += len(group)
 
     def _start_reader(self) -> None:
         with self._changed:
@@ -297,11 +299,13 @@ class Mapping:
         with self._changed:
             return next(iter(self._results), None)
 
-    def wait(self, number: int, deadline: float | None) -> Delivery | None:
-        """Return the results that begin with that call, or any if order does not matter; None after the last."""
+    def wait(self, number: int, deadline: float | None) -> tuple[int, Delivery] | None:
+        """Return the results that begin with that call, or with any if order does not matter; None after the last."""
         while True:
             self.read(number, deadline)
             with self._changed:
+                if self._save_error:
+                    raise self._save_error
                 if (first := self._find(number)) is not None:
                     found, was_full = self._results.pop(first), self._is_full()
                     self._result_bytes -= found.size
@@ -311,7 +315,7 @@ class Mapping:
                     break
                 if self._is_closed:
                     raise CancelledError
-                if self.is_over:
+                if self.is_over and not self.is_saving:
                     if self._end_error:
                         raise self._end_error
                     return None
@@ -322,7 +326,20 @@ class Mapping:
                     self._changed.wait(limit_wait(left))
         if was_full:
             self._kick()
-        return found
+        return first, found
+
+    def end_saving(self, error: BaseException | None) -> None:
+        """Note that the checkpoint is closed."""
+        with self._changed:
+            self.is_saving, self._save_error = False, error
+            self._changed.notify_all()
+        if error and (self._is_abandoned or self._is_closed):
+            logging.getLogger("zlb").error("%s", error)
+
+    def wait_until_saved(self) -> None:
+        with self._changed:
+            while self.is_saving:
+                self._changed.wait(limit_wait())
 
     def abandon(self) -> None:
         """Run all calls, but keep no results: the program has dropped the iterator."""
@@ -355,6 +372,7 @@ class Mapping:
                 return
             self._is_closed = True
             self._results.clear()
+            self._result_bytes = 0
             self.withdraw()
         self._stop()
 

@@ -210,6 +210,11 @@ class _ResultUnpickler(pickle.Unpickler):
             set_state(kind, state)
 
 
+def unpickle_own(packed: memoryview, buffers: Sequence[memoryview]) -> Any:
+    """Read a pickle of this process, without changing the classes in it."""
+    return _ResultUnpickler(packed, buffers).load()
+
+
 def _unpack(packed: bytes | Blob) -> Any:
     """Return what another process has pickled. A blob holds the pickle and its buffers."""
     if isinstance(packed, bytes):

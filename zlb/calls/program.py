@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import pickle
 import sys
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from zlb.calls.blobs import Blob, intern
 from zlb.calls.call_batch import NO_PROGRAM, Program
+from zlb.calls.input_files import CommonFiles, collect_files
 from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, see_program
-from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction, pack_function
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
@@ -24,11 +26,20 @@ SCANNED_MAX = 1024
 class ProgramTracker:
     """`setup` holds what stays the same for the whole run. One thread at a time may call `capture`."""
 
-    def __init__(self, setup: RunSetup, initializer: PackedFunction | None) -> None:
-        self.setup = setup
-        self._initializer = initializer.blobs if initializer else ()
+    def __init__(
+        self, setup: RunSetup, initializer: Callable[[], object] | None, files: CommonFiles | None
+    ) -> None:
+        self.setup, self.initializer, self.files = setup, initializer, files
+        self._initializer: tuple[Blob, ...] = ()
+        if initializer:
+            packed, has_files = collect_files(pack_function, initializer)
+            if has_files:
+                raise TypeError("an initializer cannot take a zlb.File: list the file in Grid(files=[...])")
+            self._initializer = packed.blobs
+        self._file_blobs: tuple[Blob, ...] = ()
         features = {
             "initializer": initializer,
+            "files=": files,
             "max_tasks_per_child": setup.max_tasks_per_child,
             "requirements": setup.requirements,
         }
@@ -53,6 +64,9 @@ class ProgramTracker:
             self._generation += 1
             self._modules.clear()
             self._scanned.clear()
+        if self.files and (blobs := self.files.pack()) != self._file_blobs:
+            self._file_blobs, self._settings = blobs, None
+            self._generation += 1
         has_new_modules = is_remote and self._add_modules(function, arguments)
         state = (
             identify_machine(),
@@ -73,8 +87,9 @@ class ProgramTracker:
                 settings=pickled.id,
                 modules=tuple(blob.id for blob in self._modules.values()),
                 initializer=tuple(blob.id for blob in self._initializer),
+                files=tuple(blob.id for blob in self._file_blobs),
             )
-            blobs = pickled, *self._modules.values(), *self._initializer
+            blobs = pickled, *self._modules.values(), *self._initializer, *self._file_blobs
             needs = self._needs or ("a changed numeric setting" if affects_results(settings.numeric) else "")
             self._program = Program(setup, {blob.id: blob for blob in blobs}, needs)
         return self._program

@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from zlb.calls.blobs import concatenate
-from zlb.calls.pickled_calls import Reducers, pack_value
+from zlb.calls.input_files import collect_files
+from zlb.calls.pickled_calls import Reducers, pack_value, unpickle_own
 from zlb.calls.process_state import CallOnLoad
 from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
 
@@ -28,10 +29,19 @@ class Shared(Generic[T]):
         numpy = sys.modules.get("numpy")
         reducers: Reducers = {numpy.ndarray: _reduce_array, numpy.memmap: _reduce_array} if numpy else {}
         self._classes: list[type] = []
-        packed = pack_value(value, buffers, 0, reducers, self._classes)
+        packed, files = collect_files(pack_value, value, buffers, 0, reducers, self._classes)
+        if files:
+            raise TypeError(
+                "put() cannot take a zlb.File: pass the file to the calls, and it is sent only once"
+            )
         self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
         self._parts = list(locate_parts(self._blob.view()))
         self._type = type(value).__name__
+
+    def load(self) -> Any:
+        """Return the object in this process, with read-only arrays."""
+        packed, *buffers = (self._blob.view().toreadonly()[part] for part in self._parts)
+        return unpickle_own(packed, buffers)
 
     def __reduce__(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
         # Only names of the standard library, so that engines and legacy peers can load it too.

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Any
 
 from zlb.calls.call_batch import Batch, BatchEnd, Returned
 from zlb.calls.call_queue import CallQueue, Options
 from zlb.calls.future import Future
-from zlb.calls.lifecycle import Call, CallSpec, may_prefetch
+from zlb.calls.input_files import collect_files
+from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 
 
@@ -24,11 +26,10 @@ class SingleCall(Call):
         keywords: dict[str, Any],
     ) -> None:
         self.options = options
-        name, packed = name_of(function), queue.functions.pack(function)
-        arguments, inputs = pack_calls([row], keywords, name)
-        super().__init__(
-            queue, CallSpec(name, packed, queue.capture(packed, arguments), options), arguments, inputs
-        )
+        (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
+        super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
+        if files := spec.files.merge(files) if spec.files else files:
+            self.add_files(files, os.getcwd())
         self.future: Future[Any] = Future(self._interrupt, self.has_started)
         queue.begin(self)
         self.start()

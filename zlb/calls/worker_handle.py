@@ -6,6 +6,7 @@ import codecs
 import itertools
 import marshal
 import os
+import shutil
 import sys
 import time
 from collections import deque
@@ -93,13 +94,17 @@ class WorkerHandle(WorkerProcess):
         if batch.program is not self._program:
             setup = batch.program.setup
             sources = {number: blob.to_source() for number, blob in batch.program.blobs.items()}
-            lists = ([sources[number] for number in ids] for ids in (setup.modules, setup.initializer))
+            lists = (
+                [sources[number] for number in ids] for ids in (setup.modules, setup.initializer, setup.files)
+            )
             update = sources.get(setup.settings, b""), *lists
         key, code = batch.function
         head, tail, buffers = batch.arguments
         data = _list_sources(code), head and _list_sources(head), tail, buffers and _list_sources(buffers)
         batch.ticket = next(_tickets)
-        self._queue((batch.ticket, update, batch.memory, key, *data))
+        self._queue(
+            (batch.ticket, update, batch.memory, batch.files and _list_sources(batch.files), key, *data)
+        )
         self._program = batch.program
         self._unissued.append(batch.ticket)
         if not self.batches:
@@ -141,6 +146,7 @@ class WorkerHandle(WorkerProcess):
             del received[:end]
             if flags & loop.IN_FILE:
                 results = Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+                results.is_streamed = flags & loop.HAS_OUTPUTS > 0
             failures = (
                 flags & loop.INTERRUPTED > 0,
                 flags & loop.LOAD_FAILED > 0,
@@ -163,7 +169,8 @@ class WorkerHandle(WorkerProcess):
         return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
 
     def remove_unreported_result(self) -> None:
-        """Delete the file that the worker may have been writing when it died."""
+        """Delete its working directory, and the result that it may have been writing when it died."""
+        shutil.rmtree(loop.work_path(self._scratch, self.pid), ignore_errors=True)
         if self.batches:
             with suppress(OSError):  # usually there is none
                 os.unlink(loop.result_path(self._scratch, self.batches[0].ticket))
@@ -179,4 +186,4 @@ class WorkerHandle(WorkerProcess):
 
 
 def _list_sources(blobs: tuple[Blob, ...]) -> list[bytes | str]:
-    return list(map(Blob.to_source, blobs))
+    return [blob.to_source() for blob in blobs]

@@ -221,6 +221,14 @@ MAP_READ_AHEAD = 8_192
 """Calls of a `map` whose input was read and whose results were not taken yet: 50 ms of calls that do nothing."""
 MAP_INPUT_BYTES_MAX = 64 << 20
 """No more input is read while the pickled arguments that wait for a slot take this much."""
+READ_FILE_BYTES_MAX = 1 << 20
+"""An input file up to this size is read at `submit`. A larger one is read while it is sent."""
+SHARED_FILE_BYTES_MIN = 64 << 20
+"""Calls get a read-only link to an input file of this size, as a copy for each would cost more than sending it."""
+CALL_FILE_BLOBS_MAX = 32_768
+"""Large files, and bundles of small ones, of one call or grid. Their ids must fit a frame."""
+OUTPUT_MANIFEST_BYTES_MAX = 16 << 20
+"""The names of one call's output files, which the submitter reads into memory: about 200,000 of them."""
 RECENT_BLOBS_MAX = 256
 """Functions and large arguments that are kept after their calls, in case the next calls use them too."""
 RECENT_BLOB_BYTES_MAX = 128 << 20

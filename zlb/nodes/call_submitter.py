@@ -64,6 +64,7 @@ class CallSubmitter(LegacySubmitter):
         is_worthwhile = len(sessions) > 2 and 2 * FILE_PIECE_BYTES < blob.size <= TASK_DATA_BYTES_MAX
         if (
             is_worthwhile
+            and not blob.is_streamed
             and blob.id not in self._offered
             and (is_common or any(session.has_blob(blob.id) for session in sessions))
         ):

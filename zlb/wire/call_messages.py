@@ -42,10 +42,12 @@ class RunSetup(CallItem, frozen=True, tag=1):
     """How deeply the submitter itself is nested in calls."""
     requirements: Annotated[str, Meta(max_length=limits.REQUIREMENTS_BYTES_MAX)] = ""
     """Packages to install, one PEP 508 requirement per line. Only those of the first set-up count."""
+    files: BlobIds = ()
+    """Files that all calls find in their working directory: a manifest, then the contents."""
 
     @property
     def blobs(self) -> BlobIds:
-        return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer
+        return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer, *self.files
 
 
 class CallBatch(CallItem, frozen=True, tag=2):
@@ -67,6 +69,12 @@ class CallBatch(CallItem, frozen=True, tag=2):
     """If not 0: the slots that it occupies, and the threads of its numerical libraries."""
     slots_percent: Annotated[int, Meta(ge=0, le=100)] = 0
     """It occupies more than this share of the slots, or all, so that fewer calls compete with it for memory."""
+    files: BlobIds = ()
+    """The input files and output patterns of its only call: a manifest, then the contents."""
+
+    @property
+    def blobs(self) -> BlobIds:
+        return self.function + self.head + self.buffers + self.files
 
 
 class RecallBatches(CallItem, frozen=True, tag=3):
@@ -91,7 +99,7 @@ class RunStatus(CallItem, frozen=True, tag=6):
     slots: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)]
     reason: str
     slots_max: Annotated[int, Meta(ge=0, le=limits.SLOTS_MAX)] = 0
-    """Its slots when it is not paused. 0 from a peer before 0.3.0, which ignores `cores` and reserves no memory."""
+    """Its slots when it is not paused. 0 from a peer before 0.3.0, which ignores `cores`, `files` and reservations."""
     memory: Count = 0
     """The bytes that batches can reserve."""
 

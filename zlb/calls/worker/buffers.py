@@ -5,7 +5,8 @@ from __future__ import annotations
 import mmap
 import os
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Sized
+from typing import TypeVar
 from weakref import WeakSet
 
 from zlb.drivers.system.memory import allocate
@@ -17,9 +18,12 @@ MAPPED_FILES_MAX = 96
 ALIGNMENT = 64
 SHARED_MARK = b"zlb-put\0"
 """The first bytes of an object from `Grid.put`."""
+OUTPUTS_MARK = b"zlb-out\0"
+"""The first bytes of results that are followed by output files."""
 
 Source = bytes | str
 """Data, or the path of a file that holds it."""
+Part = TypeVar("Part", bound=Sized)
 
 
 class MappedFile(mmap.mmap):
@@ -44,9 +48,10 @@ def open_source(source: Source) -> memoryview:
     return memoryview(mapped)
 
 
-def join_parts(parts: Sequence[bytes | memoryview], mark: bytes = bytes(8)) -> Iterator[bytes | memoryview]:
+def join_parts(parts: Sequence[Part], mark: bytes = bytes(8)) -> Iterator[Part | bytes]:
     """Yield the pieces of a container: the mark, a table of sizes, and each part at an aligned offset."""
-    for part in (mark + struct.pack(f"<{len(parts) + 1}Q", len(parts), *map(len, parts)), *parts):
+    head: list[Part | bytes] = [mark + struct.pack(f"<{len(parts) + 1}Q", len(parts), *map(len, parts))]
+    for part in (*head, *parts):
         yield part
         yield bytes(-len(part) % ALIGNMENT)
 

@@ -15,8 +15,9 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import cached_property
 from types import FrameType, ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
 from zlb.calls.worker.loading import CallLoader
@@ -26,6 +27,9 @@ from zlb.drivers.system.memory import is_memory_short, limit_memory, measure_mem
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.raw_files import write_reserved
 from zlb.drivers.system.workers.child import ParentLink
+
+if TYPE_CHECKING:
+    from zlb.calls.worker.work_directory import Outputs, WorkDirectory
 
 LENGTH = struct.Struct("<Q")
 """Precedes each marshalled request."""
@@ -39,12 +43,18 @@ STORE_FAILED = 64
 """The results did not fit the temporary directory, and were replaced by that error."""
 READY = 32
 """An extra reply that ends no batch: the set-up is done."""
+HAS_OUTPUTS = 128
+"""Output files follow the results."""
 MEMORY_CHECK_NS = 1_000_000_000
 
 
 def result_path(scratch: str, ticket: int) -> str:
     """Beside the run's directory, because the results of a `map` can be read after the run has ended."""
     return f"{scratch}-result-{ticket}"
+
+
+def work_path(scratch: str, pid: int) -> str:
+    return os.path.join(scratch, f"work-{pid}")
 
 
 class WorkerLoop:
@@ -54,8 +64,12 @@ class WorkerLoop:
         lower_process_priority(nice)
         self._program = WorkerProgram(self._scratch, generation, path)
         self._loader = CallLoader()
-        self._setup: tuple[Source, list[Source], list[Source]] | None = None
-        """Settings, modules and initializer that have not been applied yet."""
+        self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None
+        """Settings, modules, initializer and common files that have not been applied yet."""
+        self._has_common_files = False
+        self._directory: WorkDirectory | None = None
+        """Set from the start of a batch with files until its outputs have been written."""
+        self._outputs: Outputs | None = None
         self._pid = os.getpid()
         self._running = False
         self._memory_limit = self._check_memory_at = self._began = 0
@@ -90,17 +104,18 @@ class WorkerLoop:
             os._exit(0)
         summary = _summarise(errors[max(errors)][1]) if errors else b""
         size = len(results)
-        if large is not None and (large or size >= BUFFER_BYTES_MIN):
+        outputs, self._outputs = None if errors else self._outputs, None
+        if large is not None and (large or outputs or size >= BUFFER_BYTES_MIN):
             try:
-                with open(result_path(self._scratch, ticket), "wb") as file:
-                    size = sum(write_reserved(file, part) for part in join_parts([results, *large]))
-                flags, results = flags | IN_FILE, b""
+                size = _store(result_path(self._scratch, ticket), [results, *large], outputs)
+                flags, results = flags | IN_FILE | HAS_OUTPUTS * bool(outputs), b""
             except OSError as error:
                 with suppress(FileNotFoundError):
                     os.unlink(result_path(self._scratch, ticket))
                 error.add_note(f"the result could not be stored in {self._scratch}: set TMPDIR")
                 flags, results = flags | STORE_FAILED, pack_values([], {-1: describe_error(error)})
                 size = len(results)
+        self._leave_directory()
         spent = time.perf_counter_ns() - self._began
         if began > self._check_memory_at:
             self._check_memory_at = began + MEMORY_CHECK_NS
@@ -115,7 +130,13 @@ class WorkerLoop:
         )
 
     def _call_all(
-        self, large: list[memoryview] | None, memory: int, key: int, code: list[Source], *arguments: Any
+        self,
+        large: list[memoryview] | None,
+        memory: int,
+        files: list[Source],
+        key: int,
+        code: list[Source],
+        *arguments: Any,
     ) -> tuple[int, bytes, int, dict[int, tuple[bytes, str]]]:
         """Return flags, packed results, the number of successful calls, and the errors.
 
@@ -129,10 +150,9 @@ class WorkerLoop:
             if self._memory_limit:
                 limit_memory(0)
             if self._setup is not None:
-                self._program.apply(*self._setup[:2])
-                self._loader.initialize(self._setup[2])
-                self._parent.write(REPLY.pack(READY, 0, 0, 0, 0, 0))
-                self._setup = None
+                self._set_up(*self._setup)
+            if files or self._has_common_files:
+                self._enter_directory(files)
             function = self._loader.load_function(key, code)
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
             function, rows, keywords = self._loader.load_calls(*arguments)
@@ -153,6 +173,7 @@ class WorkerLoop:
                     errors[len(values)] = describe_error(error)
                     values.append(None)
             self._running = False
+            self._collect_files(values, errors)
         except BaseException as error:  # noqa: BLE001 - raised in the submitter
             flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
             errors[-1] = describe_error(error)
@@ -160,6 +181,54 @@ class WorkerLoop:
             return flags, values[0] if values and not errors else b"", int(not errors), errors
         results = pack_values(values, errors, large)  # which may add errors
         return flags, results, len(values) - len(errors) + (-1 in errors), errors
+
+    def _set_up(
+        self, settings: Source, modules: list[Source], initializer: list[Source], files: list[Source]
+    ) -> None:
+        self._program.apply(settings, modules)
+        if files and not self._has_common_files:  # other files mean another generation of workers
+            self._work_directory.set_common(files)
+            self._enter_directory(())
+            self._loader.initialize(initializer)
+            self._work_directory.keep_written()
+            self._leave_directory()
+            self._has_common_files = True
+        self._loader.initialize(initializer)
+        self._parent.write(REPLY.pack(READY, 0, 0, 0, 0, 0))
+        self._setup = None
+
+    @cached_property
+    def _work_directory(self) -> WorkDirectory:
+        from zlb.calls.worker.work_directory import WorkDirectory  # most programs have no files
+
+        return WorkDirectory(work_path(self._scratch, self._pid))
+
+    def _enter_directory(self, files: Sequence[Source]) -> None:
+        self._directory = self._work_directory
+        self._directory.enter(files)
+
+    def _leave_directory(self) -> None:
+        if self._directory is not None:
+            self._directory.leave()
+            self._directory = None
+
+    def _collect_files(self, values: list[Any], errors: dict[int, tuple[bytes, str]]) -> None:
+        if self._directory is None:
+            self._program.report_written()
+            return
+        try:
+            self._outputs = self._directory.collect()
+        except OSError as error:
+            errors |= {index: describe_error(error) for index in range(len(values)) if index not in errors}
+
+
+def _store(path: str, parts: list[bytes | memoryview], outputs: Outputs | None) -> int:
+    """Write large results, and any output files, to a file. Return its size."""
+    with open(path, "wb") as file:
+        if outputs is None:
+            return sum(write_reserved(file, part) for part in join_parts(parts))
+        outputs.write(file, parts)
+        return file.tell()
 
 
 def _summarise(traceback: str) -> bytes:

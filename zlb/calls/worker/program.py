@@ -8,11 +8,12 @@ import os
 import pickle
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.results import notices
+from zlb.calls.worker.results import notices, report_discarded
 from zlb.drivers.system.workers.child import identify_machine
 
 
@@ -50,6 +51,8 @@ class WorkerProgram:
         self._scratch = scratch
         self._modules = os.path.join(scratch, f"modules-{generation}")
         self._directory = ""
+        self._discarded = ""
+        """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
         sys.path[:] = path or sys.path
 
@@ -63,10 +66,10 @@ class WorkerProgram:
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
         notices.are_understood = settings.takes_notices
         if settings.machine == identify_machine() and os.access(settings.directory, os.X_OK):
-            directory = settings.directory
+            directory, self._discarded = settings.directory, ""
             sys.path[:] = dict.fromkeys((*settings.path, *sys.path))
         else:
-            directory = os.path.join(self._scratch, "work")
+            directory = self._discarded = os.path.join(self._scratch, "work")
             os.makedirs(directory, exist_ok=True)
         if directory != self._directory:  # else an initializer's chdir stays in effect
             os.chdir(directory)
@@ -75,6 +78,13 @@ class WorkerProgram:
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
+
+    def report_written(self) -> None:
+        """Tell the submitter once if calls leave files in a working directory that is not its own."""
+        with suppress(OSError):  # a call has removed it
+            if self._discarded and (names := os.listdir(self._discarded)):
+                report_discarded(names[0])
+                self._discarded = ""
 
     def _extract(self, source: Source) -> None:
         """Unpack a ZIP file of modules. Other workers of the run do the same concurrently."""

@@ -12,6 +12,7 @@ from typing import Any
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
 SCALARS = frozenset((int, float, bool, type(None)))
+DISCARDED_TOPIC = "zlb: discarded files"
 
 
 class Notices:
@@ -34,6 +35,13 @@ class Notices:
 
 
 notices = Notices()
+
+
+def report_discarded(name: str) -> None:
+    text = (
+        f"files that calls write, such as {name}, are discarded unless grid.options(outputs=...) names them"
+    )
+    notices.add(text, DISCARDED_TOPIC)
 
 
 def pack_values(

@@ -23,6 +23,7 @@ O_NOFOLLOW: int = getattr(os, "O_NOFOLLOW", 0)
 O_NONBLOCK: int = getattr(os, "O_NONBLOCK", 0)
 FILE_TIME_STEP_NS = 100 if sys.platform == "win32" else 1
 RESERVED_BYTES_MIN = 512 * 1024
+COPIED_BYTES = 1 << 20
 
 
 def pread(descriptor: int, count: int, offset: int) -> bytes:
@@ -67,6 +68,15 @@ def is_page_cached(descriptor: int, offset: int) -> bool:
     if sys.platform == "linux" and hasattr(os, "RWF_NOWAIT"):
         return bool(os.preadv(descriptor, [bytearray(1)], offset, os.RWF_NOWAIT))
     return False
+
+
+def copy_range(source: BinaryIO, offset: int, size: int, target: BinaryIO) -> None:
+    """Append part of a file to another, in little memory. Raise `OSError`, also if it is too short."""
+    source.seek(offset)
+    while size:
+        if not (data := source.read(min(size, COPIED_BYTES))):
+            raise OSError(errno.EIO, "the file has shrunk while it was being copied", source.name)
+        size -= write_reserved(target, data)
 
 
 def write_reserved(file: BinaryIO, data: bytes | memoryview) -> int:

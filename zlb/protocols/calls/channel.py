@@ -33,8 +33,10 @@ M = TypeVar("M", CallFrame, BlobPiece)
 class BlobData(Protocol):
     id: int
     size: int
+    is_streamed: bool
+    """It may be larger than the memory, so it is only read in pieces."""
 
-    def view(self) -> memoryview: ...
+    def read(self, offset: int, size: int) -> memoryview: ...
 
     def to_bytes(self) -> bytes: ...
 
@@ -193,7 +195,7 @@ class CallChannel:
 
     def _next_piece(self) -> BlobPiece:
         blob, offset = next(iter(self._blobs.values()))
-        data = blob.view()[offset : offset + limits.BULK_DATA_BYTES_MAX]
+        data = blob.read(offset, limits.BULK_DATA_BYTES_MAX)
         piece = BlobPiece(self.token, self._pieces.sent, blob.id, blob.size, offset, data)
         if piece.is_last:
             del self._blobs[blob.id]

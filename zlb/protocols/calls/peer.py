@@ -360,7 +360,7 @@ class CallHost(Core):
     def _queue_complete(self, now: int, run: _HostedRun) -> None:
         """Let the batches that have all their blobs wait for capacity."""
         for setup, batch in list(run.waiting.values()):
-            if run.blobs.issuperset(batch.function + batch.head + batch.buffers + setup.blobs):
+            if run.blobs.issuperset(batch.blobs + setup.blobs):
                 del run.waiting[batch.number]
                 run.admission.add(now, setup, batch)
 

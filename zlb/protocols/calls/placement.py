@@ -17,8 +17,12 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
     """Return the peers that can run a batch, and of those the ones on which it is least likely to fail."""
     batch, failed = attempt.batch, dict(attempt.failures)
     able = [session for session in sessions if session.node not in failed]
-    if batch.cores or batch.memory:
-        able = [session for session in able if not session.explain_misfit(batch.cores, batch.memory)]
+    if batch.cores or batch.memory or attempt.has_files:
+        able = [
+            session
+            for session in able
+            if not session.explain_misfit(batch.cores, batch.memory, attempt.has_files)
+        ]
     able = [session for session in able if batch.function_key not in session.unloadable] or able
     if attempt.died_on and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
         deaths = attempt.died_on.count

@@ -70,6 +70,10 @@ class CallAttempt:
     failures: tuple[tuple[NodeId, BatchEnded], ...] = ()
     """The peers that could not start it."""
 
+    @property
+    def has_files(self) -> bool:
+        return bool(self.batch.files or self.setup.files)
+
 
 class PeerSession:
     def __init__(self, node: NodeId, token: bytes, opened: RunOpened, rtt_ns: int, offer: OfferBlob) -> None:
@@ -113,10 +117,11 @@ class PeerSession:
             and self.used_memory + share.memory <= self.status.memory
         )
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
+    def explain_misfit(self, cores: int, memory: int, has_files: bool) -> str:
         """Return why this peer can never run a call with these options; empty if it can."""
         if not self.status.slots_max:
-            return "cores= needs zlb 0.3.0 or newer there" if cores else ""
+            feature = "cores=" if cores else "a call with files" if has_files else ""
+            return feature and f"{feature} needs zlb 0.3.0 or newer there"
         return explain_misfit(Needs(cores, memory), self.status.slots_max, self.status.memory)
 
     def _find_share(self, batch: CallBatch) -> Needs:

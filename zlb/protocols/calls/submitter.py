@@ -394,12 +394,13 @@ class CallScheduler(Core):
             self._backlog = 0
         return attempt
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
+    def explain_misfit(self, cores: int, memory: int, has_files: bool = False) -> str:
         """Return why no known peer can ever run a call with these options; empty if one can. For any thread."""
         reasons = {
-            node: session.explain_misfit(cores, memory) for node, session in list(self.sessions.items())
+            node: session.explain_misfit(cores, memory, has_files)
+            for node, session in list(self.sessions.items())
         }
-        if not (reasons and all(reasons.values())) or (self.legacy_slots and not cores):
+        if not (reasons and all(reasons.values())) or (self.legacy_slots and not (cores or has_files)):
             return ""
         named = [f"{node}: {why}" for node, why in reasons.items()]
         more = f"; and {len(named) - MISFITS_NAMED} more" if len(named) > MISFITS_NAMED else ""
@@ -473,7 +474,7 @@ class CallScheduler(Core):
             return False
         elif attempt.failures:
             self._emit(AttemptEnded(*attempt.failures[-1]))
-        elif why := self.explain_misfit(batch.cores, batch.memory):
+        elif why := self.explain_misfit(batch.cores, batch.memory, attempt.has_files):
             self._end(attempt, NotRun(why))
         elif self.legacy_slots:
             peers = ", ".join(self.legacy_slots)

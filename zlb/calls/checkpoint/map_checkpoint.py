@@ -1,0 +1,250 @@
+"""Stores the results of a `map` as they arrive, and finds them again in a later run.
+
+The thread that reads the input looks each row up. A thread of the checkpoint's own does the writing, because the
+runner's thread must never wait for a disk. Results pass through it on their way to the consumer, so they are stored as
+the call returned them, whatever the program does to them afterwards. It commits at most every `COMMIT_S`.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+import os
+import pickle
+import threading
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import NamedTuple
+
+from zlb.calls.call_queue import Options
+from zlb.calls.checkpoint.digests import FUNCTION, Cache, ValueWalk, digest_row
+from zlb.calls.checkpoint.store import CallKey, ResultStore
+from zlb.calls.deliveries import Delivery
+from zlb.calls.map_input import StoredResult
+from zlb.calls.output_files import sync_outputs
+from zlb.calls.program import ProgramTracker
+from zlb.calls.worker.numeric_settings import affects_results, capture_settings
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.this_process import DirectoryReader
+
+COMMIT_S = 0.5
+NAMED_MAX = 5
+ORDER = "the order of a dict"
+
+log = logging.getLogger("zlb")
+
+
+class CodeChanged(ZlbError):
+    """The checkpoint has the results of other code. `summary` says so without the remedy, which a command words."""
+
+    def __init__(self, summary: str) -> None:
+        self.summary = summary
+        remedy = 'Pass if_changed="restart" to start afresh, or if_changed="reuse" to accept the old results'
+        super().__init__(f"{summary}. {remedy}", ExitCode.USAGE)
+
+
+class _Arrival(NamedTuple):
+    first: int
+    delivery: Delivery
+    outputs: Sequence[str]
+
+
+def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
+    """Return all that decides a result besides the arguments, by a name for messages."""
+    settings = capture_settings()
+    return {
+        FUNCTION: function,
+        "the initializer": program.initializer,
+        "the list of files": program.files.files if program.files else [],
+        "the outputs": set(options.outputs),
+        "the numeric settings": pickle.loads(settings) if affects_results(settings) else {},
+    }
+
+
+class MapCheckpoint:
+    """`code` is from `list_code`. Raise `ZlbError`."""
+
+    def __init__(self, path: str | os.PathLike[str], if_changed: str, code: dict[str, object]) -> None:
+        walk = ValueWalk()
+        for name, value in code.items():
+            walk.add(name, value)
+        self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
+        self._salt = digest_row([walk.digest_files()], Cache()) if walk.files else b""
+        """Files that all calls read count as arguments: results of other contents are kept, but not found."""
+        self._cache = Cache()
+        self._directory = DirectoryReader().read()
+        self._keys: dict[int, CallKey] = {}
+        """Of the calls that have to run, by their number."""
+        self._arrivals: SimpleQueue[_Arrival | None] = SimpleQueue()
+        self._lock = threading.RLock()
+        self._is_finishing = self._has_warned = False
+        self._store = ResultStore(path)
+        try:
+            self._compare(walk.parts | {ORDER: walk.order.digest()}, if_changed)
+        except BaseException:
+            self._store.close()
+            raise
+
+    def _compare(self, parts: dict[str, bytes], if_changed: str) -> None:
+        store = self._store
+        known = {} if store.is_empty else store.read_code()
+        # A part comes or goes only with a change to another, or because a module has been imported meanwhile.
+        changed = sorted(name for name in parts.keys() & known.keys() if parts[name] != known[name])
+        if changed == [ORDER]:
+            log.warning("reusing %s, although a dict that the function uses has another order", store.name)
+        changed = sorted((name for name in changed if name != ORDER), key=lambda name: name != FUNCTION)
+        if changed and if_changed == "error":
+            more = f" and {len(changed) - NAMED_MAX} more" if len(changed) > NAMED_MAX else ""
+            raise CodeChanged(
+                f"{store.name} was written before a change to {', '.join(changed[:NAMED_MAX])}{more}"
+            )
+        if changed and if_changed == "restart":
+            store.write_code(parts, keeps_results=False)
+        else:
+            store.write_code(known | parts, keeps_results=True)
+
+    def start(
+        self, deliver: Callable[[int, Delivery], None], on_closed: Callable[[ZlbError | None], None]
+    ) -> None:
+        """Both callbacks run in the writing thread. An error ends the writing, and is passed to `on_closed` at once."""
+        self._deliver, self._on_closed = deliver, on_closed
+        threading.Thread(target=self._write, name="zlb-checkpoint", daemon=True).start()
+
+    def discard(self) -> None:
+        """Close the file instead of calling `start`."""
+        self._store.close()
+
+    # -- reading
+
+    def find(self, first: int, rows: Sequence[Sequence[object]]) -> list[StoredResult | None]:
+        """Return the stored result of each row, or None if the call has to run."""
+        digests = [self._digest(number, row) for number, row in enumerate(rows, first)]
+        found: list[StoredResult | None] = []
+        stored = iter(self._store.find([digest for digest in digests if digest is not None]))
+        for number, digest in enumerate(digests, first):
+            result = None
+            if digest is not None:
+                key, data, outputs = next(stored)
+                if data is None or (result := self._load(data, outputs)) is None:
+                    self._keys[number] = key
+            found.append(result)
+        return found
+
+    def _digest(self, number: int, row: Sequence[object]) -> bytes | None:
+        try:
+            return self._salt + digest_row(row, self._cache)
+        except Exception as error:  # noqa: BLE001 - a missing file or a failed future also fails the call
+            self._warn(f"call {number} is not stored, because its arguments cannot be compared: {error!r}")
+            return None
+
+    def _load(self, data: bytes, outputs: Sequence[str]) -> StoredResult | None:
+        for name in outputs:
+            if not Path(self._directory, name).exists():
+                self._warn(f"calls whose output files are missing run again, such as that of {name}")
+                return None
+        try:
+            if not self._classes:
+                return StoredResult(pickle.loads(data), len(data))
+            return StoredResult(_LocalUnpickler(data, self._classes).load(), len(data))
+        except Exception as error:  # noqa: BLE001 - a class was renamed, for example
+            self._warn(f"calls whose stored results cannot be loaded run again: {error!r}")
+            return None
+
+    def _warn(self, text: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("%s: %s", self._store.name, text)
+
+    # -- writing
+
+    def add(self, first: int, delivery: Delivery, outputs: Sequence[str] = ()) -> None:
+        """Store the results that are no failures, and then deliver all."""
+        with self._lock:
+            if not self._is_finishing:
+                self._arrivals.put(_Arrival(first, delivery, outputs))
+                return
+        self._deliver(first, delivery)
+
+    def finish(self) -> None:
+        """Commit what was added, and close the file. This does not wait."""
+        with self._lock:
+            self._is_finishing = True
+            self._arrivals.put(None)
+
+    def _write(self) -> None:
+        failure = None
+        try:
+            self._write_arrivals()
+        except ZlbError as error:
+            failure = error
+        except BaseException as error:  # noqa: BLE001 - the map must end in any case
+            failure = ZlbError(f"{self._store.name} cannot be written: {error!r}", ExitCode.FAILED)
+        self.finish()
+        self._store.close()
+        self._on_closed(failure)
+        while not self._arrivals.empty():
+            if arrival := self._arrivals.get():
+                self._deliver(arrival.first, arrival.delivery)
+
+    def _write_arrivals(self) -> None:
+        commit_at: float | None = None
+        unsynced: list[str] = []
+        is_open = True
+        while is_open:
+            try:
+                arrival = self._arrivals.get(timeout=commit_at and max(0, commit_at - time.monotonic()))
+            except Empty:
+                pass
+            else:
+                is_open = arrival is not None
+                if arrival:
+                    commit_at = commit_at or time.monotonic() + COMMIT_S
+                    unsynced += arrival.outputs
+                    self._store_arrival(arrival)
+            if commit_at and (not is_open or time.monotonic() >= commit_at):
+                sync_outputs(self._directory, unsynced)
+                self._store.commit()
+                commit_at, unsynced = None, []
+
+    def _store_arrival(self, arrival: _Arrival) -> None:
+        first, delivery, outputs = arrival
+        unpacked = delivery.unpack()
+        try:
+            keys = [self._keys.pop(first + index, None) for index in range(delivery.calls)]
+            results = [
+                (key, self._dump(value))
+                for index, (key, value) in enumerate(zip(keys, unpacked.values, strict=True))
+                if key and index not in unpacked.errors
+            ]
+            self._store.add(results, outputs)
+        finally:
+            self._deliver(first, delivery._replace(results=unpacked))
+
+    def _dump(self, value: object) -> bytes:
+        """Name the program's classes instead of copying them, so that a stored result is an instance of today's."""
+        try:
+            return pickle.dumps(value, 5)
+        except (pickle.PicklingError, AttributeError, TypeError):
+            import cloudpickle
+
+        names = {id(kind): name for name, kind in self._classes.items()}
+
+        class LocalPickler(cloudpickle.Pickler):  # type: ignore[misc]
+            def persistent_id(self, part: object) -> str | None:
+                return names.get(id(part))
+
+        LocalPickler(file := io.BytesIO(), 5).dump(value)
+        return file.getvalue()
+
+
+class _LocalUnpickler(pickle.Unpickler):
+    """Finds classes that were defined inside a function, which pickle cannot look up."""
+
+    def __init__(self, data: bytes, classes: dict[str, type]) -> None:
+        super().__init__(io.BytesIO(data))
+        self._classes = classes
+
+    def persistent_load(self, name: str) -> type:
+        return self._classes[name]

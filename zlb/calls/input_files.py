@@ -1,0 +1,259 @@
+"""`zlb.File`, and the snapshots in which files travel to calls.
+
+In a pickle a `File` is only the path at which the call will find it. The contents go beside the pickle as blobs, so
+they are sent once per machine like any other data, and `worker/work_directory.py` puts them in place. Small files are
+read at `submit`. Large ones are read from where they are, piece by piece, and so must stay unchanged for a while.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import pickle
+import stat
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from hashlib import sha256
+from pathlib import Path, PurePath
+from typing import NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+from zlb.calls.blobs import Blob, intern
+from zlb.calls.file_blobs import FileBlob, open_file_blob, spool_bundle
+from zlb.calls.worker.work_directory import RECENT_NS, FileEntry
+from zlb.core.limits import CALL_FILE_BLOBS_MAX, READ_FILE_BYTES_MAX, SHARED_FILE_BYTES_MIN
+
+OUTSIDE = ".zlb-inputs"
+"""Where a call finds files that are not below the submitter's working directory."""
+
+T = TypeVar("T")
+_snapshots: WeakValueDictionary[object, FileSnapshot] = WeakValueDictionary()
+_pickling = threading.local()
+"""While `collect_files` runs, `found` takes the markers that are pickled."""
+
+
+class File(os.PathLike[str]):
+    """A file or directory for calls. Wherever it is among the arguments, the call gets a `pathlib.Path` to a copy.
+
+    A path below the working directory stays the same. Calls share one copy of a large file, and must not change it
+    unless it is `writable`. Raises `OSError` if there is no such file.
+    """
+
+    def __init__(self, path: str | os.PathLike[str], *, writable: bool = False) -> None:
+        self.path, self.writable = os.fsdecode(path), writable
+        self._absolute = os.path.abspath(self.path)
+        os.stat(self.path)
+        relative = to_relative(self.path)
+        if relative is None:
+            folder, name = os.path.split(self._absolute)
+            relative = f"{OUTSIDE}/{sha256(os.fsencode(folder)).hexdigest()[:16]}/{name}"
+        self.name = relative
+        """Its path in a call's working directory."""
+
+    def snapshot(self) -> FileSnapshot:
+        """Return its contents as they are now. Raise `OSError`."""
+        found = list(_walk(self._absolute, self.name, ()))
+        signature = [(name, _sign(status)) for _, name, status in found]
+        known = _snapshots.get(key := (self._absolute, self.name, self.writable))
+        if known is None or not known.is_settled or known.signature != signature:
+            known = _snapshots[key] = FileSnapshot(found, signature, self.writable)
+        return known
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def __str__(self) -> str:
+        return self.path
+
+    def __repr__(self) -> str:
+        return f"zlb.File({self.path!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, File) and (self._absolute, self.name) == (other._absolute, other.name)
+
+    def __hash__(self) -> int:
+        return hash(self._absolute)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if (found := getattr(_pickling, "found", None)) is None:
+            return object.__new__, (File,), vars(self)
+        found.append(self)
+        return Path, (self.name,)
+
+
+class OutputPatterns(NamedTuple):
+    """As an argument it declares output files of that one call, which receives the patterns."""
+
+    patterns: tuple[str, ...]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if (found := getattr(_pickling, "found", None)) is not None:
+            found.append(self)
+        return tuple, (self.patterns,)
+
+
+class CallFiles(NamedTuple):
+    """The input files of calls, and the patterns of their outputs."""
+
+    inputs: tuple[FileSnapshot, ...] = ()
+    outputs: tuple[str, ...] = ()
+
+    def merge(self, other: CallFiles | None) -> CallFiles:
+        return self if other is None else CallFiles(self.inputs + other.inputs, self.outputs + other.outputs)
+
+    @property
+    def size(self) -> int:
+        """The bytes that are held in memory or in temporary files."""
+        return sum(blob.size for snapshot in self.inputs for blob in snapshot.blobs if type(blob) is Blob)
+
+    def pack(self, directory: str) -> tuple[Blob, ...]:
+        """Return the manifest and the blobs. The directories that outputs go to exist for the call if they do here."""
+        entries: dict[str, FileEntry] = {}
+        blobs: dict[Blob, int] = {}
+        for snapshot in self.inputs:
+            numbers = [0, *(blobs.setdefault(blob, len(blobs) + 1) for blob in snapshot.blobs)]
+            entries |= {entry.name: entry._replace(blob=numbers[entry.blob]) for entry in snapshot.entries}
+        if len(blobs) > CALL_FILE_BLOBS_MAX:
+            raise ValueError(f"cannot send more than {CALL_FILE_BLOBS_MAX:,} large files with one call")
+        folders = {parent for name in entries for parent in _list_parents(name)}
+        folders |= {
+            parent
+            for pattern in self.outputs
+            for parent in _list_parents(f"{pattern}/")
+            if os.path.isdir(os.path.join(directory, parent))
+        }
+        rows = sorted(map(tuple, ({name: FileEntry(name) for name in folders} | entries).values()))
+        return intern(pickle.dumps((rows, self.outputs))), *blobs
+
+
+class FileSnapshot:
+    """The contents of one `File`. Small files share blobs, as a directory may have more than a message can list."""
+
+    def __init__(
+        self, found: Sequence[tuple[str, str, os.stat_result]], signature: Sequence[object], writable: bool
+    ) -> None:
+        self.signature = signature
+        newest_ns = max((max(status.st_mtime_ns, status.st_ctime_ns) for *_, status in found), default=0)
+        self.is_settled = time.time_ns() - newest_ns > RECENT_NS
+        """Else a change in the same tick of the file system's clock would leave the signature as it is."""
+        self.entries: list[FileEntry] = []
+        self.blobs: list[Blob] = []
+        small: list[tuple[FileEntry, bytes]] = []
+        size = 0
+        for path, name, status in found:
+            entry = FileEntry(name, status.st_mode & 0o777, status.st_mtime_ns)
+            if stat.S_ISDIR(status.st_mode):
+                self.entries += [FileEntry(name)] if name else []
+            elif status.st_size > READ_FILE_BYTES_MAX:
+                self.blobs.append(blob := open_file_blob(path))
+                is_shared = blob.size >= SHARED_FILE_BYTES_MIN and not writable
+                self.entries.append(entry._replace(blob=len(self.blobs), size=blob.size, is_shared=is_shared))
+            else:
+                small.append((entry, data := Path(path).read_bytes()))
+                if (size := size + len(data)) > READ_FILE_BYTES_MAX:
+                    self._bundle(small, spool_bundle)
+                    small, size = [], 0
+        if small:
+            self._bundle(small, intern)
+
+    def _bundle(self, files: list[tuple[FileEntry, bytes]], store: Callable[[bytes], Blob]) -> None:
+        self.blobs.append(store(b"".join(data for _, data in files)))
+        offset = 0
+        for entry, data in files:
+            self.entries.append(entry._replace(blob=len(self.blobs), offset=offset, size=len(data)))
+            offset += len(data)
+
+    @cached_property
+    def digest(self) -> bytes:
+        """Of names and contents, but not of times."""
+        digest = sha256(ascii([(entry.name, entry.size) for entry in self.entries]).encode())
+        for blob in self.blobs:
+            digest.update(
+                blob.digest if isinstance(blob, FileBlob) else sha256(blob.read(0, blob.size)).digest()
+            )
+        return digest.digest()
+
+
+def collect_files(pack: Callable[..., T], *arguments: object) -> tuple[T, CallFiles | None]:
+    """Call a function that pickles. Also return snapshots of the files in what it has pickled. Raise `OSError`."""
+    found: list[File | OutputPatterns] = []
+    outer, _pickling.found = getattr(_pickling, "found", None), found
+    try:
+        packed = pack(*arguments)
+    finally:
+        _pickling.found = outer
+    if not found:
+        return packed, None
+    files = dict.fromkeys(marker for marker in found if isinstance(marker, File))
+    patterns = (pattern for marker in found if not isinstance(marker, File) for pattern in marker.patterns)
+    return packed, CallFiles(tuple(file.snapshot() for file in files), tuple(dict.fromkeys(patterns)))
+
+
+class CommonFiles:
+    """The `files` of a grid. Like the rest of a program, they are as they were when a call was submitted."""
+
+    def __init__(self, paths: Iterable[str | os.PathLike[str]] | str | os.PathLike[str]) -> None:
+        paths = [paths] if isinstance(paths, str | os.PathLike) else paths
+        self.files = [path if isinstance(path, File) else File(path) for path in paths]
+        for file in self.files:
+            check_relative(file.path, "an entry of files")
+        self._snapshots: list[FileSnapshot] = []
+        self._blobs: tuple[Blob, ...] = ()
+
+    def pack(self) -> tuple[Blob, ...]:
+        """Return equal blobs for as long as nothing changes."""
+        snapshots = [file.snapshot() for file in self.files]
+        if snapshots != self._snapshots:
+            self._blobs, self._snapshots = CallFiles(tuple(snapshots)).pack(""), snapshots
+        return self._blobs
+
+
+def to_relative(path: str) -> str | None:
+    """Return a path below the working directory in its shortest form with slashes; None for any other."""
+    parts = PurePath(os.path.normpath(path))
+    return None if parts.anchor or ".." in parts.parts else "/".join(parts.parts)
+
+
+def check_relative(path: str, what: str) -> str:
+    if (relative := to_relative(path)) is None:
+        raise ValueError(f"{what} must be a relative path inside the working directory, not {path!r}")
+    return relative
+
+
+def read_patterns(outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[str]) -> tuple[str, ...]:
+    """Return the patterns of `options(outputs=...)`. Raise `ValueError`."""
+    try:
+        texts = list(map(os.fsdecode, [outputs] if isinstance(outputs, str | os.PathLike) else outputs))
+    except TypeError:
+        texts = [""]
+    if not all(texts):
+        raise ValueError(f"outputs must be a glob pattern or a list of them, not {outputs!r}")
+    return tuple(check_relative(text, "an output pattern") or "**" for text in texts)
+
+
+def _list_parents(name: str) -> Iterator[str]:
+    return (name[:end] for end, character in enumerate(name) if character == "/")
+
+
+def _sign(status: os.stat_result) -> tuple[int, ...]:
+    changed_ns = status.st_ctime_ns * (
+        status.st_size < SHARED_FILE_BYTES_MIN
+    )  # a link to it changes that too
+    return status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns, changed_ns
+
+
+def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str, str, os.stat_result]]:
+    """Yield the path, the name for calls and the status of a file, or of a directory and all in it. Follow links."""
+    status = os.stat(path)
+    if stat.S_ISDIR(status.st_mode):
+        if (identity := (status.st_dev, status.st_ino)) in above:
+            raise OSError(errno.ELOOP, "this link leads to a directory that contains it", path)
+        yield path, name, status
+        for child in sorted(os.listdir(path)):
+            yield from _walk(os.path.join(path, child), f"{name}/{child}".lstrip("/"), (*above, identity))
+    elif stat.S_ISREG(status.st_mode):
+        yield path, name, status
+    else:
+        raise OSError(errno.EINVAL, "only regular files and directories can be sent to calls", path)
