@@ -1,7 +1,8 @@
-"""Builds a virtual environment for a run's requirements with uv.
+"""Builds a virtual environment for a run's requirements, or for its version of Python, with uv.
 
 The machine's own packages stay importable behind the required ones, so that adding a requirement never takes a package
-away. The package index and all other options come from the machine owner's uv configuration.
+away. They do not suit another version of Python, whose environment has only the requirements and cloudpickle. The
+package index, whether interpreters are downloaded, and all other options come from the owner's uv configuration.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 from zlb.calls.environment_cache import use_environment
@@ -32,12 +34,15 @@ class InstallFailed(Exception):
 
 
 class RunEnvironment:
-    """Prepares an environment in the background, and keeps it in the cache until `close`."""
+    """Prepares an environment in the background, and keeps it in the cache until `close`.
 
-    def __init__(self, requirements: Sequence[str]) -> None:
+    `version` is a minor version of Python other than this process's, such as "3.12", or empty.
+    """
+
+    def __init__(self, requirements: Sequence[str], version: str = "") -> None:
         self.python: Future[str] = Future()
         """The interpreter's path, empty if this one satisfies the requirements; or `InstallFailed`."""
-        self._requirements = sorted(requirements)
+        self._requirements, self._version = sorted(requirements), version
         self._closed = threading.Event()
         self._installer: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._run, name="zlb-environment", daemon=True)
@@ -56,7 +61,8 @@ class RunEnvironment:
             self._provide()
         except Exception as error:  # noqa: BLE001 - calls wait for the future
             if not self.python.done():  # else only the final eviction failed, which the next run repeats
-                names, more = ", ".join(self._requirements[:3]), len(self._requirements) - 3
+                wanted = [f"Python {self._version}"] * bool(self._version) + self._requirements
+                names, more = ", ".join(wanted[:3]), len(wanted) - 3
                 names = _shorten(names, 100) + (f" and {more} more" if more > 0 else "")
                 cause = _shorten(str(error), limits.INSTALL_ERROR_CHARACTERS_MAX)
                 self.python.set_exception(InstallFailed(f"cannot install {names}: {cause}"))
@@ -68,12 +74,18 @@ class RunEnvironment:
             raise InstallFailed("a packaged program cannot add packages")
         self._requirements = list(read_requirements(self._requirements))  # they may come from the network
         cache_directory().mkdir(parents=True, exist_ok=True)
-        if self._is_satisfied():
+        if self._version:
+            import cloudpickle
+
+            base, versions = self._find_interpreter(), f"{self._version} {cloudpickle.__version__}"
+        elif self._is_satisfied():
             self.python.set_result("")
             return
-        identity = repr((sys.executable, sys.version, self._requirements)).encode()
+        else:
+            base, versions = sys.executable, sys.version
+        identity = repr((base, versions, self._requirements)).encode()
         key = hashlib.sha256(identity).hexdigest()[:16]  # Windows paths must stay short
-        with use_environment(cache_directory(), key, self._build) as directory:
+        with use_environment(cache_directory(), key, partial(self._build, base)) as directory:
             self.python.set_result(str(_find_python(directory)))
             self._closed.wait()
 
@@ -85,14 +97,31 @@ class RunEnvironment:
         except InstallFailed:
             return False
 
-    def _build(self, directory: Path) -> None:
-        self._run_uv("venv", "--no-project", "--no-cache", f"--python={sys.executable}", str(directory))
+    def _find_interpreter(self) -> str:
+        request = f"cpython@{self._version}"
+        find = partial(self._run_uv, "python", "find", "--no-project", "--system", request)
+        with suppress(InstallFailed):
+            return find()
+        # Unlike `uv python install`, this downloads only if the owner allows automatic downloads.
+        with tempfile.TemporaryDirectory() as directory:
+            self._run_uv("venv", "--no-project", "--no-cache", f"--python={request}", directory)
+        return find()
+
+    def _build(self, base: str, directory: Path) -> None:
+        self._run_uv("venv", "--no-project", "--no-cache", f"--python={base}", str(directory))
         downloads = directory / "uv"  # uv's shared cache has no size limit
-        self._install(_find_python(directory), "--quiet", "--link-mode=hardlink", f"--cache-dir={downloads}")
+        if self._requirements:
+            self._install(
+                _find_python(directory), "--quiet", "--link-mode=hardlink", f"--cache-dir={downloads}"
+            )
         shutil.rmtree(downloads, ignore_errors=True)
+        packages = _find_path(directory, "purelib", self._version)
+        if self._version:
+            _copy_cloudpickle(packages)
+            return
         sites = {*site.getsitepackages(), site.getusersitepackages()}
         lines = [f"import site; site.addsitedir({path!a})\n" for path in sys.path if path in sites]
-        (_find_path(directory, "purelib") / "zlb-inherited.pth").write_text("".join(lines), "ascii")
+        (packages / "zlb-inherited.pth").write_text("".join(lines), "ascii")
 
     def _install(self, python: str | Path, *options: str) -> str:
         return self._run_uv("pip", "install", f"--python={python}", *options, "-r", "-")
@@ -128,8 +157,17 @@ class RunEnvironment:
         return output
 
 
-def _find_path(directory: Path, name: str) -> Path:
-    return Path(sysconfig.get_path(name, "venv", {"base": str(directory)}))
+def _copy_cloudpickle(packages: Path) -> None:
+    """Workers need it. It is pure Python, so ours serves any version, and no package index is needed."""
+    import cloudpickle
+
+    if not (packages / "cloudpickle").exists():
+        shutil.copytree(Path(cloudpickle.__file__).parent, packages / "cloudpickle")
+
+
+def _find_path(directory: Path, name: str, version: str = "") -> Path:
+    versions = {"py_version_short": version, "abi_thread": ""} if version else {}
+    return Path(sysconfig.get_path(name, "venv", {"base": str(directory)} | versions))
 
 
 def _find_python(directory: Path) -> Path:

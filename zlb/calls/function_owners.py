@@ -6,6 +6,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from zlb.calls.other_pythons import OtherPythons
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
 
@@ -24,6 +25,7 @@ class FunctionOwners:
     ) -> None:
         self._state_dirs, self._refusal = state_dirs, refusal
         self._known = set(fingerprints)
+        self._other_pythons = OtherPythons()
 
     def explain_refusal(self, key: bytes, python: str = PYTHON) -> str:
         """Return a line that says why functions signed with `key` do not run here; empty if they do."""
@@ -38,7 +40,11 @@ class FunctionOwners:
             return f"it has Python {PYTHON}, and the functions come from Python {python}"
         return ""
 
-    def check_opening(self, request: RunOpen, signed: bytes) -> str:
-        """See `protocols.calls.peer.CheckOpening`."""
-        why = self.explain_refusal(request.key, request.python)
-        return why or ("" if is_signed(request.key, request.signature, signed) else "the signature is wrong")
+    def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
+        """See `protocols.calls.peer.CheckOpening`. Only a trusted submitter can make us fetch an interpreter."""
+        if why := self.explain_refusal(request.key):
+            return why
+        if not is_signed(request.key, request.signature, signed):
+            return "the signature is wrong"
+        mismatch = self.explain_refusal(request.key, request.python)
+        return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)

@@ -9,6 +9,7 @@ from functools import partial
 
 from zlb.calls.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
+from zlb.calls.function_owners import PYTHON
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_group import WorkerGroup
@@ -78,6 +79,7 @@ class HostedRuns:
             run = self._runs[number] = _RunResources(group)
         match event:
             case StartBatches():
+                run.group.python_version = "" if event.python == PYTHON else event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
                 pool.submit(run.group, filter(None, batches))
             case UpdateBlobs(_, change):

@@ -32,6 +32,8 @@ class WorkerGroup:
     """The pool's owner reads its replies with `collect`, which saves a thread switch per call. To stay in order, its
     output and results are passed on under the pool's lock, so their callbacks must not block. A direct
     group has no `feed`."""
+    python_version: str = ""
+    """Empty if its workers run on the version of this process."""
     suspended_at: int = 0
     """Since when its workers are frozen; 0 if they are not."""
     is_muted: bool = False

@@ -236,8 +236,8 @@ class WorkerPool:
                 return worker
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
-            if setup.requirements:
-                group.environment = RunEnvironment(setup.requirements.split("\n"))
+            if setup.requirements or group.python_version:
+                group.environment = RunEnvironment(setup.requirements.splitlines(), group.python_version)
                 group.environment.python.add_done_callback(lambda _: self.wake())
         if group.is_preparing:
             return None

@@ -16,7 +16,9 @@ from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
 
 TOO_MANY_RUNS = "it is serving too many programs"
-"""The only refusal after which a submitter keeps asking. The text is part of the protocol."""
+FETCHING_PYTHON = "it is still fetching this version of Python"
+TEMPORARY_REFUSALS = TOO_MANY_RUNS, FETCHING_PYTHON
+"""After these a submitter keeps asking. The texts are part of the protocol."""
 TOKEN_BYTES = 16
 Token = Annotated[bytes, Meta(min_length=TOKEN_BYTES, max_length=TOKEN_BYTES)]
 BlobIds = tuple[Count, ...]

@@ -56,8 +56,9 @@ from zlb.wire.call_messages import (
 )
 from zlb.wire.status_messages import CallsStatus
 
-CheckOpening = Callable[[RunOpen, bytes], str]
-"""Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not."""
+CheckOpening = Callable[[RunOpen, bytes], str | None]
+"""Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not.
+None leaves the request unanswered, so that it is repeated."""
 Reported = BatchEnded | CallOutput | BlobStored | BlobWanted | str
 """A text says why batches wait."""
 Report = tuple[int, Reported, BlobData | None]
@@ -76,6 +77,8 @@ class StartBatches(HostEvent, frozen=True):
     """Run these, at most one per slot at a time, and report one `BatchEnded` for each."""
 
     batches: list[tuple[RunSetup, CallBatch]]
+    python: str
+    """The submitter's minor version."""
 
 
 class StopBatches(HostEvent, frozen=True):
@@ -108,6 +111,7 @@ class _HostedRun:
     token: bytes
     channel: CallChannel
     admission: RunAdmission
+    python: str
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -267,6 +271,8 @@ class CallHost(Core):
 
     def _open(self, src: NodeId, request: RunOpen) -> None:
         refusal = self.check_opening(request, describe_opening(request.secret, src, self._me))
+        if refusal is None:
+            return
         run = next((run for run in self._runs.values() if run.secret == request.secret), None)
         if run is None and not refusal:
             self._discard_runs_of(src)  # it has given up waiting for us
@@ -275,7 +281,7 @@ class CallHost(Core):
         if run is None and not refusal:
             nonce = self._rng.randbytes(TOKEN_BYTES)
             token = derive_token(request.secret + nonce)
-            parts = CallChannel(derive_token(token)), RunAdmission(self._capacity)
+            parts = CallChannel(derive_token(token)), RunAdmission(self._capacity), request.python
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
@@ -374,7 +380,7 @@ class CallHost(Core):
         elif batches := admission.admit(now):
             for _, batch in batches:
                 run.started[batch.number] = ""
-            self._emit(StartBatches(run.number, batches))
+            self._emit(StartBatches(run.number, batches, run.python))
         # Queued batches were expected to be short, but need not be. The submitter places them again.
         must_unqueue = self._capacity.should_unqueue(admission, admission.level)
         if must_unqueue and not run.is_unqueueing:

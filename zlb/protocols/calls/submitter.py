@@ -33,8 +33,8 @@ from zlb.core.timers import NEVER
 from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.wire.call_messages import (
+    TEMPORARY_REFUSALS,
     TOKEN_BYTES,
-    TOO_MANY_RUNS,
     BatchEnded,
     BatchOutcome,
     BlobPiece,
@@ -237,7 +237,7 @@ class CallScheduler(Core):
         if src not in self._opening or derive_token(self._opening[src][0].secret) != reply.request:
             return
         request, sent_at = self._opening[src]
-        if reply.refusal != TOO_MANY_RUNS:
+        if reply.refusal not in TEMPORARY_REFUSALS:
             del self._opening[src]
         if not reply.refusal:
             token = derive_token(request.secret + reply.nonce)

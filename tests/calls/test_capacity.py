@@ -1,0 +1,114 @@
+"""Slots, memory and `cores` with real workers: in a local grid, and on peers that are not alike."""
+
+import os
+import signal
+import time
+from itertools import accumulate
+from pathlib import Path
+
+import psutil
+import pytest
+
+import zlb
+from tests.support.wheels import configure_uv, make_wheel
+from zlb.calls.function_owners import PYTHON
+from zlb.drivers.system.memory import memory_here
+
+pytestmark = pytest.mark.slow
+DEADLINE_S = 60
+OTHER_PYTHON = Path.home() / ".cache/zlb/python-3.12/bin/python3.12"
+
+
+def occupy(seconds):
+    began = time.monotonic()
+    time.sleep(seconds)
+    return began, time.monotonic()
+
+
+def count_overlap(spans):
+    steps = sorted(step for began, ended in spans for step in ((began, 1), (ended, -1)))
+    return max(accumulate(change for _, change in steps))
+
+
+def is_alone(span, others):
+    return all(count_overlap([span, other]) == 1 for other in others)
+
+
+def die_once(marker):
+    if not marker.exists():
+        marker.touch()
+        os.kill(os.getpid(), signal.SIGKILL)
+    return occupy(0.2)
+
+
+def wait_for(marker):
+    while not marker.exists():
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_calls_get_the_cores_and_memory_that_they_ask_for(is_local, start_peer, tmp_path, monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "7")
+    with zlb.Grid(3 if is_local else start_peer("--slots", "3").endpoint) as grid:
+        assert grid.options(cores=2).submit(os.getenv, "OMP_NUM_THREADS").result() == "2"
+        assert grid.submit(os.getenv, "OMP_NUM_THREADS").result() == "7"
+
+        futures = [grid.options(cores=3 if n == 2 else None).submit(occupy, 0.2) for n in range(6)]
+        spans = [future.result() for future in futures]
+        assert is_alone(spans.pop(2), spans)
+        assert count_overlap(grid.options(memory=memory_here() * 0.4).map(occupy, [0.2] * 6)) <= 2
+
+        killed = grid.options(retries=1).submit(die_once, tmp_path / "killed")
+        spans = list(grid.map(occupy, [0.1] * 12))
+        assert is_alone(killed.result(), spans)
+
+
+def test_a_search_waits_for_the_only_slot_unless_its_call_has_submitted_it(start_peer, tmp_path):
+    endpoint = start_peer("--slots", "1").endpoint
+
+    def search():
+        with zlb.Grid(endpoint) as grid:
+            return len(list(grid.search("sha256", range(100), difficulty=0, until="all")))
+
+    with zlb.Grid(endpoint) as grid:
+        assert grid.submit(search).result(DEADLINE_S) == 100
+        call = grid.submit(lambda: (tmp_path / "began").touch() or occupy(2))
+        wait_for(tmp_path / "began")
+        assert search() == 100
+        assert time.monotonic() - call.result()[0] > 2
+
+
+def test_data_that_one_peer_cannot_store_goes_to_another(start_peer):
+    import resource
+
+    small = start_peer("--slots", "1")
+    psutil.Process(small.process.pid).rlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+    roomy = start_peer("--slots", "1", "--peer", small.endpoint)
+    with zlb.Grid(small.endpoint, roomy.endpoint) as grid:
+        assert grid.count_slots() == 2
+        results = [grid.submit(bytes, 2 << 20) for _ in range(4)]
+        arguments = [grid.submit(len, bytes([n]) * (2 << 20)) for n in range(4)]
+        assert {len(future.result()) for future in results} == {future.result() for future in arguments}
+        assert {future.where for future in results + arguments} == {roomy.node}
+
+
+@pytest.mark.skipif(
+    not OTHER_PYTHON.exists() or PYTHON == "3.12", reason="needs Python 3.12 beside ours: see .ci/run"
+)
+def test_a_peer_runs_calls_in_the_submitters_version_of_python(start_peer, tmp_path, monkeypatch):
+    (wheels := tmp_path / "wheels").mkdir()
+    make_wheel(wheels, "apple", "1")
+    for name, value in configure_uv(wheels, tmp_path / "cache").items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{OTHER_PYTHON.parent}")
+    endpoint = start_peer("--slots", "1").endpoint
+
+    # This process claims the other version. Functions that are pickled by name are the same in both.
+    monkeypatch.setattr("zlb.calls.peer_runner.PYTHON", "3.12")
+    with zlb.Grid(endpoint, requirements=["apple"]) as grid:
+        code = "__import__('sys').version_info[1], __import__('apple').VERSION, __import__('cloudpickle').__name__"
+        assert grid.submit(eval, code).result(DEADLINE_S) == (12, "1", "cloudpickle")
+
+    monkeypatch.setattr("zlb.calls.peer_runner.PYTHON", "3.99")
+    with pytest.raises(zlb.Refused, match=r"come from Python 3.99 \(cannot install Python 3.99: "):
+        zlb.Grid(endpoint).submit(abs, 1)
