@@ -62,6 +62,16 @@ def test_calls_get_the_cores_and_memory_that_they_ask_for(is_local, start_peer, 
         spans = list(grid.map(occupy, [0.1] * 12))
         assert is_alone(killed.result(), spans)
 
+        blockers = [grid.submit(wait_for, tmp_path / "go") for _ in range(3)]
+        try:
+            with pytest.raises(zlb.JobFailed, match=r"cores=4 exceeds the number of its slots \(3\)"):
+                grid.options(cores=4).submit(abs, 1).result(DEADLINE_S)
+            with pytest.raises(zlb.JobFailed, match="exceeds its memory"):
+                grid.options(memory=memory_here() + 1).submit(abs, 1).result(DEADLINE_S)
+            assert not any(future.done() for future in blockers)
+        finally:
+            (tmp_path / "go").touch()
+
 
 def test_a_search_waits_for_the_only_slot_unless_its_call_has_submitted_it(start_peer, tmp_path):
     endpoint = start_peer("--slots", "1").endpoint

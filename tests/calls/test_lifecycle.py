@@ -37,6 +37,9 @@ class ManualRunner:
 
     def kick(self): ...
 
+    def explain_misfit(self, cores, memory):
+        return ""
+
     def fill_slots(self): ...
 
     def stop(self, batch, running=True):

@@ -112,6 +112,9 @@ class Runner(Protocol):
     def discover(self) -> None:
         """Wait until `slots` includes the peers that are about to answer."""
 
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        """Return why a call with these options can never run; empty if it can, or if that is not known yet."""
+
     def kick(self) -> None:
         """Take from the feed what there is room for."""
 
@@ -177,6 +180,10 @@ class CallQueue:
         """Like `count_slots`, for callers that ask only once. It may block for some round trips."""
         (self._runner or self._start_runner()).discover()
         return self.count_slots()
+
+    def explain_misfit(self, options: Options) -> str:
+        assert self._runner is not None
+        return self._runner.explain_misfit(options.cores, options.memory)
 
     def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
         """Return the state of the program for new calls."""

@@ -133,6 +133,9 @@ class EngineRunner:
                 logging.getLogger("zlb").debug("cannot count the engine's workers", exc_info=True)
             self.kick()
 
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        return "cores= cannot be passed on to an engine" if cores else ""
+
     def fill_slots(self) -> None:
         """Calls that have not reached the engine count as waiting."""
 

@@ -144,7 +144,13 @@ class Call(ABC):
 
     def start(self) -> None:
         """Queue the call, as soon as the futures among its arguments are done."""
-        if self._inputs:
+        options = self._spec.options
+        if (options.cores or options.memory) and (why := self._queue.explain_misfit(options)):
+            if self._move(QUEUED, ENDED):
+                error = JobFailed(f"{self._describe()} was not run: {why}")
+                self._release()
+                self._on_failed(error)
+        elif self._inputs:
             self.state = WAITING
             _InputWatcher(self._inputs.values(), self)
         else:

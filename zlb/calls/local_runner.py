@@ -7,7 +7,7 @@ import logging
 from zlb.calls.call_batch import Batch, NextBatch, OnOutput
 from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_pool import WorkerPool
-from zlb.core.capacity import Capacity
+from zlb.core.capacity import Capacity, Needs, explain_misfit
 from zlb.drivers.system.memory import memory_here
 
 
@@ -26,6 +26,10 @@ class LocalRunner:
 
     def discover(self) -> None:
         """All slots are known from the start."""
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        why = explain_misfit(Needs(cores, memory), self.slots, memory_here())
+        return why and f"it does not fit this grid: {why}"
 
     def kick(self) -> None:
         self._pool.wake()

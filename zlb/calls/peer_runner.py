@@ -130,6 +130,13 @@ class PeerRunner:
                 if not self._answered.wait(self._link_s) and not self._calls.is_discovering():
                     self._discover_until = 0
 
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        return (
+            ""
+            if self._calls.expects_peers(time.monotonic_ns())
+            else self._calls.explain_misfit(cores, memory)
+        )
+
     def kick(self) -> None:
         if self._failure:
             while batch := self._feed(0):

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from zlb.calls.call_batch import Batch, NextBatch
 from zlb.calls.environments import RunEnvironment
 from zlb.calls.worker_handle import WorkerHandle
-from zlb.core.capacity import Capacity, Needs, explain_misfit
+from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
 from zlb.protocols.calls.admission import choose_slots_percent, find_needs
 
@@ -51,12 +51,6 @@ class WorkerGroup:
 
     def count_busy(self) -> int:
         return len([worker for worker in self.workers if worker.batches])
-
-    def explain_misfit(self, batch: Batch) -> str:
-        """Return why a batch can never run here; empty if it can."""
-        if self.capacity is None:
-            return ""
-        return explain_misfit(Needs(batch.cores, batch.memory), self.capacity.slots, self.capacity.memory)
 
     def acquire(self, worker: WorkerHandle, batch: Batch) -> bool:
         """Return whether an idle worker may start this batch. It holds its share until it is idle again."""

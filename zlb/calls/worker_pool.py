@@ -198,9 +198,6 @@ class WorkerPool:
         batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
         if batch is None:
             return False
-        if (batch.cores or batch.memory) and (why := group.explain_misfit(batch)):
-            self._end(batch, NotRun(f"it does not fit this grid: {why}"))
-            return True
         try:
             worker = self._find_worker(group, batch)
         except InstallFailed as error:

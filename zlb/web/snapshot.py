@@ -218,8 +218,8 @@ class SnapshotBuilder:
             if row["load_s"] is None:
                 state, reason = "unreachable", "no link to this dashboard"
             else:
-                is_busy = row["queue"] or (report and any(calls.running for calls in report.status.calls))
-                state = "busy" if is_busy else "idle" if row["slots"] else "resting"
+                state = row["state"]
+                is_busy = state == "busy"
                 reason = "" if is_busy else bans.get(node) or (report.status.idle_reason if report else "")
                 socket_name = (row["endpoint"] or "").partition("ipc://")[2]
                 self._names[node] = socket_name.rpartition("/")[2]

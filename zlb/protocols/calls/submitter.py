@@ -156,6 +156,10 @@ class CallScheduler(Core):
         """Return whether more peers are about to answer."""
         return self.awaits_links() or bool(self._opening)
 
+    def expects_peers(self, now: int) -> bool:
+        """Return whether it is too early to conclude that no peer suits a batch."""
+        return now < self._discovered_at + DISCOVERY_MORE_NS * self.is_discovering()
+
     def on_tick(self, now: int) -> None:
         if now < self._tick_at:
             return
@@ -468,9 +472,7 @@ class CallScheduler(Core):
             now, [busy for busy in suitable if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
         ):
             session.send(now, attempt)
-        elif (
-            suitable or suits_legacy or now < self._discovered_at + DISCOVERY_MORE_NS * self.is_discovering()
-        ):
+        elif suitable or suits_legacy or self.expects_peers(now):
             return False
         elif attempt.failures:
             self._emit(AttemptEnded(*attempt.failures[-1]))
