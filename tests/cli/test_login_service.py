@@ -14,6 +14,7 @@ import pytest
 
 from zlb.cli.commands import service
 from zlb.core.errors import ZlbError
+from zlb.drivers.system.services import base
 from zlb.drivers.system.services.base import LoginService, run_manager
 from zlb.drivers.system.services.launchd import LaunchAgent
 from zlb.drivers.system.services.scheduled_task import ScheduledTask
@@ -23,10 +24,13 @@ MANAGER = """#!/bin/sh
 [ -e ~/broken ] && echo "no session" >&2 && exit 1
 [ "$1" = --user ] && shift
 case $1 in
+show-user) cat ~/linger ;;
+--quiet) cat ~/journal ;;
 bootstrap) mkdir ~/loaded ;;
 restart | /Create) mkdir -p ~/loaded ;;
 disable | bootout | /Delete) rmdir ~/loaded ;;
-is-active | print | /Query) [ -e ~/loaded ] && echo "state = running" ;;
+print) case $2 in */*/*) [ -e ~/loaded ] && echo "state = running" ;; esac ;;
+is-active | /Query) [ -e ~/loaded ] && echo "state = running" ;;
 esac
 """
 KINDS = {
@@ -39,8 +43,14 @@ AWKWARD = 'a <b> & "c" 100% $HOME'
 
 @pytest.fixture(params=KINDS)
 def login(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LoginService:
-    (tmp_path / request.param).write_text(MANAGER)
-    (tmp_path / request.param).chmod(0o755)
+    for program in (request.param, "loginctl", "journalctl"):
+        (tmp_path / program).write_text(MANAGER)
+        (tmp_path / program).chmod(0o755)
+    monkeypatch.setattr(base, "START_S", 0.3)
+    monkeypatch.setattr(base, "SETTLE_S", 0)
+    monkeypatch.setattr(
+        ScheduledTask, "is_running", lambda _: (tmp_path / "loaded").exists()
+    )  # it asks the peer
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))
@@ -68,9 +78,7 @@ def test_install_change_and_remove(login, call, tmp_path: Path, monkeypatch: pyt
     trackers = "--tracker", "127.0.0.1:1", "--tracker", "127.0.0.1:2"
     assert read_arguments(login) == [*trackers, "--idle-only", "--state-dir", str(tmp_path / AWKWARD)]
     status = json.loads(call("service", "status", "--json").output)
-    assert status["installed"] and status["running"] != isinstance(
-        login, ScheduledTask
-    )  # which asks the peer
+    assert status["installed"] and status["running"]
 
     assert call("service", "remove").exit_code == 0
     assert not login.path.exists() and not (tmp_path / "loaded").exists()
@@ -89,6 +97,37 @@ def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> N
     (tmp_path / "broken").touch()
     assert call("service", "install", "--slots", "4").exit_code != 0
     assert read_arguments(login)[:2] == ["--slots", "3"]
+
+
+@pytest.mark.parametrize("looks_alive", [0, 3])
+def test_a_peer_that_does_not_come_up_is_reported(
+    login, call, tmp_path: Path, monkeypatch, looks_alive
+) -> None:
+    answers = iter([True] * looks_alive)
+    monkeypatch.setattr(type(login), "is_running", lambda _: next(answers, False))
+    monkeypatch.setattr(base, "SETTLE_S", 60)
+    log = tmp_path / "journal" if isinstance(login, SystemdUnit) else Path(login.log)
+    log.parent.mkdir(parents=True, exist_ok=True)
+    log.write_text("earlier\nthe port is taken\n")
+    result = call("service", "install")
+    assert result.exit_code == 6 and "the peer did not come up: the port is taken" in result.output
+    assert not login.path.exists() and not (tmp_path / "loaded").exists()
+
+
+@pytest.mark.parametrize("login", ["systemctl"], indirect=True)
+@pytest.mark.parametrize("linger", ["yes", "no"])
+def test_a_peer_that_would_stop_at_logout_is_reported(login, call, tmp_path: Path, linger: str) -> None:
+    (tmp_path / "linger").write_text(f"Linger={linger}\n")
+    assert ("loginctl enable-linger" in call("service", "install").stderr) == (linger == "no")
+
+
+@pytest.mark.parametrize("login", ["launchctl"], indirect=True)
+def test_the_usual_obstacles_on_macos_are_named(login, call, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "Documents/zlb/.venv/bin/python"))
+    monkeypatch.setattr(LaunchAgent, "is_running", lambda _: False)
+    assert "access to ~/Documents" in call("service", "install").output
+    (tmp_path / "broken").touch()
+    assert "needs a desktop login" in call("service", "install").output
 
 
 def test_the_invitation_is_used_and_not_stored(login, call, monkeypatch: pytest.MonkeyPatch) -> None:

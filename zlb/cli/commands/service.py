@@ -38,7 +38,7 @@ def service() -> None:
 )
 @click.pass_context
 def install(ctx: click.Context, /, **given: Any) -> None:
-    """Start a peer now and at each login.
+    """Start a peer now and at each login. If it does not come up, nothing is changed.
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
     """
@@ -54,6 +54,8 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     click.echo(f"at each login it runs: {suggest('peer', *arguments)}")
     click.echo(f"log: {login.log}")
     click.echo(f"to remove it: {suggest('service', 'remove')}")
+    if warning := login.find_warning():
+        click.echo(f"warning: {warning}", err=True)
 
 
 @service.command("status")

@@ -2,13 +2,16 @@
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 
 def state_directory() -> Path:
     """Return the default directory for keys and identities. On Windows it does not roam: they belong to one machine."""
     if sys.platform == "win32":
-        return Path(os.environ.get("LOCALAPPDATA") or _home() / "AppData" / "Local") / "zlb"
+        return _follow_redirection(
+            Path(os.environ.get("LOCALAPPDATA") or _home() / "AppData" / "Local") / "zlb"
+        )
     if sys.platform == "darwin":
         return _home() / "Library" / "Application Support" / "zlb"
     return Path(os.environ.get("XDG_STATE_HOME") or _home() / ".local" / "state") / "zlb"
@@ -30,6 +33,18 @@ def distinct_name(name: str) -> str:
     from hashlib import blake2b
 
     return blake2b(name.encode(), digest_size=16).hexdigest()
+
+
+def _follow_redirection(directory: Path) -> Path:
+    """Return a path that other programs, such as schtasks and uv, can open too.
+
+    Python from the Microsoft Store writes to a private copy of AppData. Only an existing directory reveals where.
+    """
+    if "WindowsApps" in sys.base_prefix:
+        with suppress(OSError):  # whoever uses the directory reports this
+            directory.mkdir(parents=True, exist_ok=True)
+            return directory.resolve()
+    return directory
 
 
 def _home() -> Path:

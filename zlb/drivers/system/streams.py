@@ -6,8 +6,10 @@ import io
 import os
 import select
 import sys
+import time
 
 ENABLE_PROCESSED_OUTPUT, ENABLE_VIRTUAL_TERMINAL_PROCESSING = 1, 4
+PIPE_LOOK_S = 0.2
 
 
 def prepare_output(stream: io.TextIOWrapper) -> io.TextIOWrapper:
@@ -46,6 +48,8 @@ def wait_for_closed_pipe(descriptor: int) -> bool:
     if sys.platform == "win32":
         return False
     poller = select.poll()
-    poller.register(descriptor, 0)  # errors are always reported
-    poller.poll()
+    # Linux always reports errors. macOS watches a descriptor only if some event is requested.
+    poller.register(descriptor, 0 if sys.platform == "linux" else select.POLLOUT)
+    while poller.poll() == [(descriptor, select.POLLOUT)]:
+        time.sleep(PIPE_LOOK_S)
     return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
@@ -10,6 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.humanize import escape_controls
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.shell import join_command
 
@@ -17,6 +19,8 @@ MARKER = "Written by zlb service install, format 1."
 DESCRIPTION = "zlb peer: lends this machine's cores to a compute grid"
 MANAGER_TIMEOUT_S = 120
 """Longer than the 90 s that systemd waits for a unit to stop."""
+START_S, SETTLE_S, POLL_S = 10, 5, 0.1
+"""A peer has come up if it runs within `START_S`, and then for `SETTLE_S`. Managers report only its start."""
 
 
 class LoginService(ABC):
@@ -36,7 +40,9 @@ class LoginService(ABC):
         replace_file(self.path, self._define(arguments).encode(self.encoding), 0o644)
         try:
             self._start()
-        except ZlbError:
+            self._await_peer()
+        except ZlbError as error:
+            why = "; ".join(filter(None, (str(error), self._advise())))
             with suppress(ZlbError):  # the first error is the one to report
                 if former is not None:
                     replace_file(self.path, former, 0o644)
@@ -45,7 +51,7 @@ class LoginService(ABC):
                     self._stop()
             if former is None:
                 self.path.unlink()
-            raise
+            raise ZlbError(why, error.exit_code) from None
 
     def remove(self) -> bool:
         """Stop the peer and delete the definition. Return False if there was none."""
@@ -58,6 +64,10 @@ class LoginService(ABC):
     @abstractmethod
     def is_running(self) -> bool: ...
 
+    def find_warning(self) -> str:
+        """Return why the installed peer may stop unexpectedly; empty if there is no such reason."""
+        return ""
+
     @abstractmethod
     def _define(self, arguments: Sequence[str]) -> str:
         """Return the definition, which contains `MARKER`."""
@@ -69,6 +79,28 @@ class LoginService(ABC):
     @abstractmethod
     def _stop(self) -> None:
         """Stop the peer and unregister it."""
+
+    def _advise(self) -> str:
+        """Return the likely cause of a failed start that is specific to this system; empty if there is none."""
+        return ""
+
+    def _read_log(self) -> str:
+        try:
+            return Path(self.log).read_text("utf-8", "replace")
+        except FileNotFoundError:  # the peer was never started
+            return ""
+
+    def _await_peer(self) -> None:
+        deadline = time.monotonic() + START_S
+        while not self.is_running() and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+        deadline = time.monotonic() + SETTLE_S
+        while self.is_running():
+            if time.monotonic() >= deadline:
+                return
+            time.sleep(POLL_S)
+        last = "".join(f": {escape_controls(line)}" for line in self._read_log().strip().splitlines()[-1:])
+        raise ZlbError(f"the peer did not come up{last} (log: {self.log})", ExitCode.FAILED)
 
     def _read_own(self) -> bytes | None:
         if not self.path.exists():

@@ -4,12 +4,15 @@ import plistlib
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from zlb.drivers.system.services.base import MARKER, LoginService, run_manager
+from zlb.core.errors import ZlbError
+from zlb.drivers.system.services.base import MARKER, POLL_S, LoginService, run_manager
 
 LABEL = "local.zlb.peer"
-EXIT_TIMEOUT_S, POLL_S = 10, 0.1
+EXIT_TIMEOUT_S = 10
+PROTECTED_FOLDERS = "Desktop", "Documents", "Downloads"
 
 
 class LaunchAgent(LoginService):
@@ -30,7 +33,7 @@ class LaunchAgent(LoginService):
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},
             "ExitTimeOut": EXIT_TIMEOUT_S,
-            "ProcessType": "Background",
+            "ProcessType": "Standard",  # Background would confine all slots to the efficiency cores
             "StandardOutPath": self.log,
             "StandardErrorPath": self.log,
         }
@@ -47,6 +50,15 @@ class LaunchAgent(LoginService):
             deadline = time.monotonic() + 2 * EXIT_TIMEOUT_S
             while self._describe() is not None and time.monotonic() < deadline:  # bootout does not wait
                 time.sleep(POLL_S)
+
+    def _advise(self) -> str:
+        with suppress(ZlbError):  # the first error has said that launchctl cannot be run
+            if run_manager("launchctl", "print", self._domain, check=False) is None:
+                return "a launchd agent needs a desktop login, which SSH is not: log in at the Mac, or use zlb peer"
+        for folder in PROTECTED_FOLDERS:
+            if any(Path(path).is_relative_to(Path.home() / folder) for path in (sys.executable, __file__)):
+                return f"macOS may deny agents access to ~/{folder}: install zlb in another folder"
+        return ""
 
     def _describe(self) -> str | None:
         """Return None if the agent is not loaded."""

@@ -3,10 +3,11 @@
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from zlb.core.errors import ExitCode
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, run_manager
 
 NAME = "zlb-peer.service"
@@ -25,6 +26,20 @@ class SystemdUnit(LoginService):
 
     def is_running(self) -> bool:
         return _systemctl("is-active", NAME, check=False) is not None
+
+    def find_warning(self) -> str:
+        assert sys.platform != "win32"
+        with suppress(ZlbError):  # without loginctl there is no logind to stop the user's units
+            shown = run_manager("loginctl", "show-user", str(os.getuid()), "--property=Linger", check=False)
+            if shown is not None and "Linger=no" in shown:
+                return "the peer stops at your last logout; to keep it running, run: loginctl enable-linger"
+        return ""
+
+    def _read_log(self) -> str:
+        with suppress(ZlbError):  # the error names the log anyway
+            options = "--user", "--quiet", "--lines=1", "--output=cat"
+            return run_manager("journalctl", *options, f"_SYSTEMD_USER_UNIT={NAME}", check=False) or ""
+        return ""
 
     def _define(self, arguments: Sequence[str]) -> str:
         # Variables are expanded in arguments, but not in the program's path.

@@ -75,6 +75,7 @@ def end_with_parent(lifeline: int) -> None:
     if sys.platform != "linux":  # SIGIO is ignored by default there
 
         def watch() -> None:
+            os.set_blocking(lifeline, True)
             os.read(lifeline, 1)
             os.killpg(0, signal.SIGKILL)
 
