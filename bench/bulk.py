@@ -2,7 +2,6 @@
 
 The distant paths have a round trip of 100 ms at packet level, so they include TCP's buffer limits. They need network
 namespaces. Each path is warmed up first. The bare socket is never relayed.
-Goals: 0.7 of a bare CURVE socket, and 50 MB/s at 100 ms.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A peer works for one job after the other. Beside it runs a process that sends one valid message as fast as it can (and
 reads nothing), or, to compare, a process that only burns the same CPU. Also how much memory the peer keeps after the
-flood, five times as long as a job. Goal: at most 1.5 times as long, and 20 MB.
+flood, five times as long as a job.
 """
 
 from __future__ import annotations

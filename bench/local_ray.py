@@ -15,7 +15,10 @@ LOOPBACK_ONLY = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUS
 
 @contextmanager
 def start_ray(workers: int) -> Iterator[Any]:
-    """Yield the module `ray`, connected to a new one-node cluster."""
+    """Yield the module `ray`, connected to a new one-node cluster.
+
+    Call it once per process: Ray caches the authentication token that it writes to the temporary home directory.
+    """
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home,
         patch.dict(os.environ, LOOPBACK_ONLY, HOME=home),

@@ -5,7 +5,7 @@
 * handshakes: connections made one after the other, from `connect` to the answer to a HELLO, and the CPU time that the
   listener needs for each;
 * a job: a peer with two slots runs subjobs of a second that only sleep, so that all CPU time is overhead. What it and
-  the submitter take more with keys, as a share of the slots' time, is what keys cost a job. Goal: 3 %.
+  the submitter take more with keys, as a share of the slots' time, is what keys cost a job.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from zlb.wire.messages import Hello, Welcome
 vars(link_guard)["MESSAGES_PER_WINDOW_MAX"] = 10**9
 """Here we ask what links carry, not what a node may say."""
 LOCAL = Endpoint("tcp://127.0.0.1:*")
-SLOTS, GOAL = 2, 0.03
+SLOTS = 2
 SIDES = ("without", "with")
 MODES = list(messages.WINDOW)
 
@@ -190,7 +190,7 @@ def main(rounds: int, seconds: float, subjobs: int, modes: tuple[str, ...], save
     common.print_table(("", "without keys", "with keys", "ratio"), rows)
     plain, keyed = found["CPU a second of a slot, us"].values()
     cost = (statistics.median(keyed) - statistics.median(plain)) / 1e6
-    print(f"keys cost {100 * cost:.2f} % of a job with subjobs of a second; goal: at most {100 * GOAL:.0f} %")
+    print(f"keys cost {100 * cost:.2f} % of a job with subjobs of a second")
     if save:
         summary: dict[str, Any] = {"rounds": found, "cost": cost}
         common.record("security", {"rounds": rounds, "seconds": seconds, "subjobs": subjobs}, summary)

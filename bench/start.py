@@ -25,7 +25,6 @@ import grids
 from zlb.drivers.runtime import count_cores
 
 JOB = ("--range", "0:2**32", "-d", "20", "--lowest")
-GOALS = {"--version": 0.2, "--help": 0.2, "one process": 1.5, "2 peers": 0.6}
 SCRIPTS = Path(sys.executable).parent
 
 
@@ -95,19 +94,18 @@ def main(rounds: int, seconds: float, save: bool) -> None:
         (
             f"zlb-submit {name}",
             f"{one['median']:.3f} ({one['min']:.3f} - {one['max']:.3f}) s",
-            f"{GOALS[name]} s",
         )
         for name, one in medians.items()
     ]
-    rows.append(("zlb-submit, the very first time", f"{cold_s:.2f} s", ""))
-    for key, goal in (("cpu_percent", "1 %"), ("rss_mb", "120 MB"), ("pss_mb", ""), ("private_mb", "")):
+    rows.append(("zlb-submit, the very first time", f"{cold_s:.2f} s"))
+    for key in ("cpu_percent", "rss_mb", "pss_mb", "private_mb"):
         unit = "%" if key == "cpu_percent" else "MB"
         value = statistics.mean(one[key] for one in idling)
-        rows.append((f"idle peer, {key.partition('_')[0]}", f"{value:.2f} {unit}", goal))
+        rows.append((f"idle peer, {key.partition('_')[0]}", f"{value:.2f} {unit}"))
     for key in ("rss_mb", "pss_mb"):
         value = statistics.mean(one[key] for one in worked)
-        rows.append((f"idle peer that has worked, {key.partition('_')[0]}", f"{value:.2f} MB", ""))
-    common.print_table(("", "median (least - greatest)", "goal"), rows)
+        rows.append((f"idle peer that has worked, {key.partition('_')[0]}", f"{value:.2f} MB"))
+    common.print_table(("", "median (least - greatest)"), rows)
     if save:
         parameters = {"rounds": rounds, "seconds": seconds, "job": JOB}
         common.record(

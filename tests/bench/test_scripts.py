@@ -31,7 +31,19 @@ PARTS = {
     "kernel": ("--only", "by sse2"),
     "remote_calls": ("zlb",),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
-    "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1"),
+    # two rounds, because a rival may fail only when it is started again
+    "subjob_size": (
+        "--powers",
+        "18:19:1",
+        "--times",
+        "10",
+        "--peers",
+        "1",
+        "--seconds",
+        "0.1",
+        "--rounds",
+        "2",
+    ),
     "tracker": ("--only", "zlb", "--match", "failover"),
     "web": ("kernel", "drawing"),
 }
