@@ -25,8 +25,9 @@ ERROR_HOLD = 10
 look idle. The time doubles with each further error in a row, up to `FORGET_NS`."""
 WORSE, BETTER = 0.5, 0.1
 """Weight of a request that took longer, or shorter, than expected: trouble is believed sooner."""
-MEMORY = 2
-"""Lasting requests that a server does until another gateway's report counts for a third only."""
+MEMORY, WEIGHT_MEMORY = 0.5, 2.0
+"""Lasting requests that a server does until another gateway's report counts for a third only. A balancer's weights can
+use older reports, as they are averaged over seconds."""
 SHARE_MEMORY_NS = 2 * SECOND
 """The time over which a balancer's weights are averaged. If they followed each long request, they would misdirect the
 next ones."""
@@ -237,22 +238,26 @@ class Backend:
 
     def average_share(self, now: int, cost_ns: int, lasting_ns: int) -> float:
         """Return the part of a wait that is due to the requests of `observe`, averaged over the last seconds."""
-        wait_ns = (self.work_ns + self.estimate_others(now, lasting_ns) + cost_ns) * self.find_slowness(now)
+        wait_ns = (
+            self.work_ns + self.estimate_others(now, lasting_ns, WEIGHT_MEMORY) + cost_ns
+        ) * self.find_slowness(now)
         kept = exp((self.share_at - now) / SHARE_MEMORY_NS)
         self.share = kept * self.share + (1 - kept) * (self.in_flight + 1) * cost_ns / wait_ns
         self.share_at = now
         return self.share
 
-    def estimate_others(self, now: int, lasting_ns: int) -> int:
+    def estimate_others(self, now: int, lasting_ns: int, memory: float = MEMORY) -> int:
         """Return how long it needs for its work from others.
 
         What they have told counts less with its age: most of that work is done by then, and if all believed old news,
-        all would run after the same server.
+        all would run after the same server. The weight is a bell curve: it spares fresh reports, and has no tail.
         """
         if not self.heard:
             return 0
-        memory_ns = MEMORY * lasting_ns
-        return round(sum(work_ns * exp((at - now) / memory_ns) for at, work_ns in self.heard.values()))
+        memory_ns = memory * lasting_ns
+        return round(
+            sum(work_ns * exp(-(((now - at) / memory_ns) ** 2)) for at, work_ns in self.heard.values())
+        )
 
     def count_requests(self, average_ns: int) -> float:
         """Return how many requests it has. Those of others are estimated from their work, at `average_ns` each."""

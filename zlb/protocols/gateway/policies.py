@@ -20,8 +20,8 @@ IDLE_COMPARED = 8
 """`cooperative`: idle servers among which it looks for one that other gateways are unlikely to choose."""
 SLACK = 0.5
 """`cooperative`: among competing gateways, waits that differ by less than this part of a request are equal."""
-SLOWNESS_IGNORED = 1.3
-"""`cooperative`: servers up to this slowness are equal, so that light traffic is spread over all of them."""
+NORMAL_MIN, NORMAL_MAX = 0.7, 1.3
+"""`cooperative`: servers with a slowness in this range are equal, so that light traffic is spread over all of them."""
 
 
 class Request(NamedTuple):
@@ -60,7 +60,7 @@ def choose_soonest(drawn: Iterable[Backend], request: Request) -> Backend:
         work_ns += backend.count_held(now) * average_ns
         penalty = _find_penalty(backend.find_slowness(now) / backend.find_strength(now))
         waits.append(((work_ns + cost_ns) * penalty, backend))
-        idle_wanted -= waits[-1][0] <= cost_ns + slack_ns
+        idle_wanted -= max(work_ns, waits[-1][0] - cost_ns) <= slack_ns
         if not idle_wanted:
             break
     shortest_ns, soonest = min(waits, key=itemgetter(0))
@@ -74,8 +74,11 @@ def _find_penalty(slowness: float) -> float:
     """Return the factor for a server's wait: 1.1 at slowness 2, 2 at 4, and 10 at 10.
 
     A slowness of 2 or 3 is often chance. Taken at face value, it would send requests past idle servers into queues.
+    Values far below 1 are no chance: they belong to servers that work on many requests at once.
     """
-    return 1.0 if slowness <= SLOWNESS_IGNORED else 1 + (slowness - 1) ** 2 / (FAILED_SLOWNESS - 1)
+    if slowness <= NORMAL_MAX:
+        return min(1.0, slowness / NORMAL_MIN)
+    return 1 + (slowness - 1) ** 2 / (FAILED_SLOWNESS - 1)
 
 
 def _count_load(backend: Backend, request: Request) -> float:
