@@ -27,7 +27,7 @@ from zlb.core.files import (
 from zlb.core.limits import LOAD_NS_MAX, LOG_NUMBER_MAX
 from zlb.core.message import Message
 from zlb.core.replica import Entry, EntryKind
-from zlb.protocols.membership.admission import NEEDS
+from zlb.protocols.membership.permissions import OPERATION_OF
 from zlb.wire import balancing_messages as b
 from zlb.wire import call_messages as c
 from zlb.wire import feed_messages as feed
@@ -128,7 +128,7 @@ SAMPLES: list[Message] = [
     t.Heartbeat(TOP, "", 0, TOP),
     t.HeartbeatAck(12),
     t.HeartbeatAck(TOP, ("tcp://127.0.0.1:7001", "ipc://p")),
-    t.Heartbeats((t.Beat("p1", 1, "tcp://127.0.0.1:7003", 4), t.Beat("p2", TOP, "", 1 << 16))),
+    t.Heartbeats((t.Beat("p1", 1, "tcp://127.0.0.1:7003", 4), t.Beat("p2", TOP, "", 1 << 16, False))),
     t.Heartbeats(()),
     t.Roster(
         12,
@@ -285,8 +285,8 @@ def test_links_with_keys_have_the_same_bytes_but_for_the_version() -> None:
 
 
 def test_the_table_of_roles_has_every_kind() -> None:
-    """A new message needs a line in protocols/membership/admission.py: who may say it on links with keys?"""
-    assert set(NEEDS) == set(KINDS.values())
+    """A new message needs a line in protocols/membership/permissions.py: which operation is it part of?"""
+    assert set(OPERATION_OF) == set(KINDS.values())
 
 
 SHORTER = {

@@ -12,9 +12,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import Failed, Measure, Measured, Rate, Searched
 from zlb.nodes.peer import Peer
-from zlb.wire.balancing_messages import SentTask, TasksMove, TasksMoved
 from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, RunSetup, derive_token
-from zlb.wire.function_messages import KERNEL, DataAsk
 from zlb.wire.messages import (
     ErrorReply,
     Goodbye,
@@ -193,18 +191,6 @@ def test_a_peer_that_rests_says_that_it_has_no_slots() -> None:
         node.on_rest(now, "its owner is back")
     loads = [message.slots for message in published if isinstance(message, LoadUpdate)]
     assert loads == [1, 0]
-
-
-def test_a_peer_for_searches_only_refuses_python_and_its_data() -> None:
-    config = PeerConfig(measure_kernel="", searches_only=True)
-    node = Peer(NodeId("p"), 1, "tcp://127.0.0.1:1", "", [], config, random.Random(1), {})
-    node.on_message(0, S, Hello("s", 1, "", "", ""))
-    for kernel in (KERNEL, "task:shift", "sha256"):
-        move = TasksMove((SentTask(kernel, 1, 1, kernel, b"\x80", 0, 1, 1),))
-        [answer] = [sent for sent in messages(node.on_message(0, S, move)) if isinstance(sent, TasksMoved)]
-        assert (answer.taken if kernel == "sha256" else answer.refused) == (kernel,)
-    [refusal] = messages(node.on_message(0, S, DataAsk(bytes(32))))
-    assert refusal.code == ErrorCode.DENIED
 
 
 def test_a_lease_cannot_name_a_kernel_that_the_peer_declines() -> None:

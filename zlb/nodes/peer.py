@@ -39,7 +39,6 @@ from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.core.work import (
-    TASK_FAMILY,
     Called,
     Checker,
     Failed,
@@ -359,13 +358,6 @@ class Peer(MonitoredNode):
             case FunctionsAsk(key, python):
                 why = self._refuse_functions(key, python)
                 self._send(src, FunctionsAnswer(0 if why else self.config.worker.slots, why))
-            case DataRequest() | DataPiece() | DataAsk() | DataHeld() if self.config.searches_only:
-                self._send(src, ErrorReply(ErrorCode.DENIED, "this peer runs searches only"))
-            case TasksMove(tasks) if self.config.searches_only and any(
-                _calls_python(task.kernel) for task in tasks
-            ):
-                refused = tuple(task.task for task in tasks)
-                self._send(src, TasksMoved((), refused, self.tasks.estimate_wait_ns(now)))
             case DataRequest() | DataPiece() | DataAsk() | DataHeld():
                 self._absorb(now, self.data.on_message(now, src, message) or [])
             case TasksMove(tasks):
@@ -543,7 +535,3 @@ class Peer(MonitoredNode):
                     self._leaving = -1
                 elif self.coordinators.on_answered(now, event):
                     self._absorb(now, self.coordinators.flush())
-
-
-def _calls_python(kernel: str) -> bool:
-    return kernel == KERNEL or kernel.startswith(f"{TASK_FAMILY}:")

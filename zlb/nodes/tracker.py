@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
+from functools import partial
 
 from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
 from zlb.core.effects import Effect, Emit, Send
@@ -41,7 +42,7 @@ from zlb.protocols.tracker.cluster_admin import ClusterAdmin
 from zlb.protocols.tracker.cluster_start import read_endpoints
 from zlb.protocols.tracker.commands import Command, Establish, pack, unpack_result
 from zlb.protocols.tracker.founding import Founders, Founding
-from zlb.protocols.tracker.leader_duties import LeaderDuties
+from zlb.protocols.tracker.leader_duties import LeaderDuties, may_coordinate
 from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import RosterService
@@ -163,7 +164,8 @@ class Tracker(LinkedNode):
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
             case TrackerRequest():
-                self._absorb(now, self._requests.on_tracker_request(now, src, message))
+                role = self.neighbours.role_of(src)
+                self._absorb(now, self._requests.on_tracker_request(now, src, role, message))
                 if "patience" not in self.timers:
                     self.timers.set("patience", now + PATIENCE_NS)
             case Heartbeat():
@@ -345,7 +347,8 @@ class Tracker(LinkedNode):
     def _on_role(self, now: int, role: str) -> None:
         if role == Role.LEADER:
             self._led = True
-            self.duties = LeaderDuties(self.me, self.registry, self.gossip.view)
+            is_permitted = partial(may_coordinate, self.neighbours)
+            self.duties = LeaderDuties(self.me, self.registry, self.gossip.view, is_permitted)
             if not self.registry.history:  # the first entry behind our no-op: clients' commands come later
                 self._propose(now, [Establish(draw_history(self._rng))])
             self.timers.set("look", now)

@@ -24,7 +24,7 @@ from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.durable_files import replace_file
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
-from zlb.protocols.membership.admission import GridRole
+from zlb.protocols.membership.permissions import Operation, permits
 
 if TYPE_CHECKING:
     from zlb.tracker.raft_store import Store
@@ -165,7 +165,7 @@ def _require_role(me: NodeId, state_dir: Path) -> None:
     if grid is None:
         return
     member = grid.read_membership()
-    if member is None or member.role < GridRole.TRACKER:
+    if member is None or not permits(member.role, Operation.REPLICATE):
         why = "this machine may run no tracker: ask the grid's owner for zlb grid invite --role tracker, and join again"
         raise ZlbError(why, ExitCode.USAGE)
     if me != member.name:

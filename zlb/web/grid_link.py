@@ -22,7 +22,7 @@ from zlb.drivers.run_executor import RunExecutor
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.dashboard import DashboardNode, Observation
-from zlb.protocols.membership.admission import Admission, GridRole
+from zlb.protocols.membership.permissions import LocalRole, Operation, permits
 from zlb.protocols.tracker.admin import TrackerState
 from zlb.protocols.tracker.commands import OPEN, Status, Steer
 from zlb.protocols.tracker.queries import CreditLine, DescribeJob, JobLine, ListCredit, PeerLine, WatchJob
@@ -225,13 +225,15 @@ class GridLink:
         return read_goal(submitted.kernel, submitted.params)
 
     def _may_coordinate(self, node: NodeId) -> bool:
-        if (keys := self._bus.keys) is None:
-            return True
-        assert isinstance(keys.rules, Admission)
-        if keys.rules.certificate is not None:  # nodes of this machine may be linked without showing it
+        """Return whether a neighbour, or this node itself, may forward messages to other members."""
+        role, keys = self._bus.guard.role_of(node), self._bus.keys
+        if keys is not None and keys.rules.certificate and (node == self._bus.me or role is LocalRole.SELF):
+            # Other members go by this machine's certificate.
             keys.rules.on_credential(keys.own.public, keys.rules.certificate)
-        is_unkeyed = "." not in node  # which only this machine can be
-        return is_unkeyed or keys.rules.find_node_role(node, int(time.time())) >= GridRole.SUBMITTER
+            role = keys.rules.find_role(keys.own.public, int(time.time()))
+        elif node == self._bus.me:
+            return keys is None
+        return permits(role, Operation.LEND)
 
 
 def _submit_to_trackers(request: SearchRequest) -> None:

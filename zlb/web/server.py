@@ -22,7 +22,7 @@ from zlb.drivers.stop_token import StopToken
 from zlb.gateway.certificate import CertificateFiles
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget
-from zlb.protocols.membership.admission import GridRole
+from zlb.protocols.membership.permissions import GridRole, Operation, permits
 from zlb.web.access import IDLE_S, BoundedListener, LendingLink, WebAccess
 from zlb.web.grid_link import GridLink
 from zlb.web.routes import WebApp
@@ -131,11 +131,11 @@ async def _serve(
 def _make_app(target: GridTarget, options: WebOptions, origin: str) -> WebApp:
     membership = find_grid(target.state_dir)
     is_closed = membership is not None and not membership.record.is_open
-    if options.lend_s and membership is not None and not membership.is_owner:
-        member = membership.read_membership()
-        if is_closed:
+    if options.lend_s and membership is not None:
+        role = GridRole.OWNER if membership.is_owner else membership.role
+        if is_closed and not permits(role, Operation.ADMIT):
             raise ZlbError("in a closed grid, only the owner can enable lending", ExitCode.USAGE)
-        if member is None or member.role < GridRole.SUBMITTER:
+        if not permits(role, Operation.LEND):
             raise ZlbError("lending needs an invitation as submitter", ExitCode.USAGE)
     grid = GridLink(target, FIRST_RATES if options.lend_s else {})
     grid.node.possible_trackers = options.possible_trackers

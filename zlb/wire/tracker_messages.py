@@ -98,6 +98,8 @@ class Beat(Struct, array_like=True, frozen=True, gc=False):
     incarnation: Count
     listen: Where
     slots: Slots
+    may_coordinate: bool = True
+    """Whether its role allows that. The leader may have no link with it."""
 
 
 class Heartbeats(Message, frozen=True):

@@ -1,13 +1,18 @@
 """What a leader of the tracker sees to, each duty one test. Its proposals go straight into a registry."""
 
 import itertools
+import random
 from dataclasses import dataclass, field
+from functools import partial
 
+from zlb.core.config import NeighboursConfig
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.core.timers import NEVER
 from zlb.core.work import StopRule
+from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import LocalRole
 from zlb.protocols.tracker.commands import (
     Assign,
     Command,
@@ -21,8 +26,10 @@ from zlb.protocols.tracker.commands import (
     pack,
     unpack_result,
 )
-from zlb.protocols.tracker.leader_duties import LeaderDuties
+from zlb.protocols.tracker.leader_duties import LeaderDuties, may_coordinate
 from zlb.protocols.tracker.registry import Registry
+from zlb.protocols.tracker.roster import make_roster
+from zlb.wire.messages import Hello
 from zlb.wire.tracker_messages import Beat
 
 LEASE_NS = 4 * SECOND
@@ -312,3 +319,33 @@ def test_the_heir_is_another_member_that_is_linked() -> None:
     throne.settle()
     assert throne.duties.find_successor([NodeId("p1"), NodeId("t1"), NodeId("t2")]) == "t2"
     assert throne.duties.find_successor([NodeId("p1"), NodeId("t1")]) is None
+
+
+def test_a_peer_whose_role_forbids_it_is_not_appointed_and_is_replaced() -> None:
+    throne = Throne()
+    throne.beat("p1")
+    throne.duties.on_beat(0, Beat("worker", 1, AT, 1, may_coordinate=False))
+    throne.submit("a", "b")
+    throne.settle()
+    assert throne.coordinators() == ["p1", "p1"]
+    throne.duties.on_beat(0, Beat("p1", 1, AT, 1, may_coordinate=False))
+    assert throne.settle() == [], "nobody may take over"
+    throne.beat("worker")  # It has joined again, as a submitter.
+    throne.settle()
+    assert throne.coordinators() == ["worker", "worker"]
+
+
+def test_an_insecure_peer_coordinates_searches_only() -> None:
+    throne = Throne()
+    links = Links(NodeId("t1"), 1, AT, "", (), NeighboursConfig(), random.Random(1))
+    links.on_hello(0, "from p1", Hello("p1", 1, "", "", ""))
+    links.role_of = lambda _: LocalRole.INSECURE
+    is_permitted = partial(may_coordinate, links)
+    throne.duties = LeaderDuties(NodeId("t1"), throne.registry, may_coordinate=is_permitted)
+    throne.beat("p1")
+    throne.submit("search")
+    throne.commit(Submit("task", "", "", "task:t", b"", ((0, 1),), StopRule.ALL, 0))
+    throne.settle()
+    assert throne.coordinators() == ["p1", ""]
+    throne.commit(Assign("task", "p1", 1))  # as an older leader would
+    assert [job.node for job in make_roster(throne.registry, is_permitted).jobs] == ["p1", ""]

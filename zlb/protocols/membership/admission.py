@@ -14,8 +14,8 @@ import msgspec
 
 from zlb.core.ids import NodeId
 from zlb.core.limits import CERTIFICATES_KNOWN_MAX
-from zlb.protocols.membership.permissions import OPERATION_OF, Operation, permits, read_role
 from zlb.protocols.membership.permissions import GridRole as GridRole
+from zlb.protocols.membership.permissions import Operation, permits, read_role
 from zlb.wire.membership_messages import Invitation, Membership, Revocation, SignedByGrid
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -23,7 +23,6 @@ Verify = Callable[[bytes, bytes, bytes], bool]
 Sign = Callable[[bytes], bytes]
 Payload = TypeVar("Payload", Invitation, Membership, Revocation)
 
-NEEDS = OPERATION_OF
 FINGERPRINT_BYTES = 10
 """80 bits: nobody finds a second key for them."""
 
@@ -100,10 +99,6 @@ class Admission:
         if member is not None and now_s < member.expires_s:
             return read_role(member.role)
         return GridRole.GUEST if self.is_open else GridRole.STRANGER
-
-    def find_node_role(self, node: str, now_s: int) -> GridRole:
-        """Return the role of the machine that a node id belongs to."""
-        return self.find_role(next((key for key in self._members if is_of_key(node, key)), b""), now_s)
 
     def find_expiry_s(self, key: bytes) -> int:
         """Return when the certificate of that CURVE key expires; 0 if none is known."""

@@ -186,7 +186,7 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
     _Op.READ_FILES: (FileRequest,),
     _Op.SERVE_FILES: (FileReply,),
     _Op.FOLLOW_FEEDS: (feeds.FeedFind, feeds.FeedPoll, feeds.FeedSubscribe),
-    # A tracker checks each ask with `find_ask_operation`, so that it can answer the others.
+    # A tracker checks each ask with `explain_ask_refusal`, so that it can answer the others.
     _Op.WATCH: (StatusRequest, trackers.TrackerRequest),
     _Op.SUBMIT: (balancing.TasksMove, balancing.TasksCancel),
     _Op.COORDINATE: (
@@ -279,6 +279,17 @@ class _Call(Struct, array_like=True):
 
 _decode_call = msgspec.msgpack.Decoder(_Call).decode
 _decode_session = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
+
+
+_UNRESTRICTED_CLIENTS = frozenset(
+    role for role, allowed in ALLOWED.items() if allowed >= {*TRACKER_CALLS.values(), *_CONTENT_OPERATIONS}
+)
+"""Roles whose asks need no decoding here. The tracker itself refuses those that it does not know."""
+
+
+def explain_ask_refusal(role: Role, ask: Ask, sender: str) -> str:
+    """Return why the node `sender`, which has `role`, may not make an ask; empty if it may."""
+    return "" if role in _UNRESTRICTED_CLIENTS else explain_denial(role, find_ask_operation(ask, sender))
 
 
 def find_ask_operation(ask: Ask, sender: str) -> Operation | None:

@@ -9,6 +9,8 @@ from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.core.timers import NEVER
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import Operation, find_kernel_operation
 from zlb.protocols.tracker.commands import Assign, Command, Join, Leave, Listen, Status, Tick
 from zlb.protocols.tracker.registry import PeerEntry, Registry
 from zlb.wire.tracker_messages import Beat
@@ -18,11 +20,21 @@ LEASE_NS = 4 * SECOND
 for another coordinator."""
 TICK_NS = 1 * SECOND
 
+MayCoordinate = Callable[[NodeId, str], bool]
+"""Whether a peer may coordinate a job of that kernel. An empty kernel stands for any search."""
+
+
+def may_coordinate(neighbours: Links, node: NodeId, kernel: str) -> bool:
+    """See `MayCoordinate`. A tracker knows only the roles of its neighbours, and has no objection to other peers."""
+    operations = Operation.COORDINATE, find_kernel_operation(kernel)
+    return not neighbours.is_linked(node) or all(neighbours.permits(node, needed) for needed in operations)
+
 
 class LeaderDuties:
     """One term of leadership. It proposes commands for the log through `propose`, and reads `registry`.
 
-    What was put into the log is not proposed again: it is committed, or we lead no longer.
+    What was put into the log is not proposed again: it is committed, or we lead no longer. Roles are not in the
+    log: only the leader needs them, so replicas of all releases apply the same commands.
     """
 
     def __init__(
@@ -30,9 +42,12 @@ class LeaderDuties:
         me: NodeId,
         registry: Registry,
         view_loads: Callable[[int], Mapping[NodeId, Load]] = lambda now: {},
+        may_coordinate: MayCoordinate = lambda node, kernel: True,
     ) -> None:
         self.me, self.registry = me, registry
-        self._view_loads = view_loads
+        self._view_loads, self._may_coordinate = view_loads, may_coordinate
+        self._unfit: set[NodeId] = set()
+        """Peers whose role did not allow coordinating at their last heartbeat."""
         self.heartbeats: FailureDetector[NodeId] = FailureDetector(LEASE_NS)
         """Peers on the roster, as heard here or by another tracker. In memory: heartbeats never enter the log."""
         self._began = False
@@ -53,6 +68,10 @@ class LeaderDuties:
         """Note that a peer is alive."""
         node = NodeId(beat.node)
         self.heartbeats.hear(now, node)
+        is_unfit = not (beat.may_coordinate and self._may_coordinate(node, ""))
+        if is_unfit != (node in self._unfit):
+            self._unfit ^= {node}
+            self._seen = -1, -1
         known = self.registry.peers.get(node)
         if known is not None and _same(known, beat):
             if self._joining.pop(node, None) is not None:
@@ -88,6 +107,7 @@ class LeaderDuties:
             for node in gone:
                 self.heartbeats.forget(node)
                 self._joining.pop(node, None)
+                self._unfit.discard(node)
             self._proposals.append(Leave(tuple(gone)))
         self._advance_log_time(now)
         seen = self.registry.version, len(self.registry.peers)
@@ -121,7 +141,7 @@ class LeaderDuties:
         self._tick_at = now + TICK_NS if waits else NEVER
 
     def _assign(self, now: int) -> None:
-        """Assign each running job without a coordinator to one of the peers that coordinate fewest, the least busy."""
+        """Assign each running job without a permitted coordinator to a peer that has fewest, the least busy."""
         registry = self.registry
         if not registry.peers:
             return
@@ -129,7 +149,7 @@ class LeaderDuties:
         self._assigned = {job: epoch for job, epoch in self._assigned.items() if job in registry.open_jobs}
         without = []
         for job, entry in registry.open_jobs.items():
-            if entry.coordinator in coordinated:
+            if entry.coordinator in coordinated and self._is_fit(NodeId(entry.coordinator), job):
                 coordinated[NodeId(entry.coordinator)] += 1
             elif entry.status is Status.RUNNING and self._assigned.get(job) != entry.epoch + 1:
                 without.append((job, entry.epoch + 1))
@@ -141,10 +161,17 @@ class LeaderDuties:
             return coordinated[node], left_ns.get(node, 0), -registry.peers[node].joined_at
 
         for job, epoch in without:
-            node = min(coordinated, key=order)
+            node = min((node for node in coordinated if self._is_fit(node, job)), key=order, default=None)
+            if node is None:
+                continue
             coordinated[node] += 1
             self._assigned[job] = epoch
             self._proposals.append(Assign(job, node, epoch))
+
+    def _is_fit(self, node: NodeId, job: JobId) -> bool:
+        return node not in self._unfit and self._may_coordinate(
+            node, self.registry.open_jobs[job].spec.kernel
+        )
 
 
 def _same(known: PeerEntry, beat: Beat) -> bool:

@@ -15,6 +15,7 @@ from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, ASKS_WAITING_MAX
 from zlb.core.node import Core
+from zlb.protocols.membership.permissions import Role, explain_ask_refusal
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.sessions import SessionRefusal
 from zlb.protocols.raft.state_machine import Refusal
@@ -72,11 +73,13 @@ class RequestHandler(Core):
 
     # -- asks
 
-    def on_tracker_request(self, now: int, src: NodeId, request: TrackerRequest) -> list[Effect]:
-        """Begin to handle what `src` asks."""
+    def on_tracker_request(self, now: int, src: NodeId, role: Role, request: TrackerRequest) -> list[Effect]:
+        """Begin to handle what `src` asks, as far as its `role` allows."""
         asked: list[Ask] = []
         for ask in request.asks:
-            if self.waiting + len(asked) >= ASKS_WAITING_MAX:
+            if why := explain_ask_refusal(role, ask, src):
+                self.reply(src, ask.number, AskOutcome.IMPOSSIBLE, why.encode())
+            elif self.waiting + len(asked) >= ASKS_WAITING_MAX:
                 self.reply(src, ask.number, AskOutcome.BUSY)
             elif ask.kind in (COMMAND, QUERY) and not self._registry.history:
                 self.reply(src, ask.number, AskOutcome.NOT_LEADER, self._why_no_leader().encode())

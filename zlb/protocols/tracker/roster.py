@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 from zlb.core.endpoints import is_wildcard
 from zlb.core.ids import NodeId
@@ -12,7 +13,7 @@ from zlb.core.timers import Timers
 from zlb.protocols.membership.links import Links
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.tracker.commands import CANCELLING
-from zlb.protocols.tracker.leader_duties import LeaderDuties
+from zlb.protocols.tracker.leader_duties import LeaderDuties, MayCoordinate, may_coordinate
 from zlb.protocols.tracker.registry import Registry
 from zlb.wire.tracker_messages import (
     Beat,
@@ -34,11 +35,16 @@ REFRESH_NS = SECOND
 """The time between two passes over all peers: ten thousand take a millisecond."""
 
 
-def make_roster(registry: Registry) -> Roster:
-    """Return where the trackers are, which jobs are open, and who coordinates each."""
+def make_roster(registry: Registry, is_permitted: MayCoordinate = lambda node, kernel: True) -> Roster:
+    """Return where the trackers are, which jobs are open, and who coordinates each.
+
+    An appointment that is not permitted is left out: the leader may be of an older release, or reached by --insecure.
+    """
     jobs = []
     for job, entry in registry.open_jobs.items():
         peer = registry.peers.get(NodeId(entry.coordinator))
+        if not is_permitted(NodeId(entry.coordinator), entry.spec.kernel):
+            peer = None
         who = ("", 0, "") if peer is None else (entry.coordinator, peer.incarnation, peer.endpoint)
         jobs.append(
             RosterJob(job, entry.status, entry.epoch, entry.priority, *who, entry.detail == CANCELLING)
@@ -75,6 +81,7 @@ class RosterService(Subcore):
     ) -> None:
         super().__init__(owner)
         self.neighbours, self.replica, self.registry, self.timers = neighbours, replica, registry, timers
+        self._may_coordinate = partial(may_coordinate, neighbours)
         self._sampler = EndpointSampler(registry, random.Random(replica.me))
         self._beats: dict[NodeId, Beat] = {}
         """Heartbeats for the leader."""
@@ -86,7 +93,7 @@ class RosterService(Subcore):
     def on_heartbeat(self, now: int, src: NodeId, heartbeat: Heartbeat, duties: LeaderDuties | None) -> None:
         # A peer that listens on all addresses has named a dialable one in its HELLO.
         listen = self.neighbours.listen_of(src) if is_wildcard(heartbeat.listen) else heartbeat.listen
-        beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots)
+        beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots, self._may_coordinate(src, ""))
         self._peers[src] = None
         if duties is not None:
             duties.on_beat(now, beat)
@@ -95,7 +102,7 @@ class RosterService(Subcore):
                 self.timers.set("beats", now + BEATS_NS)
             self._beats[src] = beat
         if heartbeat.version != self.registry.version:
-            self._send(src, make_roster(self.registry))
+            self._send(src, make_roster(self.registry, self._may_coordinate))
         if self.replica.known_leader is not None:  # else nobody hears of it, and it had better go elsewhere
             self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
 
@@ -106,7 +113,7 @@ class RosterService(Subcore):
 
     def broadcast(self, now: int) -> None:
         self._roster_from = now + ROSTER_NS * len(self._peers) // ROSTERS_PER_PERIOD
-        self._multicast(tuple(self._peers), make_roster(self.registry))
+        self._multicast(tuple(self._peers), make_roster(self.registry, self._may_coordinate))
 
     def schedule_broadcast(self, now: int) -> None:
         if "roster" not in self.timers:
