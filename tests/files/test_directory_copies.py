@@ -1,6 +1,8 @@
 """Directory copies in both directions."""
 
 import os
+import stat
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 from tests.support.processes import Process
 from zlb.core.errors import ZlbError
 from zlb.drivers.file_names import check_name
-from zlb.files import FileClient, copying
+from zlb.files import FileClient, copying, fetch
 from zlb.files.transfers import download
 from zlb.files.trees import LocalTree, RemoteTree
 
@@ -120,3 +122,58 @@ def test_download_starts_over_if_the_file_is_replaced(root: Path, address: str) 
 
         download(client, b"file", root / "copy", replace)
     assert (root / "copy").read_text() == "new"
+
+
+def modes(top: Path) -> dict[str, str]:
+    return {str(path.relative_to(top)): stat.filemode(path.stat().st_mode) for path in (top, *top.rglob("*"))}
+
+
+def test_new_files_get_the_modes_that_cp_gives_and_existing_ones_keep_theirs(
+    copy: Callable[..., list[str]], root: Path
+) -> None:
+    sizes = {"small": 1, "large": 600_000}
+    files = {
+        f"{mode:o}-{name}": (mode, size)
+        for mode in (0o600, 0o400, 0o777, 0o6755)
+        for name, size in sizes.items()
+    }
+    for name, (mode, size) in files.items():
+        (root / "data" / name).write_bytes(b"x" * size)
+        (root / "data" / name).chmod(mode)
+    (root / "data").chmod(0o750)
+    (root / "data/sub").chmod(0o700)
+    subprocess.run(["cp", "-r", root / "data", root / "oracle"], check=True)
+    assert copy("copy") == []
+    assert modes(root / "copy") == modes(root / "oracle")
+
+    for name, size in sizes.items():
+        (root / f"copy/777-{name}").chmod(0o640)
+        (root / f"data/777-{name}").write_bytes(b"y" * (size + 1))
+    before = modes(root / "copy")
+    assert copy("copy") == []
+    assert modes(root / "copy") == before and contents(root / "copy") == contents(root / "data")
+
+
+def test_a_private_file_is_private_while_it_is_copied(copy: Callable[..., list[str]], root: Path) -> None:
+    (root / "data/key").write_bytes(b"x" * 600_000)
+    (root / "data/key").chmod(0o600)
+    seen = set()
+    copy("copy", lambda *_: seen.update(path.stat().st_mode & 0o777 for path in root.glob("copy/.zlb-*")))
+    assert seen == {0o600}
+
+
+def test_a_fetched_private_file_stays_private(root: Path, address: str) -> None:
+    (root / "key").touch(0o600)
+    assert fetch(f"{address}/key").stat().st_mode & 0o777 == 0o400
+
+
+@pytest.mark.parametrize("source", ["data", "data/key"])
+def test_a_server_that_ignores_modes_is_reported(root, address, monkeypatch, caplog, source: str) -> None:
+    (root / "data/key").touch(0o600)
+    create = FileClient.create
+    with FileClient(address) as client:
+        copying.put(client, root / source, b"first", lambda *_: None, print)
+        assert not caplog.messages
+        monkeypatch.setattr(FileClient, "create", lambda self, path, shown, mode: create(self, path))
+        copying.put(client, root / source, b"second", lambda *_: None, print)
+    assert caplog.messages == [copying.MODES_LOST]

@@ -15,6 +15,8 @@ from zlb.core.message import Count
 FilePath = Annotated[bytes, Meta(max_length=limits.FILE_PATH_BYTES_MAX)]
 """Names between slashes, from the shared directory on; empty is that directory itself."""
 Piece = Annotated[bytes, Meta(max_length=limits.FILE_PIECE_BYTES)]
+Mode = Annotated[int, Meta(ge=0, le=0o777)]
+"""Permission bits, before the server's umask. Servers before 0.3.0 and name servers ignore them."""
 
 
 class Handle(Struct, array_like=True, frozen=True, gc=False):
@@ -84,6 +86,8 @@ class SmallFile(Struct, array_like=True, frozen=True, gc=False):
     path: FilePath
     data: Piece
     modified_ns: int
+    mode: Mode = 0o666
+    """In `WriteFiles`, for a file that does not exist yet."""
 
 
 class FileBatch(Struct, array_like=True, frozen=True, tag=4):
@@ -148,12 +152,14 @@ class CreateFile(Mutation, frozen=True, tag=16):
 
     path: FilePath
     exclusive: bool
+    mode: Mode = 0o666
 
 
 class MakeDirectory(Mutation, frozen=True, tag=17):
     """Create an empty directory."""
 
     path: FilePath
+    mode: Mode = 0o777
 
 
 class RemoveName(Mutation, frozen=True, tag=18):
@@ -165,11 +171,15 @@ class RemoveName(Mutation, frozen=True, tag=18):
 
 
 class RenameFile(Mutation, frozen=True, tag=19):
-    """Rename the file, which is `handle`. It replaces a file of the new name atomically."""
+    """Rename the file, which is `handle`. It replaces a file of the new name atomically.
+
+    A temporary file gets the permissions of the file that it replaces. If there is none, it loses those not in `mode`.
+    """
 
     path: FilePath
     to: FilePath
     handle: Handle
+    mode: Mode = 0o777
 
 
 class LinkFile(Mutation, frozen=True, tag=20):

@@ -27,6 +27,7 @@ from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
+from zlb.files.permissions import DEFAULT_FILE_MODE
 from zlb.files.replacement import Replacement
 from zlb.files.stable_writer import StableWriter
 from zlb.files.staged_file import StagedBuffer, StagedFile, StagedRandomBuffer, StagedText
@@ -144,9 +145,11 @@ class FileClient:
         """Give a file a second name."""
         self._ask(files.LinkFile(_encode(path), _encode(to)), path)
 
-    def create(self, path: Path, exclusive: bool = False, shown: Path | None = None) -> Attributes:
+    def create(
+        self, path: Path, exclusive: bool = False, shown: Path | None = None, mode: int = DEFAULT_FILE_MODE
+    ) -> Attributes:
         """Create a file, or return the one that is there. `shown` replaces its name in errors."""
-        return _attributes(self._ask(files.CreateFile(_encode(path), exclusive), shown or path))
+        return _attributes(self._ask(files.CreateFile(_encode(path), exclusive, mode), shown or path))
 
     def open(self, path: Path, mode: str = "r", **text: Any) -> IO[Any]:
         """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`.

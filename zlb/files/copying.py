@@ -25,6 +25,7 @@ from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS
 from zlb.files.client import FileClient
+from zlb.files.permissions import is_mode_lost
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
 from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
 
@@ -32,6 +33,10 @@ OnSkip = Callable[[Path, OSError | None], None]
 """Called with the local path of an entry that is not copied, and the error; None for a link, pipe or device."""
 Level = dict[bytes, dict[bytes, TreeEntry]]
 """The directories of one depth and their entries. A relative path is empty or begins with a slash."""
+MODES_LOST = (
+    "the server does not store permissions, so new files may be readable by other users and are not executable: "
+    "use zlb files serve of release 0.3.0 or later"
+)
 log = logging.getLogger(__name__)
 
 
@@ -72,7 +77,8 @@ def put(
         _Upload(client, encode_name(source.resolve()), path, on_progress, on_skip).run(name, into)
     else:
         into = into or RemoteTree(client).identify(path) is not None
-        upload(client, source, path + b"/" + name if into else path, on_progress)
+        if not upload(client, source, path + b"/" + name if into else path, on_progress):
+            log.warning(MODES_LOST)
 
 
 class _TreeCopy(ABC):
@@ -83,8 +89,8 @@ class _TreeCopy(ABC):
         self._on_progress, self._on_skip = on_progress, on_skip
         self._remote = RemoteTree(client)
         self._reader, self._writer = self._trees()
-        self._pending: dict[bytes, int] = {}
-        """Sizes of the files that remain to be copied, by relative path."""
+        self._pending: dict[bytes, TreeEntry] = {}
+        """The files that remain to be copied, by relative path."""
         self._done_bytes = self._total_bytes = 0
 
     @abstractmethod
@@ -107,21 +113,24 @@ class _TreeCopy(ABC):
             existing = self._writer.identify(self._target)
         levels = self._scan(self._target if existing else posixpath.dirname(self._target))
         if not existing and into:
-            self._writer.make_directories([self._target])
+            self._make_target()
         elif not existing:
             self._create_target(record)
         self._plan(levels)
-        self._total_bytes = sum(self._pending.values())
+        self._total_bytes = sum(entry.size for entry in self._pending.values())
         if self._remote.has_batches:
             self._copy_batches()
-        for relative, size in self._pending.items():
+        for relative, entry in self._pending.items():
             self._copy_file(relative)
-            self._done_bytes += size
+            self._done_bytes += entry.size
+
+    def _make_target(self) -> None:
+        self._writer.make_directories({self._target: self._reader.read_mode(self._source)})
 
     def _create_target(self, record: TargetRecord) -> None:
         record.save(None)
         try:
-            self._writer.make_directories([self._target])
+            self._make_target()
         except OSError:
             record.forget()
             raise
@@ -180,21 +189,23 @@ class _TreeCopy(ABC):
         probe = partial_name(repr(self._target))
         with self._writer.probe(self._target + b"/" + probe):
             ignores_case = self._writer.exists(self._target + b"/" + probe.upper())
-        existing, created = [b""], list[bytes]()
+        existing, created = [b""], dict[bytes, int]()
         for level in levels:
             listings = self._writer.list_all([self._target + relative for relative in existing])
             targets = dict(zip(existing, listings, strict=True))
             targets.update((relative, {}) for relative in created)
-            existing, created = [], []
+            existing, created = [], {}
             for parent, present in targets.items():
                 if isinstance(present, OSError):
                     raise present
                 for relative, entry, old in self._pair(parent, level.get(parent, {}), present, ignores_case):
-                    if entry.kind is FileKind.DIRECTORY:
-                        (existing if old else created).append(relative)
+                    if entry.kind is FileKind.DIRECTORY and old:
+                        existing.append(relative)
+                    elif entry.kind is FileKind.DIRECTORY:
+                        created[relative] = entry.mode
                     elif old is None or not self._is_current(relative, entry, old):
-                        self._pending[relative] = entry.size
-            self._writer.make_directories([self._target + relative for relative in created])
+                        self._pending[relative] = entry
+            self._writer.make_directories({self._target + path: mode for path, mode in created.items()})
 
     def _pair(
         self,
@@ -226,13 +237,13 @@ class _TreeCopy(ABC):
     def _make_batches(self) -> list[Batch]:
         batches: list[Batch] = []
         room, prefix = 0, max(len(self._source), len(self._target))
-        for relative, size in self._pending.items():
-            cost = size + prefix + len(relative)
+        for relative, entry in self._pending.items():
+            cost = entry.size + prefix + len(relative)
             if cost <= FILE_PIECE_BYTES:
                 if cost > room or len(batches[-1]) == FILE_BATCH_MAX:
                     batches.append([])
                     room = FILE_PIECE_BYTES
-                batches[-1].append((self._source + relative, size))
+                batches[-1].append((self._source + relative, entry.size))
                 room -= cost
         return batches
 
@@ -249,14 +260,14 @@ class _TreeCopy(ABC):
                 }
                 in_flight.append(list(wanted))
                 yield [
-                    SmallFile(self._target + path, file.data, file.modified_ns)
+                    SmallFile(self._target + path, file.data, file.modified_ns, self._pending[path].mode)
                     for path, file in wanted.items()
                 ]
 
         for is_written in self._writer.write_batches(read()):
             paths = in_flight.popleft()
             if is_written:
-                self._done_bytes += sum(map(self._pending.pop, paths))
+                self._done_bytes += sum(self._pending.pop(path).size for path in paths)
                 self._report(0, 0)
 
     def _report(self, file_done: int, _file_size: int) -> None:
@@ -286,6 +297,13 @@ class _Upload(_TreeCopy):
 
     def _local_path(self, relative: bytes) -> Path:
         return Path(decode_name(self._source + relative))
+
+    def _plan(self, levels: list[Level]) -> None:
+        super()._plan(levels)
+        if self._remote.ignores_modes and any(
+            is_mode_lost(new.mode, 0o644) for new in self._pending.values()
+        ):
+            log.warning(MODES_LOST)
 
     def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         if self._remote.has_batches or (old.kind, old.size) != (entry.kind, entry.size):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -18,6 +17,7 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
 )
 from zlb.files.file_contents import write_whole
+from zlb.files.permissions import partial_mode, settle_mode
 from zlb.files.quota import Quota
 
 OpenDirectory = Callable[[bytes], AbstractContextManager[int]]
@@ -80,7 +80,7 @@ def write_batch(request: WriteFiles, open_directory: OpenDirectory, quota: Quota
         for parent, members in groups.items():
             with open_directory(parent) as directory:
                 for name, path in members:
-                    inherit_mode(directory, partials[path], name)
+                    settle_mode(partials[path], name, contents[path].mode, directory)
                     os.rename(partials[path], name, src_dir_fd=directory, dst_dir_fd=directory)
                 if sync_each:
                     sync_file(directory)
@@ -99,10 +99,9 @@ def write_partial(
     quota: Quota | None = None,
     sync: bool = False,
 ) -> None:
-    """Store `file` under a temporary name, which must be specific to its content."""
-    fd = os.open(
-        partial, os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW | O_NONBLOCK, 0o666, dir_fd=directory
-    )
+    """Store `file` under a temporary name, which must be specific to its content and mode."""
+    flags = os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW | O_NONBLOCK
+    fd = os.open(partial, flags, partial_mode(file.mode), dir_fd=directory)
     try:
         with nullcontext() if quota is None else quota.grow(fd, len(file.data)):
             write_whole(fd, file.data, 0)
@@ -111,25 +110,6 @@ def write_partial(
             sync_file(fd)
     finally:
         os.close(fd)
-
-
-def inherit_mode(directory: int, partial: bytes, name: bytes) -> None:
-    """Give `partial` the permissions of the file it is about to replace, so that a private file stays private."""
-    try:
-        old = os.stat(name, dir_fd=directory, follow_symlinks=False)
-    except FileNotFoundError:
-        return
-    if stat.S_ISREG(mode := old.st_mode):
-        fd = os.open(partial, os.O_RDONLY | O_NOFOLLOW | O_NONBLOCK, dir_fd=directory)
-        try:
-            if (new := os.fstat(fd)).st_mode != mode:
-                os.chmod(fd, mode & 0o777)
-            if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
-                with suppress(OSError):  # only members may set a group, and only root an owner
-                    shutil.chown(fd, group=old.st_gid)
-                    shutil.chown(fd, user=old.st_uid)
-        finally:
-            os.close(fd)
 
 
 def _by_directory(paths: list[bytes]) -> dict[bytes, list[tuple[bytes, bytes]]]:

@@ -48,7 +48,7 @@ def fetch(
             if not copy.exists():
                 copy.parent.mkdir(exist_ok=True)
                 download(client, path, copy, lambda _done, _size: None)
-                copy.chmod(0o444)
+                copy.chmod(copy.stat().st_mode & 0o555 | 0o400)
             now = time.time_ns()  # finer than the kernel's own stamp, which several copies may share
             os.utime(copy.parent, ns=(now, now))
     _remove_oldest(directory, bytes_max, keep=copy.parent)

@@ -33,8 +33,9 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
     walk_below,
 )
-from zlb.files.file_batches import inherit_mode, read_batch, write_batch
+from zlb.files.file_batches import read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
+from zlb.files.permissions import settle_mode
 from zlb.files.quota import Quota
 
 T = TypeVar("T")
@@ -148,14 +149,14 @@ class SharedDirectory(FileContents):
         if self.quota is not None:
             self.quota.count_soon()
         match operation:
-            case files.CreateFile(path, exclusive):
+            case files.CreateFile(path, exclusive, mode):
                 with self._parent(path) as (parent, name):
                     flags = os.O_WRONLY | os.O_CREAT | FILE | (os.O_EXCL if exclusive else 0)
-                    os.close(os.open(name, flags, 0o666, dir_fd=parent))
+                    os.close(os.open(name, flags, mode, dir_fd=parent))
                     sync_file(parent)
-            case files.MakeDirectory(path):
+            case files.MakeDirectory(path, mode):
                 with self._parent(path) as (parent, name):
-                    os.mkdir(name, 0o777, dir_fd=parent)
+                    os.mkdir(name, mode, dir_fd=parent)
                     sync_file(parent)
             case files.RemoveName(path, directory, handle):
                 with self._parent(path) as (parent, name):
@@ -167,8 +168,8 @@ class SharedDirectory(FileContents):
                     sync_file(parent)
                 self._open.close(number)
                 return None
-            case files.RenameFile(path, to, handle):
-                self._rename(path, to, handle)
+            case files.RenameFile(path, to, handle, mode):
+                self._rename(path, to, handle, mode)
                 return self._look_up(to)
             case files.LinkFile(path, to):
                 with self._parent(path) as (parent, name), self._parent(to) as (new_parent, new_name):
@@ -179,7 +180,7 @@ class SharedDirectory(FileContents):
                 raise os_error(errno.ENOTSUP)
         return self._look_up(path)
 
-    def _rename(self, path: bytes, to: bytes, handle: Handle) -> None:
+    def _rename(self, path: bytes, to: bytes, handle: Handle, mode: int) -> None:
         with self._parent(path) as (parent, name), self._parent(to) as (new_parent, new_name):
             try:
                 self._require(parent, name, handle)
@@ -187,7 +188,7 @@ class SharedDirectory(FileContents):
                 self._require(new_parent, new_name, handle)  # done before a restart, or not found either
                 return
             if is_partial(name) and split_path(path)[:-1] == split_path(to)[:-1]:
-                inherit_mode(parent, name, new_name)
+                settle_mode(name, new_name, mode, parent)
             replaced = None
             with self._renaming:
                 with suppress(FileNotFoundError):

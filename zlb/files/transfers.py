@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
@@ -17,6 +18,7 @@ from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
 from zlb.files.file_contents import write_whole
+from zlb.files.permissions import ALL_BITS, DEFAULT_FILE_MODE, is_mode_lost, partial_mode, settle_mode
 from zlb.files.replacement import remove_leftover
 from zlb.files.stable_writer import SYNC_BYTES, StableWriter
 
@@ -28,16 +30,18 @@ ZEROS = bytes(FILE_READ_BYTES_MAX)
 
 def upload(
     client: FileClient, source: Path, path: bytes, on_progress: OnProgress, keep_time: bool = False
-) -> None:
+) -> bool:
     """Copy a local file to `path`, which keeps its old content until the new one is complete. Raises `OSError`.
 
-    `keep_time` copies the modification time, and requires a server that has announced `SetModified`.
+    `keep_time` copies the modification time, and requires a server that has announced `SetModified`. Return false
+    if the server has ignored permissions that matter.
     """
     with source.open("rb") as file:
         found = os.fstat(file.fileno())
-        key = f"{path!r} {source.resolve()} {found.st_size} {found.st_mtime_ns}"
+        mode = found.st_mode & ALL_BITS if stat.S_ISREG(found.st_mode) else DEFAULT_FILE_MODE
+        key = f"{path!r} {source.resolve()} {found.st_size} {found.st_mtime_ns} {mode}"
         partial = os.path.dirname(path) + b"/" + partial_name(key)
-        there = client.create(partial, shown=path)
+        there = client.create(partial, shown=path, mode=partial_mode(mode))
         start = min(there.size, found.st_size) // SYNC_BYTES * SYNC_BYTES  # what is before it was synced
         writer, offset = StableWriter(client.connection, there.handle, path), start
 
@@ -59,7 +63,7 @@ def upload(
             if keep_time:
                 client.connection.ask(files.SetModified(there.handle, found.st_mtime_ns), path)
             writer.sync()
-            client.connection.ask(files.RenameFile(partial, path, there.handle), path)
+            client.connection.ask(files.RenameFile(partial, path, there.handle, mode), path)
         except NoFileServer:
             raise
         except BaseException as error:
@@ -67,6 +71,7 @@ def upload(
             if isinstance(error, OSError) or min(offset, found.st_size) < SYNC_BYTES:
                 remove_leftover(client.connection, partial, there.handle)
             raise
+    return not is_mode_lost(mode, there.mode)
 
 
 def has_same_content(client: FileClient, source: Path, path: bytes) -> bool:
@@ -102,12 +107,12 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
         kinds = {files.FileKind.DIRECTORY: errno.EISDIR, files.FileKind.SYMLINK: errno.ELOOP}
         number = kinds.get(there.kind, errno.ENOTSUP)
         raise os_error(number, path)
-    partial = target.with_name(
-        os.fsdecode(partial_name(f"{client.endpoint} {there.handle} {there.version} {there.size}"))
-    )
+    key = f"{client.endpoint} {there.handle} {there.version} {there.size} {there.mode}"
+    partial = target.with_name(os.fsdecode(partial_name(key)))
     try:
         _fill(client, path, there, partial, on_progress)
         os.utime(partial, ns=(there.modified_ns, there.modified_ns))
+        settle_mode(os.fsencode(partial), os.fsencode(target), there.mode)
         move_into_place(partial, target)
     except NoFileServer:
         raise
@@ -119,8 +124,7 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
 
 def _fill(client: FileClient, path: bytes, there: Attributes, partial: Path, on_progress: OnProgress) -> None:
     """Copy what `partial` lacks of a file."""
-    with partial.open("ab"):
-        pass
+    os.close(os.open(partial, os.O_WRONLY | os.O_CREAT, partial_mode(there.mode)))
     with partial.open("r+b") as file:
         start = min(file.seek(0, os.SEEK_END), there.size) // FILE_READ_BYTES_MAX * FILE_READ_BYTES_MAX
         offsets = range(start, there.size, FILE_READ_BYTES_MAX)

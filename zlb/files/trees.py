@@ -20,6 +20,7 @@ from zlb.drivers.system.raw_files import (
 from zlb.files.client import FileClient
 from zlb.files.file_batches import read_small_file, write_partial
 from zlb.files.file_contents import KINDS
+from zlb.files.permissions import ALL_BITS, directory_mode, settle_mode
 from zlb.files.replacement import remove_leftover
 
 Batch = list[tuple[bytes, int]]
@@ -33,6 +34,7 @@ class TreeEntry(NamedTuple):
     size: int
     modified_ns: int
     inode: int
+    mode: int
 
 
 class LocalTree:
@@ -47,6 +49,9 @@ class LocalTree:
     def exists(self, path: bytes) -> bool:
         """Return whether anything has that name."""
         return os.path.lexists(path)
+
+    def read_mode(self, path: bytes) -> int:
+        return os.stat(path).st_mode
 
     @contextmanager
     def probe(self, path: bytes) -> Iterator[None]:
@@ -69,16 +74,18 @@ class LocalTree:
                             found = item.stat(follow_symlinks=item.is_symlink() and os.path.isfile(item))
                             kind = KINDS.get(file_type(found), FileKind.OTHER)
                             inode = found.st_ino or item.inode()  # listings on Windows lack it
-                            entries[item.name] = TreeEntry(kind, found.st_size, found.st_mtime_ns, inode)
+                            entries[item.name] = TreeEntry(
+                                kind, found.st_size, found.st_mtime_ns, inode, found.st_mode & ALL_BITS
+                            )
             except OSError as error:
                 yield OSError(error.errno, error.strerror, os.fsdecode(path))
             else:
                 yield dict(sorted(entries.items()))
 
-    def make_directories(self, paths: list[bytes]) -> None:
-        """Create directories whose parents exist."""
-        for path in paths:
-            os.mkdir(os.fsdecode(path))
+    def make_directories(self, modes: dict[bytes, int]) -> None:
+        """Create directories whose parents exist, given the modes of their sources by path."""
+        for path, mode in modes.items():
+            os.mkdir(os.fsdecode(path), directory_mode(mode))
 
     def read_batches(self, batches: Iterable[Batch]) -> Iterator[Iterable[SmallFile]]:
         """Yield the files of each batch, without those that have changed or cannot be read."""
@@ -92,9 +99,11 @@ class LocalTree:
         for batch in batches:
             for file in batch:
                 parent, slash, name = file.path.rpartition(b"/")
-                partial = parent + slash + partial_name(f"{name!r} {len(file.data)} {file.modified_ns}")
+                key = f"{name!r} {len(file.data)} {file.modified_ns} {file.mode}"
+                partial = parent + slash + partial_name(key)
                 try:
                     write_partial(partial, file)
+                    settle_mode(partial, file.path, file.mode)
                     os.replace(partial, file.path)
                 except BaseException as error:
                     with suppress(OSError):  # it may not have been created
@@ -112,6 +121,8 @@ class RemoteTree:
         self._client = client
         self.has_batches = False
         """Whether a listing has announced `ReadFiles`, `WriteFiles` and `SetModified`."""
+        self.ignores_modes = False
+        """Whether `probe` has found that the server does not store permissions."""
 
     def identify(self, path: bytes) -> tuple[int, int] | None:
         """Return the inode and birth time of a directory, or None if `path` is not one."""
@@ -124,14 +135,18 @@ class RemoteTree:
         """Return whether anything has that name."""
         return self._find(path) is not None
 
+    def read_mode(self, path: bytes) -> int:
+        return self._client.stat(path).mode
+
     @contextmanager
     def probe(self, path: bytes) -> Iterator[None]:
         """Keep an empty file at `path` while entered."""
-        handle = self._client.create(path, shown=path.rpartition(b"/")[0]).handle
+        created = self._client.create(path, shown=path.rpartition(b"/")[0], mode=0o700)
+        self.ignores_modes = created.mode != 0o700
         try:
             yield
         finally:
-            remove_leftover(self._client.connection, path, handle)
+            remove_leftover(self._client.connection, path, created.handle)
 
     def list_all(self, paths: list[bytes]) -> Iterator[dict[bytes, TreeEntry] | OSError]:
         """Yield each directory's entries. The caller has to validate their names."""
@@ -148,10 +163,10 @@ class RemoteTree:
                 items += self._client.list(path, after=items[-1].name if items else b"")
             yield {item.name: _to_entry(item.attributes) for item in items}
 
-    def make_directories(self, paths: list[bytes]) -> None:
-        """Create directories whose parents exist."""
-        results = self._client.connection.try_all(map(files.MakeDirectory, paths))
-        for path, result in zip(paths, results, strict=True):
+    def make_directories(self, modes: dict[bytes, int]) -> None:
+        """Create directories whose parents exist, given the modes of their sources by path."""
+        requests = (files.MakeDirectory(path, directory_mode(mode)) for path, mode in modes.items())
+        for path, result in zip(modes, self._client.connection.try_all(requests), strict=True):
             if isinstance(result, OSError) and not self.identify(path):  # a restarted server may have made it
                 result.filename = path
                 raise result
@@ -175,4 +190,4 @@ class RemoteTree:
 
 
 def _to_entry(found: Attributes) -> TreeEntry:
-    return TreeEntry(found.kind, found.size, found.modified_ns, found.handle.number)
+    return TreeEntry(found.kind, found.size, found.modified_ns, found.handle.number, found.mode & ALL_BITS)
