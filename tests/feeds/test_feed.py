@@ -292,3 +292,47 @@ def test_a_file_is_published_whenever_it_changes(spawn: Callable[..., Process], 
     assert follower.next() == "one"
     path.write_text("two\n")
     assert follower.next() == "two"
+
+
+@pytest.mark.parametrize("last", [b"finished", bytes(FEED_VALUE_BYTES_MAX)], ids=["small", "large"])
+def test_the_last_value_is_delivered_at_close(options: FeedOptions, last: bytes) -> None:
+    slow = replace(options, config=FeedConfig(period_ns=1000 * MS))
+    with FeedPublisher(options) as publisher:
+        publisher.publish("running")
+        with FeedFollower(slow) as follower:
+            updates = iter(follower)
+            assert next(updates).value == b"running"
+            publisher.publish(last)
+            publisher.close()
+            assert next(updates).value == last
+
+
+def test_a_local_follower_finds_a_publisher_that_restarts_at_another_port(options: FeedOptions) -> None:
+    first, second = (replace(options, listen=Endpoint(listen)) for listen in free_endpoints(2))
+    with FeedPublisher(first) as publisher:
+        publisher.publish("old")
+        with FeedFollower(options) as follower:
+            updates = iter(follower)
+            assert next(updates).value == b"old"
+            publisher.close()
+            with FeedPublisher(second) as moved:
+                moved.publish("new")
+                assert next(updates).value == b"new"
+
+
+def test_a_follower_outlives_a_restart_of_its_only_server_with_new_settings(
+    spawn: Callable[..., Process],
+) -> None:
+    def serve(value: str, every: str) -> Process:
+        server = spawn(
+            Process, "zlb.cli.main", "feed", "serve", "t", "--command", f"echo {value}", "--every", every
+        )
+        server.wait_for("served")
+        return server
+
+    server = serve("old", "1s")
+    follower = spawn(Process, "zlb.cli.main", "feed", "follow", "t")
+    assert follower.next() == "old"
+    server.end(signal.SIGTERM)
+    serve("new", "1h")  # another port, and lower numbers
+    assert follower.wait_for("new")

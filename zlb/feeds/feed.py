@@ -12,6 +12,7 @@ A publisher notes in the state directory where it listens, so that followers on 
 from __future__ import annotations
 
 import asyncio
+import atexit
 import random
 import threading
 import time
@@ -29,7 +30,15 @@ from msgspec.structs import replace
 from zlb.core import endpoints
 from zlb.core.config import FeedConfig, PushConfig
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, FeedMissing, FeedTableChanged, FeedTaken, FeedUpdated, Stopped
+from zlb.core.events import (
+    Event,
+    FeedDetached,
+    FeedMissing,
+    FeedTableChanged,
+    FeedTaken,
+    FeedUpdated,
+    Stopped,
+)
 from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import FEED_SERVERS_MAX, FEED_UNREAD_MAX, FEED_VALUE_BYTES_MAX
 from zlb.drivers.bus import Bus
@@ -243,12 +252,16 @@ class FeedReplica(_FeedProcess):
         self.reactor.call(lambda now: self.node.on_log(now, rows, is_complete))
 
     def publish(self, value: object, version: int) -> None:
-        """Push `value`, from any thread. All servers must give it the same `version`, greater than those before.
+        """Push `value`, from any thread. All servers should give it the same `version`, greater than those before.
 
         Raise `ValueError` as `FeedPublisher.publish`.
         """
         data, packed = pack_value(value)
         self.relay(Update(1, version, time.time_ns(), data, packed))
+
+    def report_source(self, is_failing: bool) -> None:
+        """Say whether the source is failing, from any thread. If so, its last value no longer counts as current."""
+        self.reactor.call(lambda now: self.node.on_source_health(is_failing))
 
     def relay(self, update: Update) -> None:
         """Push an update that was published elsewhere, from any thread."""
@@ -271,11 +284,9 @@ class FeedFollower(_FeedProcess):
         super().__init__(options, on_event)
         peers, is_pushed = options.peers, options.is_pushed
         if not peers and is_pushed is not False:
-            peers = find_servers(options.feed, options.state_dir)
+            peers = self._find_locally(is_pushed=True)
             is_pushed = bool(peers)
-        known = FeedRecord(options.feed, options.state_dir).read()
-        if not peers and known is not None:
-            peers = (known[1],)
+        peers = peers or self._find_locally(is_pushed=False)
         if not peers:
             text = (
                 f"this machine publishes no feed called {options.feed}: name a node that knows it by --peer, "
@@ -287,6 +298,13 @@ class FeedFollower(_FeedProcess):
         self._ended = False
         self._wake: Callable[[], object] = lambda: None
         """Tells the iterator to look."""
+
+    def _find_locally(self, is_pushed: bool) -> tuple[Endpoint, ...]:
+        """Return where the feed's servers on this machine listen, or where its publisher listened last."""
+        if is_pushed:
+            return find_servers(self.options.feed, self.options.state_dir)
+        known = FeedRecord(self.options.feed, self.options.state_dir).read()
+        return () if known is None else (known[1],)
 
     def _join_tree(self, peers: tuple[Endpoint, ...]) -> FeedNode:
         options, listen = self.options, self.options.listen
@@ -344,6 +362,9 @@ class FeedFollower(_FeedProcess):
             case FeedUpdated():
                 self._unread.append(event)
                 self._wake()
+            case FeedDetached() if not self.options.peers:  # it may have restarted at another port
+                found = self._find_locally(isinstance(self.node, PushSinkNode))
+                self.reactor.call(lambda now: self.node.on_found(now, found))
             case FeedMissing(_, why):
                 self.fail(why, ExitCode.UNREACHABLE)
             case Stopped():
@@ -370,11 +391,13 @@ class Feed:
         if self._publisher is None:
             self._publisher = FeedPublisher(self.options)
             self._publisher.start()
+            atexit.register(self.close)
         self._publisher.publish(value)
 
     def close(self) -> None:
-        """Publish no more. Followers keep the last value."""
+        """Deliver the last value to connected followers, which keep it, and stop publishing."""
         if self._publisher is not None:
+            atexit.unregister(self.close)
             publisher, self._publisher = self._publisher, None
             publisher.close()
 

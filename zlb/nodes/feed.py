@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local
-from zlb.core.events import Event, FeedMissing, FeedTaken, NeighbourLost, NeighbourUp
+from zlb.core.events import Event, FeedDetached, FeedMissing, FeedTaken, NeighbourLost, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId
-from zlb.core.limits import SECOND
+from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.feeds.pull_sink import FeedSink
@@ -28,7 +28,9 @@ FIND_NS = SECOND
 """The time between two questions for a feed that no peer knows yet."""
 MISSING_NS = 3 * SECOND
 """A feed that has not been found by then is reported as missing; the search goes on."""
-FIND, MISSING, ANNOUNCE = "find", "missing", "announce"
+RESEND_NS, LEAVE_NS = 500 * MS, 1500 * MS
+"""A node that stops repeats its last update until all children have confirmed it, but leaves after this time."""
+FIND, MISSING, ANNOUNCE, RESEND, LEAVE = "find", "missing", "announce", "resend", "leave"
 """Names of timers."""
 
 
@@ -51,6 +53,7 @@ class FeedNode(LinkedNode):
         self.parts = (tree,)
         self._dialled: tuple[Endpoint, ...] = ()
         self._announced = 0
+        self._has_left = False
 
     def on_start(self, now: int) -> list[Effect]:
         """Call the peers. Announce the feed, or ask for its source."""
@@ -71,6 +74,12 @@ class FeedNode(LinkedNode):
             elif name == ANNOUNCE:
                 self.timers.set(ANNOUNCE, now + ANNOUNCE_NS)
                 self._announced += 1
+            elif name == FIND and not self.tree.is_attached:
+                self._emit(FeedDetached(self.tree.feed))
+            elif name == RESEND:
+                self._send_last_update(now)
+            elif name == LEAVE:
+                self._leave(now)
             if name == ANNOUNCE or (name == FIND and not self.tree.is_attached):
                 for node in self._find_peers():
                     self._greet(node)
@@ -80,6 +89,31 @@ class FeedNode(LinkedNode):
     def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
         self._absorb(now, self.tree.on_publish(now, value, published_ns, packed))
         return self.flush()
+
+    def on_found(self, now: int, endpoints: tuple[Endpoint, ...]) -> list[Effect]:
+        """Note the endpoint at which the source listens now."""
+        assert isinstance(self.tree, FeedSink)
+        for endpoint in endpoints:
+            self._absorb(now, self.tree.on_source(now, endpoint))
+        self._settle(now)
+        return self.flush()
+
+    def on_stop(self, now: int) -> list[Effect]:
+        """Leave once all children have the last update: nobody else may have it."""
+        if LEAVE not in self.timers and not self._has_left:
+            self.timers.set(LEAVE, now + LEAVE_NS)
+            self._send_last_update(now)
+            self._settle(now)
+        return self.flush()
+
+    def _send_last_update(self, now: int) -> None:
+        self.timers.set(RESEND, now + RESEND_NS)
+        self._absorb(now, self.tree.send_to_lagging(now))
+
+    def _leave(self, now: int) -> None:
+        self._has_left = True
+        self.timers.cancel(LEAVE)
+        self._out = super().on_stop(now)
 
     # -- messages
 
@@ -178,7 +212,9 @@ class FeedNode(LinkedNode):
     def _settle(self, now: int) -> None:
         """Dial the nodes that the tree needs, and tell it which are connected."""
         tree = self.tree
-        if not isinstance(tree, FeedSink):
+        if LEAVE in self.timers and not tree.find_lagging():
+            self._leave(now)
+        if self._has_left or not isinstance(tree, FeedSink):
             return
         self._reach(now, tree)
         while (needed := tree.find_endpoints()) != self._dialled:

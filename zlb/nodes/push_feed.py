@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from zlb.core.config import QUIET_LINKS
 from zlb.core.effects import Effect
-from zlb.core.events import Event, FeedMissing, NeighbourLost, NeighbourUp
+from zlb.core.events import Event, FeedDetached, FeedMissing, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
@@ -29,6 +29,8 @@ from zlb.wire.transport_messages import TransferProgress
 
 MISSING_NS = 3 * SECOND
 """A feed that no server pushes to us by then is reported as missing."""
+DETACHED_NS = SECOND
+"""The time between two `FeedDetached` events."""
 
 
 class PushServerNode(LinkedNode):
@@ -47,6 +49,13 @@ class PushServerNode(LinkedNode):
     def on_update(self, now: int, update: Update) -> list[Effect]:
         return self.server.on_update(now, update)  # pushes concern no other part
 
+    def on_source_health(self, is_failing: bool) -> list[Effect]:
+        self.server.value.is_failing = is_failing
+        return []
+
+    def on_stop(self, now: int) -> list[Effect]:
+        return self.server.on_stop() + super().on_stop(now)
+
     def on_log(self, now: int, rows: Sequence[Subscription], is_complete: bool) -> list[Effect]:
         self._absorb(now, self.server.on_log(now, rows, is_complete))
         return self.flush()
@@ -55,6 +64,8 @@ class PushServerNode(LinkedNode):
         match message:
             case FeedSubscribe() if message.feed == self.server.feed:
                 self._absorb(now, self.server.on_subscribe(now, src, message))
+            case FeedPush() if message.feed == self.server.feed:
+                self._absorb(now, self.server.on_forwarded(now, src, message))
             case TransferProgress():
                 self.server.on_progress(now, src, message)
             case FeedTable() if message.feed == self.server.feed and self.neighbours.listen_of(src):
@@ -78,6 +89,7 @@ class PushSinkNode(LinkedNode):
         self.me, self.sink, self.peers = me, sink, tuple(peers)
         self.neighbours = Links(me, incarnation, "", "", self.peers, QUIET_LINKS, rng)
         self._dialled: tuple[Endpoint, ...] = ()
+        self._found: tuple[Endpoint, ...] = ()
         self.parts = (sink,)
 
     def on_start(self, now: int) -> list[Effect]:
@@ -87,9 +99,19 @@ class PushSinkNode(LinkedNode):
 
     def on_tick(self, now: int) -> list[Effect]:
         self._tick_parts(now)
-        if "missing" in self.timers.due(now) and not self.sink.epoch:
-            where = ", ".join(self.peers)
-            self._emit(FeedMissing(self.sink.feed, f"no server pushes {self.sink.feed} at {where}"))
+        for name in self.timers.due(now):
+            if name == "missing" and not self.sink.epoch:
+                where = ", ".join(self.peers)
+                self._emit(FeedMissing(self.sink.feed, f"no server pushes {self.sink.feed} at {where}"))
+            elif name == "detached" and self.sink.server is None:
+                self._emit(FeedDetached(self.sink.feed))
+        self._settle(now)
+        return self.flush()
+
+    def on_found(self, now: int, endpoints: tuple[Endpoint, ...]) -> list[Effect]:
+        """Dial the endpoints at which servers listen now."""
+        self._found = endpoints
+        self._settle(now)
         return self.flush()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
@@ -105,8 +127,12 @@ class PushSinkNode(LinkedNode):
                 self._absorb(now, sink.on_referral(now, src, message))
 
     def _settle(self, now: int) -> None:
-        if self.sink.servers != self._dialled:
-            self._dialled = self.sink.servers
+        if self.sink.server is not None:
+            self._found = ()  # our server names the others
+        elif "detached" not in self.timers:
+            self.timers.set("detached", now + DETACHED_NS)
+        if (needed := self._found + self.sink.servers) != self._dialled:
+            self._dialled = needed
             self._absorb(now, self.neighbours.keep(now, Reason.FEED, self._dialled))
 
     def _on_event(self, now: int, event: Event) -> None:

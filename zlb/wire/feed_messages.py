@@ -33,7 +33,8 @@ class FeedPoll(Message, frozen=True):
 
     The subtree of the sender has `size` nodes and `height` levels below it, and `lowest` nodes on the lowest of them.
     The nearest of its free places are `room` levels below, and there are `places`. `place` is the number of the last
-    PLACE heard. The answer may wait for news for `wait_ns`.
+    PLACE heard. The answer may wait for news for `wait_ns`. `seen` is the highest incarnation that a node below holds,
+    if that is higher than the sender's.
     """
 
     feed: Key
@@ -47,6 +48,7 @@ class FeedPoll(Message, frozen=True):
     places: Count
     place: Count
     wait_ns: Count
+    seen: Count = 0
 
 
 class Hop(Struct, array_like=True, frozen=True, gc=False):
@@ -117,6 +119,7 @@ class FeedSubscribe(Message, frozen=True):
     """Says which version the sender has, and which `server` serves it since `epoch`. `insists`: push all that is newer.
 
     Without a `server`: push to me, or name a server that has less to do; if I insist, push to me in any case.
+    `checksum` is the CRC-32 of the sender's value.
     """
 
     feed: Key
@@ -126,6 +129,7 @@ class FeedSubscribe(Message, frozen=True):
     epoch: Count
     server: ServerName = ""
     insists: bool = False
+    checksum: Count | None = None
 
 
 class FeedSubscribed(Message, frozen=True):
@@ -149,6 +153,19 @@ class FeedPush(Message, frozen=True):
     packed: bool = False
 
 
+class Holding(Struct, array_like=True, frozen=True, gc=False):
+    """The update that a node holds, and its CRC-32. `source` is the CRC-32 of its source's value; None if it fails."""
+
+    incarnation: Count
+    version: Count
+    checksum: Count | None
+    source: Count | None = None
+
+    @property
+    def stamp(self) -> tuple[int, int]:
+        return self.incarnation, self.version
+
+
 class FeedTable(Message, frozen=True):
     """A server's heartbeat: it has `sinks` sinks, with a `checksum` of their rows. `rows`: changes, or all rows."""
 
@@ -158,3 +175,4 @@ class FeedTable(Message, frozen=True):
     rows: Annotated[tuple[Subscription, ...], Meta(max_length=limits.NEIGHBOURS_MAX)] = ()
     is_complete: bool = False
     wants_rows: bool = False
+    holding: Holding | None = None

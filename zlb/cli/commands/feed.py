@@ -17,6 +17,7 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.writer import never_blocking
+from zlb.core.complaint import Complaint
 from zlb.core.config import FeedConfig, Polling, PushConfig, TableMode
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedMissing, FeedUpdated, Notice
@@ -210,7 +211,7 @@ def serve(
         if command is None and file is None:
             _relay(replica, options)
         else:
-            _start_input(command, every, file, replica.publish)
+            _start_input(command, every, file, replica.publish, replica.report_source)
         replica.run(stop)
 
 
@@ -314,9 +315,19 @@ def _check_input(command: str | None, file: Path | None) -> None:
         raise click.UsageError("--command and --file exclude each other")
 
 
-def _start_input(command: str | None, every: int, file: Path | None, put: feed_inputs.Publish) -> None:
+def _start_input(
+    command: str | None,
+    every: int,
+    file: Path | None,
+    put: feed_inputs.Publish,
+    on_failing: Callable[[bool], None] = lambda _: None,
+) -> None:
     """Publish values from now on, in a thread of its own. Say once why one is refused, until another one is not."""
-    refused = ""
+    refused, complaint = "", Complaint(complain)
+
+    def report(problem: str) -> None:
+        complaint(problem)
+        on_failing(bool(problem or refused))
 
     def try_to_put(value: bytes, number: int) -> None:
         nonlocal refused
@@ -331,9 +342,9 @@ def _start_input(command: str | None, every: int, file: Path | None, put: feed_i
     target: Callable[..., None] = feed_inputs.publish_lines
     arguments: tuple[Any, ...] = (try_to_put,)
     if command is not None:
-        target, arguments = feed_inputs.publish_output, (command, every, try_to_put, complain)
+        target, arguments = feed_inputs.publish_output, (command, every, try_to_put, report)
     elif file is not None:
-        target, arguments = feed_inputs.publish_file, (file, try_to_put, complain)
+        target, arguments = feed_inputs.publish_file, (file, try_to_put, report)
     threading.Thread(target=target, args=arguments, daemon=True).start()
 
 

@@ -14,14 +14,13 @@ from functools import partial
 from io import BufferedReader
 from pathlib import Path
 
-from zlb.core.complaint import Complaint
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS, SECOND
 from zlb.drivers.system.process_trees import ProcessTree
 
 Publish = Callable[[bytes, int], None]
 """Gets a value, and a number that grows. Machines that run one command, or have one file, give the same number."""
 Say = Callable[[str], None]
-"""Gets one line about what went wrong."""
+"""Gets one line about what is wrong, perhaps repeatedly, or an empty line if all is well."""
 
 LOOK_NS = 200 * MS
 """Between two looks at a file."""
@@ -42,12 +41,11 @@ def publish_lines(publish: Publish) -> None:
                 line = read_line()
 
 
-def publish_output(command: str, every_ns: int, publish: Publish, say: Say) -> None:
+def publish_output(command: str, every_ns: int, publish: Publish, complain: Say) -> None:
     """Run a shell command at each multiple of `every_ns` since 1970, and publish what it prints.
 
     A run that fails publishes nothing.
     """
-    complain = Complaint(say)
     tree = ProcessTree(graceful=True)
     atexit.register(tree.close)
     late_s = max(every_ns, COMMAND_NS) / SECOND
@@ -98,19 +96,21 @@ def _strip_line_end(text: bytes) -> bytes:
     return text.removesuffix(LINE_END if text.endswith(LINE_END) else b"\n")
 
 
-def publish_file(path: Path, publish: Publish, say: Say) -> None:
+def publish_file(path: Path, publish: Publish, complain: Say) -> None:
     """Publish what the file holds, now and whenever that changes."""
-    stamp, content, complain = (-1, -1, -1), None, Complaint(say)
+    from zlb.feeds.watched_file import WatchedFile
+
+    watched, content, number = WatchedFile(path), None, 0
     while True:
+        now, wall_ns = time.monotonic_ns(), time.time_ns()
         try:
-            status = path.stat()
-            if stamp != (found := (status.st_mtime_ns, status.st_size, status.st_ino)):
-                with path.open("rb") as file:
-                    former, content = content, file.read(FEED_VALUE_BYTES_MAX + 1)
-                stamp = found
-                if content != former:
-                    publish(content, status.st_mtime_ns)
-            complain("")
+            found = watched.look(now, wall_ns)
+            if found is not None and found[0] != content:
+                content, modified_ns = found
+                number = max(min(modified_ns, wall_ns), number + 1)  # a restored file is older
+                publish(content, number)
+            overdue = f"file {path} is still being written, and is published when its writer has closed it"
+            complain(overdue if watched.is_overdue(now) else "")
         except OSError as error:  # it may come back
             complain(f"file {path}: {error.strerror}")
         _never.wait(LOOK_NS / SECOND)

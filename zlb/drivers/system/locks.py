@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -80,3 +81,21 @@ def _hold_lock(path: Path, flags: int) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+def is_open_for_writing(descriptor: int) -> bool | None:
+    """Return whether any process has this file open for writing; None if the system does not tell.
+
+    Linux refuses a read lease on such a file. It grants leases only to the owner, and not on all file systems.
+    """
+    if sys.platform == "linux":
+        try:
+            # A writer that opens the file during the lease causes a signal. The default, SIGIO, would kill us.
+            fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        except OSError as error:
+            return True if error.errno == errno.EAGAIN else None
+        return False
+    else:
+        return None

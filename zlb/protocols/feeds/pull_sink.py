@@ -159,8 +159,7 @@ class FeedSink(FeedSource):
     def on_value(self, now: int, src: NodeId, message: FeedValue) -> list[Effect]:
         """Handle a new update from our parent, or from a candidate that has a place for us."""
         if self._on_answer(now, src, message):
-            version = message.incarnation, message.version
-            update = Update(*version, message.published_ns, message.value, message.packed)
+            update = Update.from_message(message)
             if update.is_newer_than(self.update.incarnation, self.update.version):
                 if self.config.traces:
                     self._emit(Notice(f"gets version {update}"))
@@ -196,7 +195,9 @@ class FeedSink(FeedSource):
         children, update = self.children, self.update
         stamp = update.incarnation, update.version
         subtree = 1 + children.count_nodes(), *children.find_lowest(), *children.find_room()
-        self._send(to, FeedPoll(self.feed, *stamp, self.period_ns, *subtree, place, wait_ns))
+        highest = children.find_highest_incarnation()
+        seen = highest if highest > update.incarnation else 0
+        self._send(to, FeedPoll(self.feed, *stamp, self.period_ns, *subtree, place, wait_ns, seen))
         self.polls_sent += 1
 
     def _on_answer(self, now: int, src: NodeId, message: FeedValue | FeedUnchanged) -> bool:
@@ -317,6 +318,9 @@ class FeedSink(FeedSource):
         """Poll sooner if a child needs that."""
         if self._poll_at != NEVER:
             self._poll_at = min(self._poll_at, max(now, self._polled_at + self.period_ns))
+
+    def _on_higher_incarnation(self, now: int, incarnation: int) -> None:
+        """Only the source numbers updates. Our next poll tells it."""
 
     def _show(self, now: int) -> None:
         """Pass the newest update to our user, no more often than wanted."""

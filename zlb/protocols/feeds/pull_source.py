@@ -9,10 +9,16 @@ from zlb.core.config import FeedConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Notice
 from zlb.core.ids import NodeId
-from zlb.core.limits import FEED_DEPTH_MAX, FEED_PERIOD_NS_MIN, FEED_VALUE_BYTES_MAX, MS, SECOND
+from zlb.core.limits import (
+    FEED_DEPTH_MAX,
+    FEED_PERIOD_NS_MIN,
+    FEED_VALUE_BYTES_MAX,
+    MS,
+    SECOND,
+)
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.wire.feed_messages import FeedPoll, FeedReferral, FeedUnchanged, FeedValue, TreePlace
+from zlb.wire.feed_messages import FeedPoll, FeedPush, FeedReferral, FeedUnchanged, FeedValue, TreePlace
 from zlb.wire.transport_messages import TransferProgress
 
 SILENT_PERIODS = 3
@@ -21,6 +27,9 @@ SILENCE_NS_MIN = 500 * MS
 """A poll that is late by less than this third of a silence is no alarm, however short the period is."""
 HOLD_NS_MAX = 60 * SECOND
 """Longest time that a poll waits for news here."""
+INCARNATION_LEAD_MAX = 1 << 62
+"""How far a sink's incarnation may be ahead of a source's clock, in ns. A higher one is ignored, because a restarted
+source could never exceed it."""
 
 TRACED_BYTES = 32
 """The part of a value that notices show."""
@@ -39,6 +48,15 @@ class Update(NamedTuple):
         """Return its version and the beginning of the value."""
         shown = self.value[:TRACED_BYTES].decode(errors="backslashreplace")
         return f"{self.version}: {shown}{'…' if len(self.value) > TRACED_BYTES else ''}"
+
+    @classmethod
+    def from_message(cls, message: FeedValue | FeedPush) -> Update:
+        return cls(message.incarnation, message.version, message.published_ns, message.value, message.packed)
+
+    @property
+    def stamp(self) -> tuple[int, int]:
+        """The key that orders updates."""
+        return self.incarnation, self.version
 
     def is_newer_than(self, incarnation: int, version: int) -> bool:
         """Return whether it was published after that version."""
@@ -90,6 +108,10 @@ class Children:
         """Return the number of nodes below us."""
         return sum(child.size for child in self.by_node.values())
 
+    def find_highest_incarnation(self) -> int:
+        """Return the highest incarnation that a node below us holds."""
+        return max((max(one.poll.incarnation, one.poll.seen) for one in self.by_node.values()), default=0)
+
     def find_lowest(self) -> tuple[int, int]:
         """Return the number of levels below us, and of nodes on the lowest; `(0, 1)` without children."""
         polls = [child.poll for child in self.by_node.values()]
@@ -133,6 +155,7 @@ class FeedSource(Core):
     def __init__(self, me: NodeId, incarnation: int, feed: str, config: FeedConfig) -> None:
         super().__init__()
         self.me, self.incarnation, self.feed, self.config = me, incarnation, feed, config
+        self._incarnation_max = incarnation + INCARNATION_LEAD_MAX
         self.children = Children(config.children_max)
         self.update = Update()
         self.place = TreePlace(1, ())
@@ -163,6 +186,8 @@ class FeedSource(Core):
 
     def on_poll(self, now: int, src: NodeId, listen: str, poll: FeedPoll) -> list[Effect]:
         """Answer a sink that others can dial at `listen`, or send it to our children."""
+        if (highest := max(poll.incarnation, poll.seen)) > self.incarnation:
+            self._on_higher_incarnation(now, highest)
         child = self.children.by_node.get(src)
         if not poll.size:
             self._drop_child(now, src, "leaves for a better place")
@@ -174,6 +199,17 @@ class FeedSource(Core):
             if has_changed:
                 self._on_subtree_changed(now)
             self._answer_or_hold(now, src, child)
+        return self.flush()
+
+    def find_lagging(self) -> list[NodeId]:
+        """Return the children that have not confirmed the newest update."""
+        polls = ((node, child.poll) for node, child in self.children.by_node.items())
+        return [node for node, poll in polls if self.update.is_newer_than(poll.incarnation, poll.version)]
+
+    def send_to_lagging(self, now: int) -> list[Effect]:
+        """Send the newest update without waiting for polls, because we are about to leave."""
+        for node in self.find_lagging():
+            self._answer(now, node, self.children.by_node[node])
         return self.flush()
 
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
@@ -244,6 +280,13 @@ class FeedSource(Core):
             self.place = TreePlace(self.place.number + 1, (), room, odds)
 
     # -- updates
+
+    def _on_higher_incarnation(self, now: int, incarnation: int) -> None:
+        """Outnumber an earlier source whose clock was ahead of ours, or its followers would ignore us."""
+        if incarnation < self._incarnation_max:
+            self.incarnation = incarnation + 1
+            if self.update.version:
+                self._take_update(now, self.update._replace(incarnation=self.incarnation))
 
     def _take_update(self, now: int, update: Update) -> None:
         self.update, self._changed_at = update, now

@@ -3,6 +3,7 @@
 ```
  sink ──FEED_SUBSCRIBE──► any server ──names the least loaded──► that one pushes: FEED_PUSH, from an epoch on
  server ──FEED_TABLE, as heartbeat and for each change──► all servers: who serves whom
+ server ──FEED_PUSH──► a server whose heartbeat shows that it lacks an update (`current_value`)
  a server falls silent ──► the others calculate the same shares of its sinks, each takes its own in the next epoch
 ```
 """
@@ -24,6 +25,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.balancing.policy import Candidate
 from zlb.protocols.balancing.routing_policies import choose_least_loaded
+from zlb.protocols.feeds.current_value import CurrentValue
 from zlb.protocols.feeds.pace import Pace
 from zlb.protocols.feeds.pull_source import Update
 from zlb.protocols.feeds.subscriptions import (
@@ -40,6 +42,7 @@ from zlb.wire.feed_messages import (
     FeedSubscribe,
     FeedSubscribed,
     FeedTable,
+    Holding,
     Subscription,
 )
 from zlb.wire.transport_messages import TransferProgress
@@ -52,17 +55,20 @@ SETTLED_BEATS = 2
 UNLOGGED_BEATS = 8
 """Heartbeats that do not fit our table, until we take the trackers for dead and ask the other server itself."""
 
+FORWARD_AGAIN_NS = 2 * SECOND
+"""How long an update may take to reach another server, before we forward one again."""
+
 NAMED_MAX = 8
 """Sinks that a notice names."""
 
 
 @dataclass(slots=True)
 class _Sink:
-    """A sink that we push to: the version that it has, and when it gets the next update."""
+    """A sink that we push to: the incarnation and version that it has, and when it gets the next update."""
 
     node: NodeId
     row: Subscription
-    version: int
+    stamp: tuple[int, int]
     pace: Pace = field(default_factory=Pace)
     unread: int = 0
     """Pushes since it last said what it has. After `FEED_REPLAY_MAX` it gets no more: perhaps it reads nothing."""
@@ -79,6 +85,9 @@ class PushServer(Core):
         """Sinks that we push to."""
         self.servers: dict[NodeId, str] = {me: ""}
         """Servers that live, and where the others listen. Sinks know best where they reach us."""
+        self.value = CurrentValue(config.silence_ns + SETTLED_BEATS * config.heartbeat_ns)
+        self._forwarded: dict[NodeId, tuple[tuple[int, int], int]] = {}
+        """By server: the update that we forwarded last, and when."""
         self._rng = rng
         self._linked: dict[NodeId, str] = {}
         """Nodes that we have a link with, and where they listen. Servers do, sinks do not."""
@@ -101,7 +110,7 @@ class PushServer(Core):
     @property
     def update(self) -> Update:
         """The newest update."""
-        return self._updates[-1][1] if self._updates else Update()
+        return self.value.newest
 
     def deadline(self) -> int:
         """Return the time in ns at which something is due."""
@@ -110,27 +119,38 @@ class PushServer(Core):
     # -- events
 
     def on_update(self, now: int, update: Update) -> list[Effect]:
-        """Push a new value to all sinks that want it by now, and to the others later."""
-        if not update.is_newer_than(self.update.incarnation, self.update.version):
-            return []
-        self._updates.append((now, update))
-        self._push_newest(now, self.clients.values())
+        """Handle a value of our own source."""
+        if self.value.on_reading(update):
+            self._on_newest(now)
+        return self.flush()
+
+    def on_forwarded(self, now: int, src: NodeId, push: FeedPush) -> list[Effect]:
+        """Handle a value of another server's source."""
+        if src in self.servers and self.value.on_forwarded(Update.from_message(push)):
+            self._on_newest(now)
+        return self.flush()
+
+    def on_stop(self) -> list[Effect]:
+        """Push the newest update to sinks that are still waiting for their turn."""
+        self._push(self.clients.values(), self.update)
         return self.flush()
 
     def on_subscribe(self, now: int, src: NodeId, message: FeedSubscribe) -> list[Effect]:
         """Handle a sink that looks for a server, has missed updates, or has another server."""
+        stamp = message.incarnation, message.version
+        self.value.on_sink(Holding(*stamp, message.checksum))
         if message.server not in (NOBODY, self.me):
             self._merge(now, Subscription(src, message.epoch, message.server, message.every_ns))
         elif src in self.clients:
             unread, self.clients[src].unread = self.clients[src].unread, 0
             if message.insists or not message.server or unread >= FEED_REPLAY_MAX:
                 self._tell_servers_to([src])
-                self._replay(now, src, message.version)
+                self._replay(now, src, stamp)
         else:
             server = self.me if message.insists or message.server else self._choose_server()
             if server == self.me:
                 epoch = 1 + max(self.table.find_epoch(src), message.epoch)
-                self._take(now, Subscription(src, epoch, self.me, message.every_ns), message.version)
+                self._take(now, Subscription(src, epoch, self.me, message.every_ns), stamp)
                 self._emit(Notice(f"serves {src}: {self._describe_loads()}"))
             else:
                 load = calculate_load(Subscription(src, 0, server, message.every_ns))
@@ -149,6 +169,9 @@ class PushServer(Core):
             self._on_changed(now)
         self._detector.hear(now, src)
         self._referred.pop(src, None)
+        self.value.on_server(src, message.holding)
+        if message.holding is not None:
+            self._forward(now, src, message.holding)
         for row in message.rows:
             if row.server != self.me:
                 self._merge(now, row)
@@ -215,6 +238,9 @@ class PushServer(Core):
             self._on_server_lost(now, node, "fell silent")
         if now >= self._beat_at:
             self._beat_at = now + self.config.heartbeat_ns
+            if self.value.correct(now):
+                self._emit(Notice(f"starts incarnation {self.update.incarnation} to replace a stale value"))
+                self._on_newest(now)
             self._share_unserved(now)
             self._balance(now)
             rows = self.table.by_server[self.me].values() if self.config.table is TableMode.LISTS else ()
@@ -222,6 +248,25 @@ class PushServer(Core):
         return self.flush()
 
     # -- pushing
+
+    def _on_newest(self, now: int) -> None:
+        """Push a new value to all sinks that want it by now, and to the others later."""
+        self._updates.append((now, self.update))
+        self._push_newest(now, self.clients.values())
+
+    def _forward(self, now: int, server: NodeId, theirs: Holding) -> None:
+        """Send our newest update to a server whose own source has not delivered it within a heartbeat."""
+        expected = self._find_stamp(now - self.config.heartbeat_ns)
+        if expected is None or expected <= theirs.stamp or theirs.checksum == self.value.describe().checksum:
+            return
+        sent, sent_at = self._forwarded.get(server, (theirs.stamp, now))
+        if sent <= theirs.stamp or now - sent_at >= FORWARD_AGAIN_NS:
+            self._forwarded[server] = self.update.stamp, now
+            self._send(server, FeedPush(self.feed, 0, 0, *self.update))
+
+    def _find_stamp(self, at: int) -> tuple[int, int] | None:
+        """Return the stamp of the update that was our newest at that time; None if we do not have it."""
+        return next((update.stamp for came_at, update in reversed(self._updates) if came_at <= at), None)
 
     def _take_waiting(self, now: int) -> Iterator[_Sink]:
         """Yield the sinks that have waited for the newest update."""
@@ -245,22 +290,24 @@ class PushServer(Core):
     def _push(self, clients: Iterable[_Sink], update: Update) -> None:
         """Push an update to these sinks. Those with the same previous one get the same message."""
         alike: dict[tuple[int, int], list[NodeId]] = {}
+        stamp = update.stamp
         for client in clients:
-            if update.version != client.version and client.unread < FEED_REPLAY_MAX:
-                alike.setdefault((client.row.epoch, client.version), []).append(client.node)
-                client.version = update.version
+            if stamp > client.stamp and client.unread < FEED_REPLAY_MAX:
+                previous = client.stamp[1] if client.stamp[0] == update.incarnation else 0
+                alike.setdefault((client.row.epoch, previous), []).append(client.node)
+                client.stamp = stamp
                 client.unread += 1
         for (epoch, previous), sinks in alike.items():
             self._multicast(sinks, FeedPush(self.feed, epoch, previous, *update))
 
-    def _replay(self, now: int, node: NodeId, version: int) -> None:
-        """Push the updates since `version` that `node` would have got, then the newest one."""
+    def _replay(self, now: int, node: NodeId, stamp: tuple[int, int]) -> None:
+        """Push the updates since `stamp` that `node` would have got, then the newest one."""
         client = self.clients[node]
-        client.version = version
+        client.stamp = stamp
         every_ns = client.row.every_ns
         next_at = 0
         for at, update in self._updates:
-            if version and update.version > version and at >= next_at:
+            if stamp[1] and update.stamp > stamp and at >= next_at:
                 self._push([client], update)
                 next_at = at + every_ns // 2
         if self._updates:
@@ -277,22 +324,20 @@ class PushServer(Core):
             return self.me
         return servers[choose_least_loaded([Candidate(load) for load in loads], 0, self._rng)]
 
-    def _take(self, now: int, row: Subscription, version: int) -> None:
-        """Serve a sink that has that version."""
+    def _take(self, now: int, row: Subscription, stamp: tuple[int, int]) -> None:
+        """Serve a sink that has that update."""
         self._merge(now, row)
         sink = NodeId(row.sink)
-        self.clients[sink] = _Sink(sink, row, version)
+        self.clients[sink] = _Sink(sink, row, stamp)
         self._tell_servers_to([sink])
-        self._replay(now, sink, version)
+        self._replay(now, sink, stamp)
         self._broadcast([row])
 
     def _take_over(self, now: int, row: Subscription, since: int) -> None:
         """Serve a sink that another server has served until `since` or later."""
-        had = [update.version for at, update in self._updates if at <= since]
-        oldest = self._updates[0][1].version - 1 if self._updates else 0
-        self._take(
-            now, Subscription(row.sink, row.epoch + 1, self.me, row.every_ns), max(had, default=oldest)
-        )
+        incarnation, version = self._updates[0][1].stamp if self._updates else (0, 0)
+        had = self._find_stamp(since) or (incarnation, max(0, version - 1))
+        self._take(now, Subscription(row.sink, row.epoch + 1, self.me, row.every_ns), had)
 
     def _merge(self, now: int, row: Subscription) -> None:
         """Take in a row. Stop pushing to its sink if that has another server now."""
@@ -308,6 +353,8 @@ class PushServer(Core):
         self._detector.forget(node)
         self._lacking.pop(node, None)
         self._referred.pop(node, None)
+        self._forwarded.pop(node, None)
+        self.value.on_server_lost(node)
         self._share_at = now
         self._share_unserved(now)
         self._on_changed(now)
@@ -391,7 +438,8 @@ class PushServer(Core):
     def _describe(
         self, rows: tuple[Subscription, ...], is_complete: bool = False, wants_rows: bool = False
     ) -> FeedTable:
-        return FeedTable(self.feed, *self.table.summarize(self.me), rows, is_complete, wants_rows)
+        summary = self.table.summarize(self.me)
+        return FeedTable(self.feed, *summary, rows, is_complete, wants_rows, self.value.describe())
 
     def _broadcast(self, rows: Sequence[Subscription]) -> None:
         if self.config.table is TableMode.BROADCAST:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
+from zlib import crc32
 
 from zlb.core.effects import Effect
 from zlb.core.events import FeedUpdated, Notice
@@ -18,7 +19,8 @@ from zlb.wire.transport_messages import TransferProgress
 ANSWER_NS = SECOND
 """How long a server may take to answer, before another one is asked."""
 REMINDER_NS = 5 * SECOND
-"""A server that has pushed nothing for this long hears that it serves us: while we slept, it may have given us up."""
+"""A server that has pushed nothing for this long hears what we have: it may have given us up while we slept, or
+its last push may have been lost."""
 
 
 class PushSink(Core):
@@ -44,7 +46,7 @@ class PushSink(Core):
         self._ask_at = NEVER
         self._remind_at = NEVER
         self._heard = False
-        """Whether our server has pushed anything since the last look."""
+        """Whether our server has pushed anything new since the last look."""
         self._rng = rng
 
     def deadline(self) -> int:
@@ -82,7 +84,7 @@ class PushSink(Core):
         if now >= self._remind_at:
             self._remind_at = now + REMINDER_NS if self._linked else NEVER
             if self.server is not None and not self._heard:
-                self._subscribe(self.server)
+                self._subscribe(self.server, insists=True)
             self._heard = False
         return self.flush()
 
@@ -98,8 +100,11 @@ class PushSink(Core):
 
     def on_subscribed(self, src: NodeId, message: FeedSubscribed) -> list[Effect]:
         """Note that `src` serves us."""
+        is_takeover = self.server not in (None, src)
         if self._is_served_by(src, message.epoch):
             self._note_servers(src, message.servers)
+            if is_takeover:
+                self._subscribe(src)  # it has only guessed what we have
         return self.flush()
 
     def on_push(self, src: NodeId, message: FeedPush) -> list[Effect]:
@@ -108,11 +113,11 @@ class PushSink(Core):
             return self.flush()
         incarnation, version = self.update.incarnation, self.update.version
         self._unacknowledged += 1
-        self._heard = True
+        self._heard |= (message.incarnation, message.version) > self.update.stamp
         if message.incarnation == incarnation and message.previous > version:
             self._subscribe(src, insists=True)
         else:
-            update = Update(*(getattr(message, name) for name in Update._fields))
+            update = Update.from_message(message)
             if update.is_newer_than(incarnation, version):
                 self.update = update
                 self._emit(FeedUpdated(self.feed, *update))
@@ -142,4 +147,4 @@ class PushSink(Core):
     def _subscribe(self, to: NodeId, insists: bool = False) -> None:
         self._unacknowledged = 0
         stamp = self.update.incarnation, self.update.version, self.epoch, self.server or ""
-        self._send(to, FeedSubscribe(self.feed, self.every_ns, *stamp, insists))
+        self._send(to, FeedSubscribe(self.feed, self.every_ns, *stamp, insists, crc32(self.update.value)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple, cast
 
@@ -76,6 +77,7 @@ class FeedTree:
     sinks: dict[NodeId, None] = field(default_factory=dict)
     """The present sinks, in the order in which they joined."""
     joined: int = 0
+    on_event: Callable[[NodeId, Event], None] = lambda _node, _event: None
 
     def __post_init__(self) -> None:
         self.world = World(self.seed, self.faults, self._watch, CODED_EVERY)
@@ -157,6 +159,7 @@ class FeedTree:
         return self.world.now - began
 
     def _watch(self, node: NodeId, event: Event) -> None:
+        self.on_event(node, event)
         if not self.keeps:
             return
         match event:

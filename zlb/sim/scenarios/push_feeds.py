@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -50,6 +51,7 @@ class PushedFeed:
     sinks: dict[NodeId, None] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
     """The registry of the trackers, for `TableMode.LOG`."""
+    on_event: Callable[[NodeId, Event], None] = lambda _node, _event: None
 
     def __post_init__(self) -> None:
         self.world = World(self.seed, self.faults, self._watch, coded_every=16)
@@ -122,6 +124,7 @@ class PushedFeed:
         return [len(self.server(name).clients) for name in self.alive]
 
     def _watch(self, node: NodeId, event: Event) -> None:
+        self.on_event(node, event)
         match event:
             case FeedUpdated(version=version):
                 self.got[node].append((self.world.now, version))
