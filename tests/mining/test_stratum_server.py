@@ -5,6 +5,7 @@ from contextlib import closing
 
 from tests.support.mining import ALICE, WORK, line
 from tests.support.processes import ENOUGH_S
+from zlb.core import limits
 from zlb.mining.options import SoloOptions
 from zlb.mining.rig import WARNINGS_MAX, Reporter, Rig
 from zlb.mining.store import MiningStore
@@ -12,7 +13,7 @@ from zlb.mining.stratum_server import StratumServer
 
 
 def test_one_host_can_neither_take_all_connections_nor_flood_the_log(state_dir, monkeypatch) -> None:
-    monkeypatch.setattr("zlb.mining.stratum_server.MINER_CONNECTIONS_PER_HOST_MAX", 1)
+    monkeypatch.setattr(limits, "MINER_CONNECTIONS_PER_HOST_MAX", 1)
     events, writers = [], []
 
     async def ask(source: str, requests: bytes) -> bool:

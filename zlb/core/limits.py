@@ -532,6 +532,8 @@ STRATUM_LOGIN_NS_MAX = 30 * SECOND
 """From connecting to being ready for work, on either side."""
 MINER_CONNECTIONS_MAX = 4_096
 """Stratum miners of one server. Each takes a descriptor and about 10 KB."""
+MINER_CONNECTIONS_PER_HOST_MAX = 1_024
+"""From one address, which may be a farm behind NAT. Others still find room."""
 MINER_LINE_BYTES_MAX = 4_096
 """A share has about 200 bytes."""
 MINER_UNREAD_BYTES_MAX = 32 * 1024
@@ -578,6 +580,8 @@ STATUS_WORKERS_MAX = 1_024
 """Workers in a JOB_STATUS, by credit: about 60 KB."""
 STATUS_HITS_MAX = 20
 """The latest hits that a dashboard shows of each job. The commands print all of them."""
+STATUS_PARAMS_BYTES_MAX = 4 * 1024
+"""Parameters in a JOB_STATUS, which is sent every second. A dashboard cannot describe a job with longer ones."""
 DASHBOARDS_MAX = 16
 """Dashboards that one node reports to."""
 WEB_CONNECTIONS_MAX = 4_096
@@ -585,7 +589,7 @@ WEB_CONNECTIONS_MAX = 4_096
 WEB_CONNECTIONS_PER_HOST_MAX = 256
 """TCP connections from one remote address, which may be a classroom behind NAT."""
 WEB_VIEWERS_MAX = 64
-"""Open dashboard pages. Each gets the whole snapshot every second."""
+"""Open dashboard pages. Each gets what has changed every second."""
 WEB_MESSAGE_BYTES_MAX = 256 * 1024
 """A request body or a volunteer's message. A full result has about 100 KB."""
 WEB_REQUESTS_PER_SECOND = 100

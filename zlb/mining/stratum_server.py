@@ -24,7 +24,6 @@ from zlb.protocols.mining.stratum import RejectCode, StratumError
 from zlb.protocols.mining.window import STRATUM_WORKER
 
 TICK_S = 5.0
-MINER_CONNECTIONS_PER_HOST_MAX = 1_024
 SMALL_COINBASE_BYTES = 255
 """NerdMiner's firmware hashes no more of a coinbase, so its shares then look like random numbers."""
 OnSolution = Callable[[HeaderTemplate, Solution], None]
@@ -89,6 +88,7 @@ class StratumServer:
 
 class _MinerConnection(asyncio.BufferedProtocol):
     transport: asyncio.Transport
+    _host: str
 
     def __init__(self, server: StratumServer, session: MinerSession) -> None:
         self._server, self._session, self._rig = server, session, server.rig
@@ -104,8 +104,10 @@ class _MinerConnection(asyncio.BufferedProtocol):
         with self.step() as session:
             if len(server.connections) > limits.MINER_CONNECTIONS_MAX:
                 raise StratumError(f"the server is full ({limits.MINER_CONNECTIONS_MAX:,} connections)")
-            if server.per_network[self._network] > MINER_CONNECTIONS_PER_HOST_MAX:
-                raise StratumError(f"its address has {MINER_CONNECTIONS_PER_HOST_MAX:,} connections already")
+            if server.per_network[self._network] > limits.MINER_CONNECTIONS_PER_HOST_MAX:
+                raise StratumError(
+                    f"its address has {limits.MINER_CONNECTIONS_PER_HOST_MAX:,} connections already"
+                )
             if server.template is not None:
                 session.set_work(server.template)
 

@@ -11,8 +11,6 @@ from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
 from zlb.wire.messages import WireHit
 
 BROWSER_PREFIX = "browser-"
-STATUS_PARAMS_BYTES_MAX = 4 * 1024
-"""Parameters in a JOB_STATUS, which is sent every second. A dashboard cannot describe a job with longer ones."""
 
 
 class Forwarded(Message, frozen=True):
@@ -99,5 +97,5 @@ class JobStatus(Message, frozen=True):
     cell_size: Count
     cells: Annotated[tuple[Count, ...], Meta(max_length=limits.MAP_CELLS)]
     """See `protocols.scheduling.range_map`."""
-    params: Annotated[bytes, Meta(max_length=STATUS_PARAMS_BYTES_MAX)] = b""
+    params: Annotated[bytes, Meta(max_length=limits.STATUS_PARAMS_BYTES_MAX)] = b""
     """The kernel's parameters; empty if they are longer."""

@@ -59,10 +59,6 @@ class FiniteRange(click.FloatRange):
         """Write 1e+14 instead of 100000000000000.0."""
         return re.sub(r"[0-9]{7,}\.0\b", lambda number: f"{float(number[0]):g}", super()._describe_range())
 
-    def _describe_range(self) -> str:
-        """Click would write 1e14 with all its zeros."""
-        return f"{self.min:g}<=x<={self.max:g}"
-
 
 class TextType(click.ParamType[T]):
     """Takes text. `parse` makes a value of it, or raises `ValueError` with one clear line."""

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
-from zlb.core.limits import COUNT_MAX, HIT_DIGEST_BYTES, STATUS_WORKERS_MAX, TEXT_BYTES_MAX
+from zlb.core.limits import (
+    COUNT_MAX,
+    HIT_DIGEST_BYTES,
+    STATUS_PARAMS_BYTES_MAX,
+    STATUS_WORKERS_MAX,
+    TEXT_BYTES_MAX,
+)
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.wire.messages import WireHit
-from zlb.wire.status_messages import STATUS_PARAMS_BYTES_MAX, JobStatus, WorkerStatus
+from zlb.wire.status_messages import JobStatus, WorkerStatus
 
 
 def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
