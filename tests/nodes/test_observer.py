@@ -9,9 +9,10 @@ from zlb.core.config import QUIET_LINKS
 from zlb.core.effects import Send
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.load import Load
-from zlb.nodes.legacy_submitter import LegacySubmitter
+from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.observer import ADVERTISED_NS, FORGET_NS, Observer
+from zlb.protocols.calls.submitter import RunSigner
 from zlb.wire.messages import Goodbye, Hearsay, Hello, JobAdvert, LoadUpdate, Welcome
 
 P, AT = NodeId("p"), Endpoint("tcp://127.0.0.1:1")
@@ -73,7 +74,9 @@ def test_who_leaves_is_forgotten() -> None:
     "node",
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        LegacySubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
+        CallSubmitter(
+            NodeId("o"), 1, [AT], RunSigner(bytes(32), bytes, "3.11"), lambda _: None, random.Random(1)
+        ),
     ],
 )
 def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: LinkedNode) -> None:
@@ -90,7 +93,9 @@ def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: 
     "node",
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        LegacySubmitter(NodeId("o"), 1, [AT], bytes(32), "3.11", random.Random(1)),
+        CallSubmitter(
+            NodeId("o"), 1, [AT], RunSigner(bytes(32), bytes, "3.11"), lambda _: None, random.Random(1)
+        ),
     ],
 )
 def test_peers_hear_from_who_only_watches_or_waits_before_they_take_it_for_dead(node: LinkedNode) -> None:

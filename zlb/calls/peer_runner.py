@@ -24,7 +24,15 @@ from zlb.calls.watchdog import start_watchdog
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
-from zlb.core.events import SILENT, Event, FunctionsAnswered, NeighbourLost, NeighbourRefused, TaskEnded
+from zlb.core.events import (
+    SILENT,
+    Event,
+    FunctionsAnswered,
+    NeighbourLost,
+    NeighbourRefused,
+    Notice,
+    TaskEnded,
+)
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.timers import NEVER
@@ -99,6 +107,7 @@ class PeerRunner:
         name = draw_node_id("g")
         self._context = zmq.Context()
         bus = open_bus(name, state_dir, endpoints, context=self._context)
+        bus.guard.checks_accounts = True  # because we unpickle what peers return
         self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
@@ -255,6 +264,8 @@ class PeerRunner:
                 self._results.pop(node, None)
             case ResultsDropped(node, blob):
                 del self._results[node][blob]
+            case Notice(text):
+                log.warning("%s", text)
             case CallsWait(reason):
                 log.warning("calls are waiting for %s", reason)
             case CallsNotice(text):

@@ -1,25 +1,40 @@
-"""The node of a program that runs Python calls on peers. Peers without the capability `calls` get the legacy path."""
+"""The node of a program that runs Python calls on peers.
+
+Results are unpickled, so a peer that returns one can run any code in the program. This node therefore deals only with
+neighbours whose role allows `RETURN_PICKLES`, and tells the program why it leaves the others out. Peers with the
+capability `calls` go to `CallScheduler`, and older ones to `LegacyCalls`.
+"""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
+from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect
-from zlb.core.events import ENDED_FOR_GOOD, Event, NeighbourLost, NeighbourUp
+from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import FILE_PIECE_BYTES, TASK_DATA_BYTES_MAX
+from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
 from zlb.core.message import Message
-from zlb.nodes.legacy_submitter import LegacySubmitter
+from zlb.core.timers import NEVER
+from zlb.core.work import Task
+from zlb.nodes.legacy_submitter import NO_DATA, LegacyCalls
+from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.channel import BlobData
 from zlb.protocols.calls.submitter import CallScheduler, NextAttempt, RunSigner
+from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import Operation, explain_denial
 from zlb.wire.call_messages import CALL_MESSAGES
 from zlb.wire.capabilities import Capability
-from zlb.wire.function_messages import name_data, write_manifest
+from zlb.wire.function_messages import FunctionsAsk, name_data, write_manifest
 
 
-class CallSubmitter(LegacySubmitter):
-    """Takes batches from `feed` whenever there is room. Call `dispatch` when `feed` has new ones."""
+class CallSubmitter(LinkedNode):
+    """Links with the peers at `endpoints` and those that they name.
+
+    It takes batches from `feed` whenever there is room. Call `dispatch` when `feed` has new ones.
+    """
 
     def __init__(
         self,
@@ -30,16 +45,22 @@ class CallSubmitter(LegacySubmitter):
         feed: NextAttempt,
         rng: random.Random,
     ) -> None:
-        super().__init__(me, incarnation, endpoints, signer.key, signer.python, rng)
+        super().__init__()
+        self.neighbours = Links(me, incarnation, "", "", endpoints, WIDE_LINKS, rng, explore=True)
+        self._data = TaskData(rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX)
+        self._legacy = LegacyCalls(me, FunctionsAsk(signer.key, signer.python), self._data, rng)
+        self.parts = (self._legacy, self._data)
         self.calls = CallScheduler(me, signer, self._offer, rng)
-        self.calls.legacy_slots = self.slots
+        self.calls.legacy_slots = self._legacy.slots
         self.calls.awaits_links = lambda: self.neighbours.awaits_relayed
         self._feed = feed
         self._offered: dict[int, bytes] = {}
 
     def deadline(self) -> int:
         # The other parts can wait for the periodic tick of `calls` unless there are legacy peers.
-        return min(super().deadline() if self.slots else self.neighbours.deadline(), self.calls.deadline())
+        return min(
+            super().deadline() if self._legacy.slots else self.neighbours.deadline(), self.calls.deadline()
+        )
 
     def dispatch(self, now: int) -> list[Effect]:
         return self.calls.dispatch(now, self._feed)
@@ -49,13 +70,23 @@ class CallSubmitter(LegacySubmitter):
         self.calls.on_tick(now)
         return effects + self.dispatch(now)
 
+    def submit(self, now: int, task: Task, data: Mapping[bytes, bytes] = NO_DATA) -> list[Effect]:
+        """Give a batch to a legacy peer, after `SendToLegacy`."""
+        self._absorb(now, self._legacy.submit(now, task, data))
+        return self.flush()
+
+    def cancel(self, now: int, task: str) -> list[Effect]:
+        """End a batch on a legacy peer."""
+        self._absorb(now, self._legacy.cancel(now, task))
+        return self.flush()
+
     def release(self, blobs: Collection[int]) -> None:
         """Free blobs that no batch will use again."""
         for session in self.calls.sessions.values():
             session.release(blobs)
         for blob in blobs:
             name = self._offered.pop(blob, b"")
-            if name not in self._users:
+            if not self._legacy.needs(name):
                 self._data.drop(name)
 
     def _offer(self, now: int, blob: BlobData, is_common: bool) -> bytes:
@@ -77,19 +108,34 @@ class CallSubmitter(LegacySubmitter):
         self._out += self.dispatch(now)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
+        if not self.neighbours.permits(src, Operation.RETURN_PICKLES):
+            return
         if type(message) in CALL_MESSAGES:
             self.calls.on_message(now, src, message)
+        elif (effects := self._data.on_message(now, src, message)) is not None:
+            self._absorb(now, effects)
         else:
-            super()._on_linked(now, src, message)
+            self._absorb(now, self._legacy.on_message(now, src, message))
 
     def _on_event(self, now: int, event: Event) -> None:
         match event:
-            case NeighbourUp(node) if self.neighbours.supports(node, Capability.CALLS):
-                if not self.neighbours.cluster_of(node):
-                    self.calls.on_linked(now, node)
-                return
-            case NeighbourLost(node, reason) if reason in ENDED_FOR_GOOD:
-                self.calls.on_gone(node)
-            case NeighbourLost(node):
-                self.calls.on_silent(now, node)
-        super()._on_event(now, event)
+            case NeighbourUp(node) if not self.neighbours.cluster_of(node):
+                self._on_peer(now, node)
+            case NeighbourLost(node, reason):
+                if reason in ENDED_FOR_GOOD:
+                    self.calls.on_gone(node)
+                else:
+                    self.calls.on_silent(now, node)
+                self._absorb(now, self._legacy.on_lost(now, node))
+                self._absorb(now, self._data.on_lost(now, node))
+            case DataFetched(name, is_here, _, _):
+                self._absorb(now, self._legacy.on_fetched(now, name, is_here))
+
+    def _on_peer(self, now: int, node: NodeId) -> None:
+        if why := explain_denial(self.neighbours.role_of(node), Operation.RETURN_PICKLES):
+            self.calls.on_gone(node)  # A trusted peer may have had this name before.
+            self._emit(FunctionsAnswered(node, 0, why))
+        elif self.neighbours.supports(node, Capability.CALLS):
+            self.calls.on_linked(now, node)
+        else:
+            self._absorb(now, self._legacy.on_linked(now, node))

@@ -90,7 +90,7 @@ class Operation(Enum):
     GOSSIP = "report loads to gateways"
     CALL_FUNCTIONS = "send Python calls"
     RUN_FUNCTIONS = "run Python calls"
-    RETURN_PICKLES = "return results that are unpickled"
+    RETURN_PICKLES = "return pickled results"
     REPLICATE = "act as a tracker"
     ADMINISTER = "administer trackers"
     ADMIT = "invite and revoke members, and admit browsers to a closed grid"
@@ -157,6 +157,11 @@ def explain_denial(role: Role, operation: Operation | None) -> str:
         return "this request is malformed, or needs a newer zlb on the node that received it"
     if role is LocalRole.INSECURE:
         return f"--insecure allows searches only: to {operation.value}, use a grid (zlb grid create)"
+    if role is LocalRole.OTHER_ACCOUNT and operation is _Op.RETURN_PICKLES:
+        return (
+            "it is not known to run under your account, and its results could run any code as you: "
+            "name its account in ZLB_TRUSTED_ACCOUNTS, or put both in a grid (zlb grid create)"
+        )
     if isinstance(role, LocalRole):
         return f"{role.value} may not {operation.value}"
     if role is GridRole.STRANGER:
