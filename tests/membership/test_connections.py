@@ -7,12 +7,11 @@ import pytest
 
 import zlb
 
-SOURCES = {path: ast.parse(path.read_bytes()) for path in Path(zlb.__file__).parent.rglob("*.py")}
-
 
 def find_calls(name):
-    for path, tree in SOURCES.items():
-        for node in ast.walk(tree):
+    for path in Path(zlb.__file__).parent.rglob("*.py"):
+        source = path.read_bytes()
+        for node in ast.walk(ast.parse(source)) if f"{name}(".encode() in source else ():
             if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == name:
                 yield path.name, ast.unparse(node).lower()
 

@@ -136,7 +136,8 @@ class FileConnection:
         calls = self._calls.get(endpoint)
         if calls is None:
             calls = self._calls[endpoint] = FileCalls(self._name, endpoint)
-        sequence, effects = calls.ask(time.monotonic_ns(), operation)
+        # No thread serves an idle connection, so its certificate and revocations may be out of date.
+        sequence, effects = calls.ask(self._resume_bus(), operation)
         self.requests += 1
         self._perform(endpoint, effects)
         return endpoint, sequence
@@ -152,7 +153,11 @@ class FileConnection:
                 calls.forget(sequence)
                 why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
                 raise NoFileServer(errno.EHOSTUNREACH, why)
-            self._poll(now)
+            try:
+                self._poll(now)
+            except BaseException:  # A refused request must not be repeated later, when it may be allowed.
+                self._unwanted.append((endpoint, sequence))
+                raise
         if answer.error:
             number = getattr(errno, answer.error, errno.EIO)
             kind = MaybeDone if number == errno.EAGAIN and answer.is_retry else OSError
@@ -168,12 +173,17 @@ class FileConnection:
         for socket, _ in self._bus.poller.poll(limit_poll(wait_ms)):
             for src, message in self._bus.receive(socket):
                 self._on_message(src, message)
-        now = time.monotonic_ns()
-        for src, message in self._bus.resume(now):
-            self._on_message(src, message)
+        now = self._resume_bus()
         for calls in self._calls.values():
             if now >= calls.deadline():
                 self._perform(calls.server, calls.on_tick(now))
+
+    def _resume_bus(self) -> int:
+        """Run the timers of the bus, and return the time."""
+        now = time.monotonic_ns()
+        for src, message in self._bus.resume(now):
+            self._on_message(src, message)
+        return now
 
     def _on_message(self, src: Address, message: Message) -> None:
         calls = self._calls.get(Endpoint(src))

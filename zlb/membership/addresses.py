@@ -79,7 +79,7 @@ class AddressBook:
     def note(self, now_s: float, grid: GridMembership, endpoint: str) -> None:
         """Store the endpoint of another member's peer, if it is news."""
         record = grid.record
-        if endpoint in record.peers or endpoint in record.addresses:
+        if endpoint in record.peers or endpoint in record.addresses or endpoints.parse(endpoint).port == "*":
             return
         self._saved_at = {known: at for known, at in self._saved_at.items() if now_s - at < SAVES_WINDOW_S}
         keys = {endpoints.parse(known).key for known in record.peers + record.addresses}

@@ -2,7 +2,8 @@
 
 A machine's identity and grid are files in its state directory. If each service looked them up by itself, one that
 forgot `--state-dir` would silently connect as another machine. So `open_bus` is the only place that creates a `Bus`,
-and the directory has no default here. Only commands and the public API choose one.
+and the directory has no default here. Only commands and the public API choose one. For the same reason
+this is where a bus gets `upkeep`, so that no service can forget to follow revocations.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from zlb.core.limits import SEND_QUEUE_MAX
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import resolve_now
 from zlb.drivers.link_guard import Keys
-from zlb.membership.grid_membership import find_grid
+from zlb.drivers.random_names import draw_node_id
+from zlb.membership.grid_membership import GridMembership, find_grid
 
 
 def open_bus(
@@ -47,7 +49,7 @@ def open_bus(
             not endpoint.startswith("inproc://") for endpoint in (*dialled, listen) if endpoint
         )
         grid = find_grid(state_dir) if uses_sockets else None
-        keys = None if grid is None else grid.make_keys()
+        keys = None if grid is None else _follow_grid(grid, dialled)
         _require_keys(dialled, keys)
         if grid is not None and not is_tracker:
             me = grid.name_node(me)
@@ -56,6 +58,15 @@ def open_bus(
         if context is not None:
             context.term()
         raise
+
+
+def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:
+    """Return keys that stay current while the bus is open."""
+    from zlb.membership.upkeep import (
+        Upkeep,
+    )  # loads cryptography, which a machine outside a grid may not need
+
+    return Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers)).keys
 
 
 def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:

@@ -12,7 +12,7 @@ from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
 from zlb.protocols.membership.permissions import Operation, permits
 
-FUNCTIONS_FROM, ADVERTISE = "--functions-from", "--advertise"
+FUNCTIONS_FROM, ADVERTISE, PUBLISH = "--functions-from", "--advertise", "--publish"
 
 
 class UselessOption(NamedTuple):
@@ -47,4 +47,7 @@ def find_useless_options(
     if ADVERTISE in options and not is_public:
         text = f"{ADVERTISE} has no effect: the peer listens on loopback only"
         useless.append(UselessOption(text, "start it with --listen 'tcp://*:7401'"))
+    if PUBLISH in options:
+        text = f"{PUBLISH} has no effect: in a grid, load reports travel over the encrypted links"
+        useless.append(UselessOption(text, "start the peer without it"))
     return useless

@@ -15,7 +15,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
-from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, find_useless_options
+from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, PUBLISH, find_useless_options
 
 if TYPE_CHECKING:
     from zlb.peer.run_peer import PeerOptions
@@ -37,11 +37,8 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
         beacon=options.beacon or record.beacon,
     )
     assert options.grid is not None
-    named = tuple(
-        name
-        for name, value in ((FUNCTIONS_FROM, options.functions_from), (ADVERTISE, options.advertise))
-        if value
-    )
+    values = {FUNCTIONS_FROM: options.functions_from, ADVERTISE: options.advertise, PUBLISH: options.publish}
+    named = tuple(name for name, value in values.items() if value)
     for useless in find_useless_options(options.grid, named, endpoints.needs_key(options.listen)):
         log.warning("%s; %s", *useless)
     if record.last_options != named:

@@ -1,0 +1,153 @@
+"""Keeps the membership of a running process current: revocations, its certificate, and addresses.
+
+A service that read the grid file once would admit a revoked machine until its next restart. Instead, all processes of
+a machine share what they learn through that file:
+
+    zlb grid revoke, zlb grid join ──┐
+    a link brings a revocation ──────┼──► grid.json ──► `Upkeep.refresh` in every bus, once a second
+    renewal, in a thread ────────────┘
+
+Revocations travel between machines over links with peers. A file server, feed or gateway has none, so its process
+keeps one for that purpose (`_Contact`).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+import threading
+import time
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint
+from zlb.drivers.bus import Bus
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.state_dir import is_peer_id
+from zlb.membership.addresses import AddressBook, list_remote_endpoints
+from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
+from zlb.membership.grid_membership import GridMembership
+from zlb.membership.renewal import RETRY_S_MAX, Renewal
+from zlb.nodes.grid_contact import GridContact
+from zlb.protocols.membership.admission import Admission
+from zlb.protocols.membership.permissions import GridRole
+from zlb.wire.messages import Hello, Welcome
+
+log = logging.getLogger(__name__)
+
+CONTACT_DELAY_S = 0.9
+"""A command that is done sooner needs no contact."""
+CONTACT_IDLE_S = 10.0
+"""The contact ends when no bus has asked for it for this long: they are closed, or their programs do not use them."""
+
+OpenBus = Callable[[list[Endpoint]], Bus]
+
+
+class Upkeep:
+    """The `keys` of one bus, which follow the grid file. The bus calls the methods, in its own thread.
+
+    `dialled` are the endpoints of its node. `open_contact` opens a bus that will dial the given endpoints.
+    """
+
+    def __init__(self, grid: GridMembership, dialled: Collection[Endpoint], open_contact: OpenBus) -> None:
+        self._grid, self._open_contact = grid, open_contact
+        self._renewal, self._contact = _SHARED.setdefault(grid.state_dir, (Renewal(), _Contact()))
+        dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_remote_endpoints(grid.record)))
+        self._contact_at = math.inf if grid.is_owner or dials_peers else time.monotonic() + CONTACT_DELAY_S
+        self._addresses = AddressBook()
+        self._member = grid.read_membership()
+        self._version: object = None
+        """Identifies the content of the file that was read last."""
+        self._hosts = grid.list_host_keys()
+        self.keys = grid.make_keys()._replace(
+            hosts=self._hosts, refresh=self.refresh, on_greeting=self._on_greeting
+        )
+        assert isinstance(self.keys.rules, Admission)
+        self._rules = self.keys.rules
+        self._check_renewal(may_wait=True)
+        self._reload()  # so that the first greeting already has a certificate that was just renewed
+
+    def refresh(self) -> None:
+        """Apply changes of the grid file, and start what is due."""
+        try:
+            self._reload()
+        except ZlbError as error:
+            log.warning("%s; this process keeps the membership that it has read before", error)
+        self._check_renewal()
+        if time.monotonic() >= self._contact_at:
+            self._contact.keep(list_remote_endpoints(self._grid.record), self._open_contact)
+
+    def _reload(self) -> None:
+        path = self._grid.state_dir / GRID_FILE
+        try:
+            status = path.stat()
+        except OSError:  # the machine has left the grid; what runs stays a member until it ends
+            return
+        version = status.st_ino, status.st_mtime_ns, status.st_size
+        if version == self._version:
+            return
+        self._version = version
+        record = read_record(path, GridRecord)
+        if record is None or record.grid != self._grid.record.grid:
+            return
+        self._grid = replace(self._grid, record=record)
+        self._hosts.update(self._grid.list_host_keys())
+        if record.revocation is not None:
+            self._rules.on_revoked(record.revocation)
+        if (
+            member := self._grid.read_membership()
+        ):  # else it is for a new key, which this process does not have
+            self._member, self._rules.certificate = member, record.certificate
+
+    def _check_renewal(self, may_wait: bool = False) -> None:
+        is_current = self._rules.certificate == self._grid.record.certificate
+        if self._member is not None and is_current and not self._rules.is_revoked(self._grid.curve.public):
+            self._renewal.check(self._grid, self._member.expires_s, may_wait)
+
+    def _on_greeting(self, key: bytes, greeting: Hello | Welcome) -> None:
+        """Remember where a member's peer listens. Other services listen too, but name no further members."""
+        if not is_peer_id(greeting.node) or not greeting.listen or key == self._grid.curve.public:
+            return
+        if self._rules.find_role(key, int(time.time())) > GridRole.GUEST:
+            self._addresses.note(time.monotonic(), self._grid, greeting.listen)
+
+
+class _Contact:
+    """A link with the grid's peers, in a thread of its own. Its bus stores the revocations that they send."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._wanted: list[Endpoint] = []
+        self._wanted_at = 0.0
+
+    def keep(self, wanted: list[Endpoint], open_contact: OpenBus) -> None:
+        """Stay linked with these peers for another `CONTACT_IDLE_S`."""
+        with self._lock:
+            self._wanted, self._wanted_at = wanted, time.monotonic()
+            if wanted and not (self._thread and self._thread.is_alive()):  # no thread survives a fork
+                self._thread = threading.Thread(
+                    target=self._run, args=(open_contact,), name="contact", daemon=True
+                )
+                self._thread.start()
+
+    def _run(self, open_contact: OpenBus) -> None:
+        try:
+            bus = open_contact(self._wanted)
+        except ZlbError as error:
+            log.warning("this process cannot learn of revocations: %s", error)
+            time.sleep(RETRY_S_MAX)  # while this thread lives, no other is started
+            return
+        node = GridContact(bus.me, time.time_ns(), self._list_wanted, random.Random())
+        Reactor(node, bus, lambda event: None).run()
+
+    def _list_wanted(self) -> list[Endpoint]:
+        return self._wanted if time.monotonic() - self._wanted_at < CONTACT_IDLE_S else []
+
+
+_SHARED: dict[Path, tuple[Renewal, _Contact]] = {}
+"""By state directory. A process needs one of each, however many buses it has."""
