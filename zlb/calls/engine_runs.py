@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import itertools
 import logging
+import os
 import pickle
 import tempfile
 import threading
@@ -24,12 +25,14 @@ from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
 from zlb.calls.pickled_calls import was_sent
 from zlb.calls.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
+from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_messages import Died, NotRun
 
 KERNELS_MAX = 32
@@ -38,6 +41,7 @@ RECOUNT_S = 0.5
 """How often a cluster is asked for its size while it has calls."""
 
 _directory_lock = threading.Lock()
+_variables, _variables_lock = ModuleVariables(), threading.Lock()
 _thread = threading.local()
 """Has the `loader` of one thread of an engine."""
 
@@ -147,7 +151,10 @@ class EngineRunner:
             if batch is None:
                 return
             calls, batch.started = batch.flatten(), True
-            settings = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())["numeric"]
+            state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
+            settings = state["numeric"]
+            if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
+                settings = settings, _identify_process(), state["variables"]
             common = [batch.program.blobs[blob].to_bytes() for blob in batch.program.setup.files]
             files = common, [blob.to_bytes() for blob in batch.files]
             run = partial(call_with_files, *files) if any(files) else call_all
@@ -225,9 +232,13 @@ def _prepare(kernel: str, params: bytes) -> Any:
     return load_kernel(kernel).prepare(values.unpack(params))
 
 
+def _identify_process() -> object:
+    return identify_machine(), os.getpid()
+
+
 def call_all(
     number: int,
-    settings: bytes,
+    settings: bytes | tuple[bytes, object, ModuleChanges],
     function: bytes,
     calls: bytes,
     buffers: Sequence[bytes],
@@ -240,7 +251,13 @@ def call_all(
     errors: dict[int, tuple[bytes, str]] = {}
     began = time.perf_counter_ns()
     try:
-        apply_settings(settings)
+        numeric, submitter, changes = (settings, None, ({}, ())) if isinstance(settings, bytes) else settings
+        apply_settings(numeric)
+        if (
+            submitter is None or submitter != _identify_process()
+        ):  # threads of the submitter have its modules themselves
+            with _variables_lock:
+                _variables.apply(*changes)
         _thread.loader.load_function(hash(function), [function])
         began = time.perf_counter_ns()
         call, rows, keywords = _thread.loader.load_calls((), calls, buffers)

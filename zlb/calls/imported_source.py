@@ -128,11 +128,17 @@ class Definitions:
         except Exception:  # noqa: BLE001 - the file was edited
             return UNDEFINED
 
+    def list_constants(self) -> set[str]:
+        return self._expressions.keys() & self._constants.keys()
+
     def may_be_changed(self, name: str, value: object) -> bool:
         """Return whether the variable must be sent. Workers ignore a value that equals their own."""
-        if name not in self._counts:  # decorators and metaclasses add descriptors to a class
+        if (
+            name not in self._counts
+        ):  # decorators add descriptors to a class, and a reload leaves old functions
             is_added = not (self._is_class and (hasattr(type(value), "__get__") or name.startswith("_")))
-            return is_added and "*" not in self._counts
+            is_leftover = callable(value) and getattr(value, "__module__", "") == self._module.get("__name__")
+            return is_added and not is_leftover and "*" not in self._counts
         if name in self._functions and self._counts[name] == 1:
             place = getattr(value, "__module__", None), getattr(value, "__name__", None)
             return place != (self._module.get("__name__"), name)

@@ -172,7 +172,9 @@ class _MapCall(Call):
     """One call of a map, or several short ones."""
 
     def __init__(self, owner: MapCalls, rows: CallRows, deaths: Deaths) -> None:
-        super().__init__(owner.queue, owner.spec, *pack_rows(rows.rows, owner.spec.name))
+        arguments, inputs = pack_rows(rows.rows, owner.spec.name)
+        owner.spec = owner.spec._replace(program=owner.queue.program.extend(owner.spec.program, arguments))
+        super().__init__(owner.queue, owner.spec, arguments, inputs)
         self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths
         owner.queue.recent.keep(self._arguments.buffers)
         files = row.files if isinstance(row := rows.rows[0], PackedRow) else None

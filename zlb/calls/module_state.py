@@ -21,9 +21,11 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from zlb.calls.imported_source import Definitions, read_imported
-from zlb.calls.own_modules import IMPORT_LINE, list_own_imported
+from zlb.calls.own_modules import IMPORT_LINE, identify_import, list_own_imported
+from zlb.calls.package_files import zip_files
 from zlb.calls.pickled_calls import pack_value, warn_once
-from zlb.calls.worker.module_variables import Change, Variable
+from zlb.calls.worker.imports import IMPORTED
+from zlb.calls.worker.module_variables import Change, ModuleChanges, Variable
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
 
 MODIFIABLE_BYTES_MAX = 64 * 1024
@@ -49,6 +51,8 @@ class _Namespace:
             and source.may_be_changed(name, value)
             and not (source.is_own_object(name) and self._is_tied_to_machine(name))
         }
+        if source and not owner:  # a class decorator may have removed attributes
+            self.changed |= source.list_constants() - variables.keys()
 
     def list_changed(self) -> Iterator[tuple[Variable, object]]:
         return (((*self._prefix, name), self._values.get(name, UNDEFINED)) for name in sorted(self.changed))
@@ -118,10 +122,10 @@ def _is_code(value: object) -> bool:
 
 
 class _Module:
-    def __init__(self, name: str, module: ModuleType) -> None:
-        self.spec, variables = module.__spec__, vars(module)
-        assert self.spec is not None
-        source, self.imported = read_imported(self.spec, variables)
+    def __init__(self, name: str) -> None:
+        self.origin = identify_import(name)
+        variables = object.__getattribute__(sys.modules[name], "__dict__")  # a lazy module stays unloaded
+        source, self.imported = read_imported(variables["__spec__"], variables)
         self.imports = b" ".join([name.encode(), *IMPORT_LINE.findall(source)])
         definitions = None
         with suppress(SyntaxError, ValueError):  # it was edited
@@ -150,40 +154,55 @@ class ModuleWatcher:
     def __init__(self) -> None:
         self.modules: dict[str, _Module] = {}
         self._versions: list[int] = []
-        self._captured: tuple[tuple[str, ...], tuple[Change, ...]] = (), ()
+        self._captured: ModuleChanges = {}, ()
+        self._unwatched: list[bytes] = []
+        """The top-level names of the other modules, as of the latest `watch`."""
 
     def watch(self, pickled: bytes) -> bool:
         """Add the modules that a pickle can reach. Return whether there are any new ones."""
         pending, count = [pickled], len(self.modules)
         while pending:
             for name in _find_named(pending.pop(), self.modules):
-                module = sys.modules[name]
-                if name not in _modules or _modules[name].spec is not module.__spec__:
-                    _modules[name] = _Module(name, module)
+                if name not in _modules or _modules[name].origin is not identify_import(name):
+                    _modules[name] = _Module(name)
                 self.modules[name] = _modules[name]
                 pending.append(self.modules[name].imports)
+        groups = list_own_imported().items()
+        self._unwatched = [
+            top for top, members in groups if any(name not in self.modules for _, name in members)
+        ]
         return len(self.modules) > count
 
-    def list_imported(self) -> dict[str, bytes]:
-        """Return the marshalled source or code of each module."""
-        return {
-            name: marshal.dumps(module.imported) for name, module in self.modules.items() if module.imported
-        }
+    def may_be_named(self, pickled: bytes) -> bool:
+        """A quick test for whether `watch` could add anything."""
+        return any(map(pickled.__contains__, self._unwatched))
 
-    def capture(self) -> tuple[tuple[str, ...], tuple[Change, ...]]:
-        """Return the arguments for `ModuleVariables.apply`: the same object, unless something has changed."""
+    def pack_imported(self) -> bytes:
+        """Return the archive from which workers take the code of the watched modules."""
+        imported = {name: module.imported for name, module in self.modules.items() if module.imported}
+        return zip_files({IMPORTED: marshal.dumps(imported)})
+
+    def extend(self, earlier: ModuleChanges) -> ModuleChanges:
+        """Add to an earlier result of `capture` the changes of the modules that it did not watch."""
+        (known, changes), (modules, present) = earlier, self.capture()
+        added = ((tuple(name for name in names if name[0] not in known), value) for names, value in present)
+        return (
+            {name: is_needed or known.get(name, False) for name, is_needed in modules.items()},
+            (*changes, *(change for change in added if change[0])),
+        )
+
+    def capture(self) -> ModuleChanges:
+        """Return the same object as before, unless something has changed."""
         if self.modules and (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
             self._versions = versions
             changes = tuple(filter(None, (_pack(*group) for group in self._group_changes())))
             changed = {variable[0] for variables, _ in changes for variable in variables}
             # A module that copies a variable at its import must do so before the change, as it did here.
-            users = (
-                name
-                for name, module in self.modules.items()
-                if name in changed
-                or any(other.rpartition(".")[2].encode() in module.imports for other in changed)
-            )
-            self._captured = tuple(users), changes
+            names = [name.rpartition(".")[2].encode() for name in changed]
+            users = {
+                name: any(map(module.imports.__contains__, names)) for name, module in self.modules.items()
+            }
+            self._captured = users, changes
         return self._captured
 
     def _group_changes(self) -> Iterable[tuple[object, list[Variable]]]:
@@ -214,7 +233,7 @@ def _find_named(text: bytes, known: Collection[str]) -> list[str]:
         for top, members in list_own_imported().items()
         if top in text
         for last, name in members
-        if name not in known and last in text and name in sys.modules
+        if name not in known and last in text and identify_import(name)
     ]
 
 

@@ -41,6 +41,10 @@ def see_program() -> tuple[tuple[str, ...], int]:
         specs = map(object.__getattribute__, map(sys.modules.get, imported), repeat("__spec__"))
         if all(map(operator.is_, (imported, *specs), _last_seen)):
             return tuple(sys.path), len(_reloaded)
+    if imported.keys() - sys.modules.keys():  # another module may have taken its place in the count
+        _reloaded.append("")
+        _list_imported.cache_clear()
+        imported = _list_imported(len(sys.modules), _count_cells())
     for name, changed_ns in imported.items():
         spec = _get_spec(sys.modules.get(name))
         before = _loaded.setdefault(name, (spec, changed_ns))
@@ -71,6 +75,12 @@ def _list_imported(_count: int, cells: int) -> dict[str, int]:
             with suppress(OSError):
                 found[name] = os.stat(spec.origin).st_mtime_ns if cells else 0
     return found
+
+
+def identify_import(name: str) -> object:
+    """Return an object that `see_program` replaces when the module is reloaded, or None if it is not imported."""
+    loaded = _loaded.get(name)
+    return loaded if loaded and loaded[0] is not None and name in sys.modules else None
 
 
 def list_own_imported() -> dict[bytes, list[tuple[bytes, str]]]:

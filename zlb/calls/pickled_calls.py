@@ -410,7 +410,7 @@ def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], di
     """
     values, errors, each, *notices = _unpack(packed)
     for topic, text in notices:
-        warn_once(topic, text)
+        warn_once(topic, f"{where}: {text}" if where else text)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
     return values, errors and {

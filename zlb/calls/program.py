@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import sys
+import threading
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -11,8 +12,10 @@ from msgspec.structs import replace
 from zlb.calls.blobs import Blob, intern
 from zlb.calls.call_batch import NO_PROGRAM, Program
 from zlb.calls.input_files import CommonFiles, collect_files
-from zlb.calls.own_modules import CODE_BYTES, is_installed, pack_own_modules, see_program
+from zlb.calls.module_state import ModuleWatcher
+from zlb.calls.own_modules import CODE_BYTES, list_own_names, pack_own_modules, see_program
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, pack_function
+from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
@@ -24,7 +27,7 @@ SCANNED_MAX = 1024
 
 
 class ProgramTracker:
-    """`setup` holds what stays the same for the whole run. One thread at a time may call `capture`."""
+    """`setup` holds what stays the same for the whole run."""
 
     def __init__(
         self, setup: RunSetup, initializer: Callable[[], object] | None, files: CommonFiles | None
@@ -47,7 +50,13 @@ class ProgramTracker:
         self._program = NO_PROGRAM
         self._code: object = None
         self._path: tuple[str, ...] = ()
-        self._settings: Settings | None = None
+        self._state: tuple[object, ...] | None = None
+        """The parts of the settings that may change at any time, as they are in `_program`."""
+        self._is_remote = False
+        self._own: frozenset[str] = frozenset()
+        self._versions: dict[str, str] = {}
+        self._watcher = ModuleWatcher()
+        self._lock = threading.RLock()
         self._generation = 0
         self._directory = DirectoryReader()
         self._modules: dict[str, Blob] = {}
@@ -57,53 +66,92 @@ class ProgramTracker:
         self, is_remote: bool, function: PackedFunction, arguments: PackedArguments | None
     ) -> Program:
         """Return the program as it is now: the same object as before, unless something has changed."""
-        if (code := see_program()) != self._code:
-            self._code, self._settings = code, None
-            own_only = is_remote or self.setup.requirements
-            self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
-            self._generation += 1
-            self._modules.clear()
-            self._scanned.clear()
-        if self.files and (blobs := self.files.pack()) != self._file_blobs:
-            self._file_blobs, self._settings = blobs, None
-            self._generation += 1
-        has_new_modules = is_remote and self._add_modules(function, arguments)
-        state = (
-            identify_machine(),
-            self._directory.read(),
-            self._path,
-            tuple(sys.argv),
-            sys.getrecursionlimit(),
-            capture_settings(),
-            BATCH_NS_MAX,
-            True,  # takes_notices
-        )
-        if has_new_modules or state != self._settings:
-            settings = self._settings = Settings(*state)
-            pickled = intern(pickle.dumps(settings._asdict()))
-            setup = replace(
-                self.setup,
-                generation=self._generation,
-                settings=pickled.id,
-                modules=tuple(blob.id for blob in self._modules.values()),
-                initializer=tuple(blob.id for blob in self._initializer),
-                files=tuple(blob.id for blob in self._file_blobs),
+        with self._lock:
+            if (code := see_program()) != self._code:
+                self._code, self._is_remote = code, is_remote
+                self._start_generation()
+            if self.files and (blobs := self.files.pack()) != self._file_blobs:
+                self._file_blobs, self._state = blobs, None
+                self._generation += 1
+            if (scan := (function.key, len(sys.modules))) not in self._scanned:
+                if len(self._scanned) >= SCANNED_MAX:
+                    self._scanned.clear()
+                self._scanned.add(scan)
+                self._add_modules(_join_starts(function.blobs[0], *self._initializer[:1]), has_code=True)
+            if arguments:
+                self._add_argument_modules(arguments)
+            state = (
+                identify_machine(),
+                self._directory.read(),
+                tuple(sys.argv),
+                sys.getrecursionlimit(),
+                capture_settings(),
+                self._watcher.capture(),
             )
-            blobs = pickled, *self._modules.values(), *self._initializer, *self._file_blobs
-            needs = self._needs or ("a changed numeric setting" if affects_results(settings.numeric) else "")
-            self._program = Program(setup, {blob.id: blob for blob in blobs}, needs)
-        return self._program
+            if state != self._state:
+                self._state = machine, directory, argv, limit, numeric, variables = state
+                settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX, True)
+                settings = settings._replace(
+                    variables=variables, own_modules=self._own, versions=self._versions
+                )
+                setup = replace(
+                    self.setup,
+                    generation=self._generation,
+                    initializer=tuple(blob.id for blob in self._initializer),
+                    files=tuple(blob.id for blob in self._file_blobs),
+                )
+                needs = self._needs or ("a changed numeric setting" if affects_results(numeric) else "")
+                blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
+                self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
+            return self._program
 
-    def _add_modules(self, function: PackedFunction, arguments: PackedArguments | None) -> bool:
-        """Pack the modules that this call may import. Return whether any is new."""
-        callbacks = arguments.tail if arguments and b"_make_function" in arguments.tail else b""
-        scan = function.key, len(sys.modules)
-        if scan in self._scanned and not callbacks:
-            return False
-        if len(self._scanned) >= SCANNED_MAX:
-            self._scanned.clear()
-        self._scanned.add(scan)
-        pickles = [blob.view()[:CODE_BYTES] for blob in (function.blobs[0], *self._initializer[:1])]
-        before, found = dict(self._modules), pack_own_modules(b" ".join([callbacks, *pickles]))
-        self._modules |= {name: intern(archive) for name, archive in found.items()}
-        return self._modules != before
+    def extend(self, program: Program, arguments: PackedArguments) -> Program:
+        """Add the modules that items of a `map` need, which `capture` did not see. The rest stays as it was."""
+        with self._lock:
+            if program.setup.generation != self._generation:
+                return program
+            self._add_argument_modules(arguments)
+            if program.setup.modules == tuple(blob.id for blob in self._modules.values()):
+                return program
+            settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
+            variables = self._watcher.extend(settings.variables)
+            dropped = {program.setup.settings, *program.setup.modules}
+            kept = {number: blob for number, blob in program.blobs.items() if number not in dropped}
+            return self._complete(program._replace(blobs=kept), settings._replace(variables=variables))
+
+    def _complete(self, program: Program, settings: Settings) -> Program:
+        pickled, modules = intern(pickle.dumps(settings._asdict())), self._modules.values()
+        setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
+        return Program(setup, program.blobs | {blob.id: blob for blob in (pickled, *modules)}, program.needs)
+
+    def _start_generation(self) -> None:
+        """Start afresh with new workers, because a module was reloaded or `sys.path` has changed."""
+        own_only = self._is_remote or self.setup.requirements
+        self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
+        self._generation += 1
+        self._state, self._watcher = None, ModuleWatcher()
+        self._modules.clear()
+        self._scanned.clear()
+        if self._is_remote:
+            self._own = list_own_names()
+            if not self.setup.requirements:
+                self._versions = {name: version for name, (version, _) in list_packages().items()}
+
+    def _add_argument_modules(self, arguments: PackedArguments) -> None:
+        start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
+        if (has_code := b"_make_function" in start) or self._watcher.may_be_named(start):
+            self._add_modules(start, has_code)
+
+    def _add_modules(self, pickled: bytes, has_code: bool) -> None:
+        """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""
+        before = dict(self._modules)
+        if self._is_remote and has_code:
+            self._modules |= {name: intern(archive) for name, archive in pack_own_modules(pickled).items()}
+        if self._watcher.watch(pickled):
+            self._modules[IMPORTED] = intern(self._watcher.pack_imported())
+        if self._modules != before:
+            self._state = None
+
+
+def _join_starts(*pickles: Blob) -> bytes:
+    return b" ".join(blob.view()[:CODE_BYTES] for blob in pickles)

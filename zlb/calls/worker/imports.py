@@ -7,7 +7,6 @@ program imported it. So this finder goes before all others.
 
 from __future__ import annotations
 
-import marshal
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -23,8 +22,8 @@ STANDARD_LIBRARY = (
     os.path.dirname(getattr(os, "__file__", sys.executable)),
     os.path.join(sys.base_prefix, "DLLs"),
 )
-IMPORTED = ".imported/"
-"""Archive members with this prefix hold the marshalled source, or code, that the submitter has imported."""
+IMPORTED = ".imported"
+"""The only member of a special archive: a marshalled dict with the source, or code, of each watched module."""
 WORKER_PACKAGES = frozenset({"zlb", "cloudpickle", "msgspec", "psutil", "pip", "setuptools"})
 """Workers import these for themselves, so their versions say nothing about a call."""
 
@@ -75,7 +74,7 @@ class ProgramFinder:
         self.sent: set[str] = set()
         self.own: frozenset[str] = frozenset()
         """All top-level modules of the program, including those that were not sent."""
-        self.imported: dict[str, bytes] = {}
+        self.imported: dict[str, bytes | CodeType] = {}
         self.foreign: set[str] = set()
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
         self._versions: Mapping[str, str] = {}
@@ -98,7 +97,7 @@ class ProgramFinder:
     ) -> ModuleSpec | None:
         top = name.partition(".")[0]
         if top not in self.sent and name not in self.imported:
-            if name in self.own and (spec := self._find_elsewhere(name)) and spec.origin:
+            if name in self.own and (spec := self.find_elsewhere(name)) and spec.origin:
                 self.check_origin(name, spec.origin)
             elif name in self._mismatches:
                 self._report_version(name)
@@ -107,7 +106,7 @@ class ProgramFinder:
         if name in self.sent and spec and spec.origin and (not self.is_at_home or is_installed(spec.origin)):
             spec = PathFinder.find_spec(name, [self._directory]) or spec
         if spec and spec.origin and type(spec.loader) is SourceFileLoader and name in self.imported:
-            spec.loader = _ImportedLoader(name, spec.origin, marshal.loads(self.imported[name]))
+            spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
         if spec and spec.origin and name in self.own:
             self.check_origin(name, spec.origin)
         return spec
@@ -121,7 +120,7 @@ class ProgramFinder:
                 f"module {name}",
             )
 
-    def _find_elsewhere(self, name: str) -> ModuleSpec | None:
+    def find_elsewhere(self, name: str) -> ModuleSpec | None:
         others = (finder for finder in sys.meta_path if finder is not self and hasattr(finder, "find_spec"))
         return next(filter(None, (finder.find_spec(name, None) for finder in others)), None)
 

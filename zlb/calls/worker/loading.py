@@ -199,7 +199,11 @@ class CallLoader:
     def load_function(
         self, key: int, code: Sequence[Source], checked_bytes: int = BATCH_CHECK_BYTES_MAX
     ) -> Any:
-        previous, self._current, self._source = self._current, None, (key, code)
+        previous, is_same, self._source = self._current, key == self._source[0], (key, code)
+        is_shared = self._is_disturbed or self.initialized.has_globals or not self._owns_process
+        if previous and is_same and not (is_shared or previous.snapshot.may_change):
+            return previous.value
+        self._current = None
         self.initialized.take_back()
         if previous is not None:
             previous.check_variables()

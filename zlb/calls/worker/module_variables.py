@@ -16,6 +16,8 @@ Variable = tuple[str, str, str]
 """A module, the name of one of its classes or an empty string, and an attribute."""
 Change = tuple[tuple[Variable, ...], bytes]
 """Variables that hold the same object, and its pickle. Empty bytes mean that they were deleted."""
+ModuleChanges = tuple[dict[str, bool], tuple[Change, ...]]
+"""The watched modules, each with whether it must be imported before the changes are made; and the changes."""
 
 
 class _Applied(NamedTuple):
@@ -27,8 +29,8 @@ class ModuleVariables:
     def __init__(self) -> None:
         self._applied: dict[Change, _Applied] = {}
 
-    def apply(self, modules: tuple[str, ...], changes: tuple[Change, ...]) -> None:
-        """Undo the changes of earlier calls, and make these. `modules` are imported before any change is made.
+    def apply(self, modules: dict[str, bool], changes: tuple[Change, ...]) -> None:
+        """Undo the changes of earlier calls, and make these. See `ModuleChanges`.
 
         A variable that the initializer or a call has assigned here stays so until the submitter changes it again.
         """
@@ -37,7 +39,7 @@ class ModuleVariables:
             for variable, original in originals.items():
                 if change not in changes or _read(variable) is value:
                     _write(variable, original)
-        for module in modules:
+        for module in filter(modules.get, modules):
             with suppress(Exception):  # a call that needs the module will raise the same
                 import_module(module)
         for change in changes:

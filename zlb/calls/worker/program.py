@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import importlib
 import io
+import marshal
 import os
 import pickle
+import stat
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
+from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import notices, report_discarded
 from zlb.drivers.system.workers.child import identify_machine
@@ -30,6 +34,10 @@ class Settings(NamedTuple):
     batch_ns: int = 0
     """After this long a worker returns the results that it has, and the submitter sends the other calls again."""
     takes_notices: bool = False
+    own_modules: frozenset[str] = frozenset()
+    versions: Mapping[str, str] = {}
+    """The installed packages, unless workers have the same anyway or were given requirements."""
+    variables: ModuleChanges = {}, ()
 
 
 def _is_valid_path(path: str) -> bool:
@@ -55,11 +63,16 @@ class WorkerProgram:
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
         sys.path[:] = path or sys.path
+        self._finder, self._variables = ProgramFinder(self._modules), ModuleVariables()
+        sys.meta_path.insert(0, self._finder)
+        self._extracted: set[Source] = set()
 
     def apply(self, pickled_settings: Source, archives: Sequence[Source]) -> None:
         """Called before the first call, and again whenever the submitter's state has changed."""
         for archive in archives:
-            self._extract(archive)
+            if archive not in self._extracted:
+                self._extract(archive)
+                self._extracted.add(archive)
         if not pickled_settings:  # named tasks and legacy calls
             return
         fields = pickle.loads(open_source(pickled_settings))
@@ -78,6 +91,11 @@ class WorkerProgram:
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
+        self._finder.is_at_home, self._finder.own = directory == settings.directory, settings.own_modules
+        self._finder.compare_versions(settings.versions)
+        for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
+            self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)
+        self._variables.apply(*settings.variables)
 
     def report_written(self) -> None:
         """Tell the submitter once if calls leave files in a working directory that is not its own."""
@@ -87,17 +105,36 @@ class WorkerProgram:
                 self._discarded = ""
 
     def _extract(self, source: Source) -> None:
-        """Unpack a ZIP file of modules. Other workers of the run do the same concurrently."""
+        """Unpack a ZIP file of modules. Other workers of the run do the same concurrently.
+
+        A package that was compiled for another platform is left out if this machine has a copy of its own.
+        """
         from zipfile import ZipFile
 
         with ZipFile(io.BytesIO(source) if isinstance(source, bytes) else source) as archive:
+            names = archive.namelist()
+            if names == [IMPORTED]:
+                self._finder.imported |= marshal.loads(archive.read(IMPORTED))
+                return
+            modules = {
+                name.partition("/")[0].partition(".")[0] for name in names if ".dist-info/" not in name
+            }
+            if archive.comment not in (b"", describe_platform().encode()) and any(
+                map(self._finder.find_elsewhere, modules)
+            ):
+                self._finder.foreign |= modules
+                return
+            self._finder.sent |= modules
             for member in archive.infolist():
                 target = os.path.join(self._modules, member.filename)
                 if member.is_dir() or not _is_valid_path(member.filename) or os.path.exists(target):
                     continue
                 os.makedirs(os.path.dirname(target), exist_ok=True)
                 try:
-                    os.replace(archive.extract(member, f"{self._modules}-{os.getpid()}"), target)
+                    extracted = archive.extract(member, f"{self._modules}-{os.getpid()}")
+                    if member.external_attr >> 16 & stat.S_IXUSR:
+                        os.chmod(extracted, stat.S_IRWXU)
+                    os.replace(extracted, target)
                 except PermissionError:  # Windows: another worker was first, and has it open
                     if not os.path.exists(target):
                         raise
