@@ -65,7 +65,7 @@ def find_files(spec: ModuleSpec, submodules: Mapping[str, str]) -> tuple[Package
 def _walk(package: str, root: Path, with_data: bool) -> Iterator[PackageFile]:
     data_count = 0
     for folder, folders, names in os.walk(root, followlinks=True):
-        above = {os.path.realpath(parent) for parent in (folder, *Path(folder).parents)}
+        above = {os.path.realpath(parent) for parent in (Path(folder), *Path(folder).parents)}
         folders[:] = [
             name
             for name in folders

@@ -148,7 +148,7 @@ class Snapshot:
                 if not (type(value) in IMMUTABLE or id(value) in seen or id(value) in self._kept):
                     seen[id(value)] = value
                     pending.extend(self._add(value))
-            if self._data[checked:] and self._copies:  # instances lead to classes, and tables to callbacks
+            if self._data[checked:]:  # instances lead to classes, and tables to callbacks
                 pending = self._pickler.list_code(self._data[checked:])
 
     def _add(self, value: Any) -> Iterable[object]:
