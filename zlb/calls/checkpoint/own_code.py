@@ -13,7 +13,7 @@ from importlib.util import find_spec, resolve_name
 from pathlib import Path
 from types import CodeType
 
-from zlb.calls.own_modules import is_installed
+from zlb.calls.worker.imports import is_installed
 
 CODES_MAX = 1024
 
