@@ -195,6 +195,24 @@ def test_changed_variables_travel_and_those_of_the_machine_do_not(peers, home, c
         assert "calls see lab_config.RATE as it is after its import" in caplog.text
 
 
+def test_computed_values_travel_if_the_program_assigns_them_but_secrets_do_not(home, grid, monkeypatch):
+    monkeypatch.setenv("LAB_TOKEN", "hunter2 hunter2")
+    source = """
+import json, os
+RATE, OPTIONS, NAMES = json.loads("1"), json.loads("{}"), json.loads("[]")
+class Account:
+    def __init__(self): self.token = os.getenv("LAB_TOKEN")
+account = Account()
+def read(): return RATE, OPTIONS, NAMES, account.token
+"""
+    write(home, {"lab_computed.py": source})
+    config = importlib.import_module("lab_computed")
+    config.RATE = 2
+    config.OPTIONS["a"] = 1
+    config.NAMES.append("b")
+    assert grid.submit(config.read).result() == (2, {"a": 1}, ["b"], None)
+
+
 def test_modules_are_found_through_the_items_of_a_map(home, grid):
     write(home, {"lab_items.py": SETTINGS})
     items = importlib.import_module("lab_items")

@@ -37,7 +37,7 @@ def _list_own_frames() -> Iterator[FrameType]:
             is_zlb = str(frame.f_globals.get("__name__")).startswith("zlb.")
             if not (is_zlb or is_installed(frame.f_code.co_filename)):
                 yield frame
-            frame = frame.f_back  # noqa: PLW2901
+            frame = frame.f_back
 
 
 @lru_cache(maxsize=64)

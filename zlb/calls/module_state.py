@@ -2,8 +2,8 @@
 
 Pickle refers to an importable module by name, so a worker would see only the values from its own import. A variable is
 therefore sent along with the program's settings once it is *changed*: it differs from its source when it is first seen
-(`imported_source.py`), or it is assigned or modified later. Checking costs time at every `submit`, so only modules
-that calls can reach are watched: those that their pickles name, and those that these import.
+(`imported_source.py`, `assignments.py`), or it is assigned or modified later. Checking costs time at every `submit`, so
+only modules that calls can reach are watched: those that their pickles name, and those that these import.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from enum import EnumType
 from types import FunctionType, ModuleType
 from typing import Any
 
+from zlb.calls.assignments import find_assigned
 from zlb.calls.imported_source import Definitions, read_imported
 from zlb.calls.own_modules import IMPORT_LINE, identify_import, list_own_imported
 from zlb.calls.package_files import zip_files
@@ -30,6 +31,8 @@ from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
 
 MODIFIABLE_BYTES_MAX = 64 * 1024
 """Larger values are compared at each `submit` only by their identity and length."""
+SECRET_LENGTH_MIN = 8
+"""Shorter values of environment variables occur in pickles by chance."""
 
 
 class _Namespace:
@@ -53,6 +56,8 @@ class _Namespace:
         }
         if source and not owner:  # a class decorator may have removed attributes
             self.changed |= source.list_constants() - variables.keys()
+        assigned = find_assigned(getattr(sys.modules[module], owner) if owner else sys.modules[module])
+        self.changed |= {name for name in assigned & variables.keys() if _is_variable(name, variables[name])}
 
     def list_changed(self) -> Iterator[tuple[Variable, object]]:
         return (((*self._prefix, name), self._values.get(name, UNDEFINED)) for name in sorted(self.changed))
@@ -97,7 +102,7 @@ class _Namespace:
         return len(value) if issubclass(type(value), list | dict | set) else None
 
     def _is_tied_to_machine(self, name: str) -> bool:
-        """An object that the module has made may be a model or a connection, or hold the path of the package."""
+        """An object that the module has made may be a model or a connection, or hold paths or secrets."""
         if name in self._large:
             return True
         folder = os.path.dirname(sys.modules[self._prefix[0]].__file__ or "")
@@ -105,9 +110,9 @@ class _Namespace:
             packed = pickle.dumps(self._values[name], 5)
         except Exception:  # noqa: BLE001 - it has a lambda, for instance
             return True
-        return all(
-            os.fsencode(part) in packed for part in folder.split(os.sep)
-        )  # a `Path` is pickled in parts
+        secrets = (os.fsencode(value) for value in os.environ.values() if len(value) >= SECRET_LENGTH_MIN)
+        parts = map(os.fsencode, folder.split(os.sep))  # a `Path` is pickled in parts
+        return any(map(packed.__contains__, secrets)) or all(map(packed.__contains__, parts))
 
 
 def _is_variable(name: str, value: object) -> bool:
