@@ -121,6 +121,19 @@ def test_a_restart_reads_no_old_blocks(chain) -> None:
     assert chain.follow() and chain.store.accounts.owed[ALICE] == 10
 
 
+def test_a_shallow_reorganisation_rechecks_only_the_newest_blocks(chain) -> None:
+    chain.hashes[-1], chain.asked = "foreign", []
+    assert chain.follow() and chain.store.accounts.owed[ALICE] == 9
+    assert len(chain.asked) == 3
+
+
+def test_an_earlier_ledger_returns_even_if_nothing_was_mined_in_between(chain) -> None:
+    first = chain.hashes, chain.seen
+    for (chain.hashes, chain.seen), owed in ((["genesis"], set()), 0), (first, 10):
+        chain.start()
+        assert chain.follow() and chain.store.accounts.owed[ALICE] == owed
+
+
 def test_an_accepted_block_is_saved_as_paid_at_once(chain) -> None:
     chain.keeper.add(MinedBlock("new", chain.hashes[-1], 11, Settlement(OPERATOR, {}, {OPERATOR: 7})), "new")
     asyncio.run(chain.keeper.submit_pending())
