@@ -133,3 +133,11 @@ def test_a_grid_uses_the_peers_that_can_install(peer, environment, wheels, tmp_p
 def test_a_grid_on_an_engine_refuses_requirements():
     with ThreadPoolExecutor(1) as engine, pytest.raises(ValueError, match="requirements"):
         zlb.Grid(engine=engine, requirements=["apple"])
+
+
+def test_uv_ignores_configuration_above_the_cache(tmp_path, monkeypatch):
+    """Anyone may create /tmp/uv.toml."""
+    (tmp_path / "uv.toml").write_text("this is not TOML")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.delenv("UV_CONFIG_FILE")
+    assert prepare("pytest") == ""

@@ -73,7 +73,6 @@ class RunEnvironment:
         if getattr(sys, "frozen", False):
             raise InstallFailed("a packaged program cannot add packages")
         self._requirements = list(read_requirements(self._requirements))  # they may come from the network
-        cache_directory().mkdir(parents=True, exist_ok=True)
         if self._version:
             import cloudpickle
 
@@ -139,7 +138,8 @@ class RunEnvironment:
                     stdin=source,
                     stdout=log,
                     stderr=log,
-                    cwd=cache_directory(),  # not some project, whose configuration uv would read
+                    # uv reads configuration from this directory and its parents, so only the system may own them.
+                    cwd=os.environ.get("SYSTEMROOT", "/"),
                     env=os.environ | {"UV_NO_WRAP": "1"},
                 ) as self._installer,
             ):

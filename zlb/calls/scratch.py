@@ -1,4 +1,8 @@
-"""A private temporary directory per process, for large buffers and the files of runs."""
+"""A private temporary directory per process, for large buffers and the files of runs.
+
+Workers unpickle what they find there, and its name is visible to all. If a cleaner of /tmp removes it, another account
+can create one of the same name, so the owner is checked at each use.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +15,14 @@ from glob import escape, glob
 from pathlib import Path
 from typing import IO
 
-from zlb.drivers.system.locks import claim_file, rewrite_claimed
+from zlb.drivers.system.locks import claim_file, protect_from_cleaners, rewrite_claimed
 from zlb.drivers.system.private_files import is_own_temporary
 
 PREFIX = "zlb-calls-"
 LOCK_FILE = "lock"
 
-_directories: dict[int, str] = {}
-"""By process id, because a fork needs its own."""
+_directories: dict[int, tuple[str, int | None]] = {}
+"""The path and its owner, by process id, because a fork needs its own."""
 
 
 def find_scratch_parent() -> str:
@@ -30,24 +34,35 @@ def find_scratch_parent() -> str:
 
 def scratch_directory() -> str:
     """Return the directory. It is removed at exit or, after a crash, by the next process that needs one."""
-    directory = _directories.get(os.getpid())
-    if directory is None or not os.path.isdir(directory):  # temporary files may be cleaned up by age
+    directory, owner = _directories.get(os.getpid(), ("", None))
+    if not directory or _find_owner(directory) != owner:
         parent = find_scratch_parent()
         _remove_abandoned(parent)
-        directory = _directories[os.getpid()] = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
+        directory = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
+        owner = _find_owner(directory)
+        _directories[os.getpid()] = directory, owner
         lock = None
         with suppress(OSError):  # a file system without locks
             if lock := claim_file(Path(directory, LOCK_FILE)):
                 rewrite_claimed(lock, "locked")  # others leave an empty file alone
-        atexit.register(_remove_own, os.getpid(), directory, lock)
+            protect_from_cleaners(directory)
+        atexit.register(_remove_own, os.getpid(), directory, owner, lock)
     return directory
 
 
-def _remove_own(pid: int, directory: str, lock: IO[str] | None) -> None:
+def _find_owner(path: str) -> int | None:
+    try:
+        return os.lstat(path).st_uid
+    except OSError:
+        return None
+
+
+def _remove_own(pid: int, directory: str, owner: int | None, lock: IO[str] | None) -> None:
     if pid == os.getpid():
         if lock is not None:
             lock.close()
-        shutil.rmtree(directory, ignore_errors=True)
+        if _find_owner(directory) == owner:
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _remove_abandoned(parent: str) -> None:

@@ -173,10 +173,8 @@ class Bus:
         if self.keys is None or not self.guard.is_keyed(route):
             frame = codec.encode(message)
         else:
-            is_introduced = to in self._to and type(message) not in GREETINGS
-            if not is_introduced and self.keys.rules.certificate is not None:
-                credential = Credential(self.keys.rules.certificate)
-                self._transmit(route, codec.encode_keyed(credential))
+            if to not in self._to or type(message) in GREETINGS:
+                self._introduce(route)
             frame = codec.encode_keyed(message)
         may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
         if may_wait and self._lanes.takes(route, frame, content):
@@ -212,6 +210,11 @@ class Bus:
             self.sent += 1
         else:
             self.multicast(self._to, message)
+
+    def _introduce(self, route: Route) -> None:
+        """Show our certificate, without which the other end of a connection with keys takes us for a stranger."""
+        if self.keys is not None and self.keys.rules.certificate is not None and self.guard.is_keyed(route):
+            self._transmit(route, codec.encode_keyed(Credential(self.keys.rules.certificate)))
 
     def _prepare(self, route: Route, message: Message) -> Message:
         """Act on a message that begins or ends a link, and return it as it is to be sent."""
@@ -622,6 +625,8 @@ class Bus:
             self.counts["lost"] += 1
 
     def _send_unpaced(self, route: Route, message: Message) -> bool:
+        if type(message) is FragmentAck and not message.sequence:  # a file server's first message to a client
+            self._introduce(route)
         encode = codec.encode_keyed if self.keys and self.guard.is_keyed(route) else codec.encode
         message, content = codec.detach_content(message)
         return self._transmit(route, encode(message), content)

@@ -27,9 +27,10 @@ from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import SECOND, STATE_LAST_NS
 from zlb.core.work import Contacts, Rate, Record, Standing
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory, mark_directory
-from zlb.drivers.system.directories import state_directory
+from zlb.drivers.system.directories import make_substitute, state_directory
 from zlb.drivers.system.durable_files import replace_file, sync_file
 from zlb.drivers.system.locks import claim_file, lock_folder, rewrite_claimed
+from zlb.drivers.system.private_files import belongs_to_another
 
 log = logging.getLogger(__name__)
 
@@ -128,6 +129,8 @@ class State:
         directory = self.path / "kernels"
         try:
             self._make()
+            if belongs_to_another(directory):  # whose machine code we would load
+                return make_substitute(directory)
             with tempfile.TemporaryFile(dir=directory) as probe:
                 probe.write(b"room?")
         except OSError as error:

@@ -229,6 +229,8 @@ def _run_as(
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
+    if options.publish and bus.keys is not None:
+        on_event(Notice("--publish has no effect in a grid: adverts travel over the authenticated links"))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
     with (
         _rest_when_due(reactor, options.lending, on_event),

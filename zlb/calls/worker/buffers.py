@@ -10,6 +10,7 @@ from typing import TypeVar
 from weakref import WeakSet
 
 from zlb.drivers.system.memory import allocate
+from zlb.drivers.system.private_files import belongs_to_another
 
 BUFFER_BYTES_MIN = 64 * 1024
 """Smaller data stays inside its pickle or message."""
@@ -38,6 +39,8 @@ def open_source(source: Source) -> memoryview:
     if isinstance(source, bytes):
         return memoryview(bytearray(source))
     with open(source, "rb") as file:
+        if belongs_to_another(file.fileno()):  # It is about to be unpickled. See `calls.scratch`.
+            raise PermissionError(f"{source} belongs to another account: set TMPDIR to a private directory")
         if len(_mapped) >= MAPPED_FILES_MAX:
             view = allocate(os.fstat(file.fileno()).st_size)
             file.readinto(view)

@@ -3,7 +3,10 @@
 import os
 import sys
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+
+from zlb.drivers.system.private_files import belongs_to_another
 
 
 def state_directory() -> Path:
@@ -18,7 +21,31 @@ def state_directory() -> Path:
 
 
 def cache_directory() -> Path:
-    """Return the directory for data that may be deleted at any time."""
+    """Return the directory for data that may be deleted at any time. It holds code, so it must be ours."""
+    usual = _choose_cache_directory()
+    with suppress(
+        OSError
+    ):  # Callers report that when they write. Creating it first leaves no time for another to.
+        usual.mkdir(0o700, parents=True, exist_ok=True)
+    return make_substitute(usual) if belongs_to_another(usual) else usual
+
+
+@cache
+def make_substitute(foreign: Path) -> Path:
+    """Return a temporary directory to use instead of one that another account owns, and say so once."""
+    import atexit
+    import logging
+    import shutil
+    import tempfile
+
+    remedy = "using a temporary directory, so nothing is cached between runs"
+    logging.getLogger("zlb").warning("warning: %s belongs to another account: %s", foreign, remedy)
+    directory, pid = tempfile.mkdtemp(prefix="zlb-cache-"), os.getpid()
+    atexit.register(lambda: pid == os.getpid() and shutil.rmtree(directory, ignore_errors=True))
+    return Path(directory)
+
+
+def _choose_cache_directory() -> Path:
     if chosen := os.environ.get("XDG_CACHE_HOME"):
         return Path(chosen) / "zlb"
     if sys.platform == "win32":

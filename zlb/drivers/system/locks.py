@@ -54,6 +54,12 @@ def claim_file(path: Path) -> IO[str] | None:
     return file
 
 
+def protect_from_cleaners(directory: str) -> None:
+    """Lock a directory until this process ends: systemd-tmpfiles does not remove old files from a locked one."""
+    if sys.platform == "linux":
+        lock_descriptor(os.open(directory, os.O_RDONLY), wait=False)
+
+
 def rewrite_claimed(claimed: IO[str], text: str) -> None:
     """Replace the content of a claimed file in place, because a new file would not have its lock."""
     content = text.encode()

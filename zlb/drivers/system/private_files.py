@@ -57,6 +57,16 @@ def is_own_temporary(path: Path) -> bool:
     return path.lstat().st_uid == os.getuid()
 
 
+def belongs_to_another(file: Path | int) -> bool:
+    """Return whether an account other than this one and root owns a path or an open file. False if there is none."""
+    if sys.platform == "win32":
+        return False
+    try:
+        return os.stat(file).st_uid not in (os.getuid(), 0)
+    except OSError:
+        return False
+
+
 def find_exposure(path: Path) -> Exposure | None:
     """Return None if only the owner and administrators have access. Raises `OSError`."""
     if sys.platform == "win32":
