@@ -260,6 +260,24 @@ MESSAGES_PER_WINDOW_MAX = 20_000
 BYTES_PER_WINDOW_MAX = 64 << 20
 """Bytes that one node may send within a second over a link with keys: as many as a reactor can read. It can read 1 GiB
 of data pieces, which is more than such a link carries."""
+ROLE_REVIEW_NS = SECOND
+"""How often a node with keys looks for expired certificates, and for a new revocation list on its disk."""
+LINKS_PER_HOLDER_MAX = 256
+"""Links of one member's key, or of the guests of one host: a quarter of `NEIGHBOURS_MAX`."""
+GUEST_LINKS_MAX = 768
+"""Links of all guests together, which leaves a quarter of `NEIGHBOURS_MAX` to members."""
+PROBATION_PER_HOST_MAX = 512
+PROBATION_MAX = 2_048
+"""Connections without a member's certificate, from one host and in all: two for each link that guests may have."""
+PROBATION_NS_MAX = 30 * SECOND
+"""A connection that is still a stranger's after this time is closed. Joining takes a few round trips."""
+PROBATION_BYTES_MAX = 2 * FRAME_BYTES_MAX
+"""What a stranger or guest may send without completing a message, which has two frames at most."""
+PROBATION_TOTAL_BYTES_MAX = 64 << 20
+"""The same for all of them together."""
+PROBATION_CHECK_NS = 50 * MS
+PROBATION_CHECKS_MAX = 64
+"""So many of these connections are measured in turn, this often: 1 % of a core. 50 ms are 6 MB at 1 Gbit/s."""
 PORT_PROBES_MAX = 16
 """Machines that a peer tries to reach at once because they have asked whether others can."""
 DENIALS_LOGGED_MAX = 1_000
@@ -420,6 +438,8 @@ BULK_STREAMS_MAX = 4
 """Kinds of messages that one connection interleaves. The receiver holds an incomplete message of each."""
 BULK_PARTIAL_BYTES_MAX = 256 << 20
 """Incomplete messages of all connections together."""
+BULK_PARTIAL_PER_HOLDER_BYTES_MAX = 64 << 20
+"""The part of that for one member's key, or for the guests of one host."""
 BULK_PROGRESS_NS = 100 * MS
 """How often a node hears that a transfer is moving: half of the shortest retry timer."""
 BULK_STALL_NS = 2 * SECOND
@@ -438,7 +458,7 @@ RELAYED_DIALLED_MAX = 224
 """Relayed endpoints that a node dials. With `PEERS_KNOWN_MAX` direct ones, they stay below `SOCKETS_MAX`."""
 RELAY_CIRCUITS_MAX = 1_024
 RELAY_BYTES_MAX = 256 << 20
-"""Circuits through one relay, and their unacknowledged bytes together."""
+"""Circuits through one relay, and their unacknowledged bytes together. One machine gets half of each."""
 CIRCUIT_IDLE_NS = 60 * SECOND
 """A live link carries a HELLO every few seconds, so a circuit that is silent for this long has been abandoned."""
 SUBWORKERS_CREDITED_MAX = 4_096

@@ -26,7 +26,7 @@ from functools import cache
 import msgspec
 import zmq
 
-from zlb.core import endpoints, limits, link_limits
+from zlb.core import endpoints, limits
 from zlb.core.errors import ErrorCode, ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.message import Advert, Message
@@ -447,7 +447,7 @@ class Bus:
         if self.keys is not None:
             self.guard.on_tick(now)
             if now >= self._review_at:
-                self._review_at = now + link_limits.ROLE_REVIEW_NS
+                self._review_at = now + limits.ROLE_REVIEW_NS
                 self.keys.refresh()
                 self._notices += self._review_roles(self.keys)
         if self._resting:

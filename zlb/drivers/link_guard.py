@@ -30,7 +30,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 import zmq
 
-from zlb.core import endpoints, limits, link_limits
+from zlb.core import endpoints, limits
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.events import DEMOTED, REMOVED
 from zlb.core.ids import Endpoint, NodeId, find_machine
@@ -485,15 +485,15 @@ class Guard:
 
     def _check_quota(self, visitor: Visitor) -> None:
         """Refuse a further link if its holder, or all guests together, have their share."""
-        if len(self.linked) < link_limits.LINKS_PER_HOLDER_MAX or not (holder := visitor.holder):
+        if len(self.linked) < limits.LINKS_PER_HOLDER_MAX or not (holder := visitor.holder):
             return
         linked, why = self.linked.values(), ""
-        if sum(other.holder == holder for other in linked) >= link_limits.LINKS_PER_HOLDER_MAX:
-            why = f"one machine may have at most {link_limits.LINKS_PER_HOLDER_MAX} links with this node"
+        if sum(other.holder == holder for other in linked) >= limits.LINKS_PER_HOLDER_MAX:
+            why = f"one machine may have at most {limits.LINKS_PER_HOLDER_MAX} links with this node"
         elif visitor.role is GridRole.GUEST and (
-            sum(other.role is GridRole.GUEST for other in linked) >= link_limits.GUEST_LINKS_MAX
+            sum(other.role is GridRole.GUEST for other in linked) >= limits.GUEST_LINKS_MAX
         ):
-            why = f"this node has {link_limits.GUEST_LINKS_MAX} guests already"
+            why = f"this node has {limits.GUEST_LINKS_MAX} guests already"
         if why:
             self._count("links", holder, f"refused a link: {why}")
             raise RemoteProtocolError(ErrorCode.FULL, why)

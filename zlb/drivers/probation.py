@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import zmq
 
-from zlb.core import link_limits
+from zlb.core import limits
 from zlb.core.timers import NEVER
 
 MONITOR_EVENT = struct.Struct("=HI")
@@ -115,7 +115,7 @@ class Probation:
                 self._make_room(connection.host)
                 watched = self._watched[descriptor] = Watched(connection, now)
                 self._by_host.setdefault(connection.host, {})[descriptor] = watched
-                self.tick_at = min(self.tick_at, now + link_limits.PROBATION_CHECK_NS)
+                self.tick_at = min(self.tick_at, now + limits.PROBATION_CHECK_NS)
 
     def find(self, connection: Accepted | None) -> Watched | None:
         watched = None if connection is None else self._watched.get(connection.descriptor)
@@ -132,10 +132,10 @@ class Probation:
 
     def on_tick(self, now: int) -> None:
         """Check the connections whose turn it is."""
-        for descriptor, watched in list(islice(self._watched.items(), link_limits.PROBATION_CHECKS_MAX)):
+        for descriptor, watched in list(islice(self._watched.items().PROBATION_CHECKS_MAX)):
             self._watched[descriptor] = self._watched.pop(descriptor)
             self._check(now, watched)
-        self.tick_at = now + link_limits.PROBATION_CHECK_NS if self._watched else NEVER
+        self.tick_at = now + limits.PROBATION_CHECK_NS if self._watched else NEVER
 
     def close(self) -> None:
         """Call this before closing the listener: an event that nobody can take would block libzmq's I/O thread."""
@@ -152,19 +152,19 @@ class Probation:
             watched.is_heard, watched.completed = False, received
         self._backlog += received - watched.completed - watched.backlog
         watched.backlog = received - watched.completed
-        is_short = self._backlog > link_limits.PROBATION_TOTAL_BYTES_MAX
-        fair_share = link_limits.PROBATION_TOTAL_BYTES_MAX // len(self._watched)
-        if watched.backlog > link_limits.PROBATION_BYTES_MAX or (is_short and watched.backlog > fair_share):
+        is_short = self._backlog > limits.PROBATION_TOTAL_BYTES_MAX
+        fair_share = limits.PROBATION_TOTAL_BYTES_MAX // len(self._watched)
+        if watched.backlog > limits.PROBATION_BYTES_MAX or (is_short and watched.backlog > fair_share):
             self._cut(watched, "it sent an oversized message without a certificate")
-        elif not watched.is_guest and now - watched.accepted_at > link_limits.PROBATION_NS_MAX:
+        elif not watched.is_guest and now - watched.accepted_at > limits.PROBATION_NS_MAX:
             self.release(watched)  # Not worth a line: an idle member's socket may have reconnected.
             watched.connection.shut_down()
 
     def _make_room(self, host: str) -> None:
         """Close an older connection rather than the new one, which may be a member's behind the same NAT."""
         crowd = self._by_host.get(host, {})
-        if len(crowd) < link_limits.PROBATION_PER_HOST_MAX:
-            if len(self._watched) < link_limits.PROBATION_MAX:
+        if len(crowd) < limits.PROBATION_PER_HOST_MAX:
+            if len(self._watched) < limits.PROBATION_MAX:
                 return
             crowd = max(self._by_host.values(), key=len)
         strangers = (watched for watched in crowd.values() if not watched.is_guest)

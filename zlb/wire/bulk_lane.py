@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
-from zlb.core import limits, link_limits
+from zlb.core import limits
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
@@ -299,7 +299,7 @@ class BulkLanes(Generic[Route]):
             and len(partial.data) == fragment.offset
             and self._partial_bytes + len(fragment.data) <= limits.BULK_PARTIAL_BYTES_MAX
             and self._partial_bytes_of[lane.holder] + len(fragment.data)
-            <= link_limits.BULK_PARTIAL_PER_HOLDER_BYTES_MAX
+            <= limits.BULK_PARTIAL_PER_HOLDER_BYTES_MAX
         ):
             return partial
         self._drop_partial(lane, fragment.kind)
