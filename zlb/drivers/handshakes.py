@@ -99,8 +99,11 @@ class Handshakes:
         if has_trusted_listener(dialled.where, address):
             dialled.was_trusted = True
             return ACCEPTED, TRUSTED
-        # If another account has taken the place of a trusted peer, it must not get what was queued for that one.
-        return BUSY if dialled.was_trusted else ACCEPTED, UNTRUSTED
+        if dialled.was_trusted:  # It must not get what was queued for the peer whose place it has taken.
+            line = f"not reconnecting to {dialled.where}: its account is no longer known to be a trusted one"
+            self._on_refused("account", dialled.where, line)
+            return BUSY, UNTRUSTED
+        return ACCEPTED, UNTRUSTED
 
 
 def has_trusted_listener(where: Endpoint, address: str = "") -> bool:
