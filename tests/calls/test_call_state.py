@@ -206,6 +206,17 @@ def test_a_global_that_calls_fill_lazily_is_reported_once(run, caplog):
     assert "a call assigned LAZY" in warning and "initializer" in warning
 
 
+def test_every_submit_checks_all_data(run):
+    run("""
+    import numpy
+    TABLE = numpy.zeros(4_000_000)
+    def f(n):
+        TABLE[0] += n
+        return TABLE[0]
+    assert [call(f, n) for n in (0, 0, 0, 1, 0)] == [0, 0, 0, 1, 0]
+    """)
+
+
 def test_a_rare_change_of_large_data_is_undone_or_reported(run, caplog):
     run("""
     TABLE = dict.fromkeys(range(20_000), 0)

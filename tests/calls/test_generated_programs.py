@@ -43,7 +43,8 @@ class Thing:
     size = {n}
     def read(self): return "thing {n}", self.size, RATE
 default = Thing()
-def read(): return "version {n}", RATE, sorted(TABLE.items()), default.size
+def read(): return "version {n}", RATE, sorted(TABLE.items()), default.size, hook()
+def hook(): return {n}
 """
 DEFINITIONS = [
     "class Config:\n rate = {n}\n seen = []\n def read(self): return A, self.rate, len(self.seen)",
@@ -76,6 +77,7 @@ SCRIPT_CHANGES = [
     "lib.TABLE['b'] = {n}",
     "lib.Thing.size = {n}",
     "lib.default.size = {n}",
+    "lib.hook = lambda: (A, {n})",
     "edit({n})",
     "reload({n})",
 ]

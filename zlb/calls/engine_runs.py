@@ -28,6 +28,7 @@ from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
+from zlb.calls.worker.unpickling import IS_MAP
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
@@ -258,7 +259,7 @@ def call_all(
         ):  # threads of the submitter have its modules themselves
             with _variables_lock:
                 _variables.apply(*changes)
-        _thread.loader.load_function(hash(function), [function])
+        _thread.loader.load_function(hash(function) & ~IS_MAP, [function])
         began = time.perf_counter_ns()
         call, rows, keywords = _thread.loader.load_calls((), calls, buffers)
     except Exception as error:  # noqa: BLE001 - raised in the submitter

@@ -16,6 +16,7 @@ from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
 from zlb.calls.mapping import CallRows, Mapping
 from zlb.calls.worker.results import DISCARDED_TOPIC
+from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ class MapCalls:
     ) -> None:
         self.options, self.queue = options, queue
         self.spec, self._checkpoint = pack_spec(queue, options, function), checkpoint
+        packed = self.spec.function
+        self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
         self.directory = DirectoryReader().read()
         source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
         self.mapping = Mapping(source, read_ahead, ordered, self._kick, self._stop)

@@ -197,10 +197,11 @@ class ModuleWatcher:
         )
 
     def capture(self) -> ModuleChanges:
-        """Return the same object as before, unless something has changed."""
+        """Return the changes as they are now."""
         if self.modules and (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
-            self._versions = versions
             changes = tuple(filter(None, (_pack(*group) for group in self._group_changes())))
+            # Functions and classes that travel by value bring the script's globals, which are not watched.
+            self._versions = [] if any(b"cloudpickle" in packed for _, packed in changes) else versions
             changed = {variable[0] for variables, _ in changes for variable in variables}
             # A module that copies a variable at its import must do so before the change, as it did here.
             names = [name.rpartition(".")[2].encode() for name in changed]

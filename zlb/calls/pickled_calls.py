@@ -23,7 +23,7 @@ from zlb.calls.blobs import Blob, intern
 from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.results import SCALARS
-from zlb.calls.worker.unpickling import IS_MODULE, open_pickle
+from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import escape_controls
 from zlb.core.limits import BATCH_BUFFERS_MAX
@@ -375,7 +375,7 @@ def pack_function(function: Callable[..., object]) -> PackedFunction:
     buffers: list[pickle.PickleBuffer] = []
     packed = pack_value(function, buffers)
     blobs = _snapshot(buffers)
-    return PackedFunction(hash((packed, *(blob.id for blob in blobs))), (intern(packed), *blobs))
+    return PackedFunction(hash((packed, *(blob.id for blob in blobs))) & ~IS_MAP, (intern(packed), *blobs))
 
 
 def flatten_function(function: PackedFunction) -> bytes:

@@ -17,6 +17,7 @@ import copy
 import os
 import pickle
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -28,12 +29,14 @@ from zlb.calls.worker.buffers import SHARED_MARK, MappedFile, Source, open_sourc
 from zlb.calls.worker.initializer import InitializedState
 from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, Snapshot
-from zlb.calls.worker.unpickling import IS_MODULE, open_pickle
+from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 
 FUNCTIONS_MAX = 32
 """Functions that a worker keeps, with whatever they have cached."""
 SHARED_MAX = 16
 """Objects from `Grid.put` that a worker keeps unpickled."""
+RELOAD_NOTICE_S = 5.0
+"""The submitter is told once a worker has spent this much CPU time on loading one function again."""
 ADVICE = "Set up state that should last in Grid(initializer=...) or with functools.cache."
 
 Arguments = tuple[Sequence[Source], bytes, Sequence[Source]]
@@ -118,12 +121,18 @@ class _Function(_Loaded):
         self.reused_caches = stale.reused_caches if stale else {}
         self.checks_always: bool = stale is not None and stale.checks_always
         self.is_stale = False
+        began = time.thread_time()
         self.load(code[:1], code[1:])
         self.variables = {name: dict(namespace) for name, namespace in self.modules.items()}
         """The content of `modules` before any arguments have added to it."""
         self.helpers = _list_helpers(self.functions)
         self.snapshot = Snapshot([self.value], self)
         self._cache_snapshots = [Snapshot([cache], self) for cache in self.caches]
+        self.reload_s: float = stale.reload_s + time.thread_time() - began if stale else 0.0
+        if self.reload_s > RELOAD_NOTICE_S:
+            notices.add(
+                f"calls are slow because they modify their globals, which are then loaded again. {ADVICE}"
+            )
 
     def check_variables(self) -> None:
         if not self.is_stale and self.snapshot.is_rebound():
@@ -137,8 +146,8 @@ class _Function(_Loaded):
     def check_data(self, bytes_max: int) -> None:
         if self.is_stale or not self.snapshot.is_modified(sys.maxsize if self.checks_always else bytes_max):
             return
+        self.checks_always = True
         if self.snapshot.has_skipped_checks:
-            self.checks_always = True
             notices.add(
                 "a call modified large data among its function's globals, and some later calls may have seen the "
                 "change. Copy the data before you modify it."
@@ -196,9 +205,11 @@ class CallLoader:
             self._initial_classes = loaded.classes
         self._is_initialized = True
 
-    def load_function(
-        self, key: int, code: Sequence[Source], checked_bytes: int = BATCH_CHECK_BYTES_MAX
-    ) -> Any:
+    def load_function(self, key: int, code: Sequence[Source]) -> Any:
+        # `submit` has just pickled all the data, so checking all of it at most multiplies that time.
+        return self._activate(key & ~IS_MAP, code, BATCH_CHECK_BYTES_MAX if key & IS_MAP else sys.maxsize)
+
+    def _activate(self, key: int, code: Sequence[Source], checked_bytes: int) -> Any:
         previous, is_same, self._source = self._current, key == self._source[0], (key, code)
         is_shared = self._is_disturbed or self.initialized.has_globals or not self._owns_process
         if previous and is_same and not (is_shared or previous.snapshot.may_change):
@@ -234,7 +245,7 @@ class CallLoader:
         def call(index: int) -> object:
             nonlocal rows, keywords, snapshot
             if index and self._has_changed(snapshot):
-                self.load_function(*self._source, CALL_CHECK_BYTES_MAX)
+                self._activate(*self._source, CALL_CHECK_BYTES_MAX)
                 if snapshot:
                     rows, keywords, snapshot = self._load_arguments(arguments)
             assert self._current is not None

@@ -34,11 +34,12 @@ from types import (
     NoneType,
 )
 from typing import Any, Protocol
+from weakref import WeakKeyDictionary
 
 CALL_CHECK_BYTES_MAX = 2 * 1024
 """Data up to this size is checked before every call, which takes about 10 µs."""
 BATCH_CHECK_BYTES_MAX = 2 << 20
-"""Data up to this size is checked before every batch, and so before every `submit`."""
+"""Data up to this size is checked before every batch of a `map`."""
 CHECK_TIME_SHARE = 0.1
 """Further checks may take this part of a worker's time."""
 BUFFER_SPEEDUP = 8
@@ -158,7 +159,7 @@ class Snapshot:
             return (*_PARTS[kind](value), *(value.keywords.values() if kind is partial else ()))  # type: ignore[operator]
         if id(value) in self._copies:
             return self._add_function(value) if kind is FunctionType else self._add_class(value)
-        if not issubclass(kind, _CODE):
+        if not issubclass(kind, _CODE) and kind is not WeakKeyDictionary:  # the cache of `singledispatch`
             self._data.append(value)
             self.may_change = True
         return ()

@@ -8,6 +8,8 @@ from typing import IO, Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
+IS_MAP = 1
+"""A bit in a function's key: its pickle serves a whole `map`, so checking it for each batch could dominate the time."""
 IS_MODULE = "__zlb_module__"
 """A key in the pickled globals of a function: these are its module's variables, not a namespace made by `exec`."""
 
