@@ -132,7 +132,7 @@ class Probation:
 
     def on_tick(self, now: int) -> None:
         """Check the connections whose turn it is."""
-        for descriptor, watched in list(islice(self._watched.items().PROBATION_CHECKS_MAX)):
+        for descriptor, watched in list(islice(self._watched.items(), limits.PROBATION_CHECKS_MAX)):
             self._watched[descriptor] = self._watched.pop(descriptor)
             self._check(now, watched)
         self.tick_at = now + limits.PROBATION_CHECK_NS if self._watched else NEVER
