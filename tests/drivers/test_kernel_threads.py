@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from zlb.core.ids import RunId
-from zlb.core.limits import SECOND
+from zlb.core.limits import SECOND, SLICE_NS
 from zlb.core.work import Failed, Measure, Measured, Outcome, Searched, SearchRange
 from zlb.drivers import kernel_threads as module
 from zlb.drivers.kernel_threads import COMPILED_IDLE_NS_MAX, Workers
@@ -115,6 +115,15 @@ def search(start: int = 0, stop: int = 100) -> SearchRange:
     return SearchRange("k", b"\x80", start, stop, 1)
 
 
+def measure_pause_s(pool: Pool) -> float:
+    """Return the pause between the first run and the next. Its last part waits until the next run holds the slot."""
+    pool.workers.run(RunId(2), search())
+    pool.outcome()
+    first_s, last_s = pool.idling.idled[:2]
+    assert last_s == SLICE_NS / SECOND
+    return first_s + last_s
+
+
 def test_a_slot_that_is_lent_whole_never_idles(make: Make) -> None:
     pool = make(1.0)
     pool.workers.run(RunId(1), search())
@@ -130,16 +139,14 @@ def test_a_slot_idles_and_reports_what_it_delivers(
     pool = make(share)
     pool.workers.run(RunId(1), search())
     assert pool.outcome() == (1, Searched(100, (), factor * RUN_NS))
-    pool.workers.close()
-    assert pool.idling.idled == [pytest.approx(idle_s)]
+    assert measure_pause_s(pool) == pytest.approx(idle_s)
 
 
 def test_compiling_is_paid_for_but_is_not_the_speed_of_a_kernel(make: Make) -> None:
     pool = make(0.5, cpu_ns=30 * SECOND)
     pool.workers.run(RunId(1), search())
     assert pool.outcome() == (1, Searched(100, (), 2 * RUN_NS))
-    pool.workers.close()
-    assert pool.idling.idled == [pytest.approx(30.0)]
+    assert measure_pause_s(pool) == pytest.approx(30.0)
 
 
 def test_a_failure_is_paid_for(make: Make, kernel: Kernel) -> None:
@@ -147,8 +154,7 @@ def test_a_failure_is_paid_for(make: Make, kernel: Kernel) -> None:
     kernel.error = KernelError("no such puzzle")
     pool.workers.run(RunId(1), search())
     assert pool.outcome() == (1, Failed("no such puzzle"))
-    pool.workers.close()
-    assert pool.idling.idled == [pytest.approx(3.0)]
+    assert measure_pause_s(pool) == pytest.approx(3.0)
 
 
 def test_what_waits_behind_an_idle_slot_is_stopped_at_once(make: Make) -> None:
@@ -181,8 +187,7 @@ def test_compiling_for_long_is_not_paid_for_with_hours(make: Make) -> None:
     pool = make(0.01, cpu_ns=100 * SECOND)
     pool.workers.run(RunId(1), search())
     assert pool.outcome() == (1, Searched(100, (), 100 * RUN_NS))
-    pool.workers.close()
-    assert pool.idling.idled == [pytest.approx(99 * RUN_NS / SECOND + COMPILED_IDLE_NS_MAX / SECOND)]
+    assert measure_pause_s(pool) == pytest.approx(99 * RUN_NS / SECOND + COMPILED_IDLE_NS_MAX / SECOND)
 
 
 class FakeMeasurement:

@@ -43,7 +43,7 @@ def test_the_shortest_of_several_round_trips_counts() -> None:
         assert (Link(NodeId("p"), HERE, "tcp://127.0.0.1:1") in effects) == (took == 9 * MS)
         sent = probes(effects)
     assert not sent and survey.seen[HERE].answers == PROBES and survey.seen[HERE].rtt_ns == 3 * MS
-    assert is_over(survey.on_message(now, NodeId("p"), LoadUpdate("p", 7, 1, *LOAD)))
+    assert is_over(survey.on_message(now, NodeId("p"), LoadUpdate("p", 7, 1, *LOAD[:5])))
     assert survey.seen[HERE].load == LOAD
 
 
@@ -56,7 +56,7 @@ def test_a_peer_that_publishes_over_its_links_only_is_linked_until_it_has_told_i
     assert effects.count(Send(HERE, Hello("u", 1, HERE, "", "", software=CURRENT))) == 1 and not is_over(
         effects
     )
-    effects = survey.on_message(2, NodeId("p"), LoadUpdate("p", 7, 1, *LOAD))
+    effects = survey.on_message(2, NodeId("p"), LoadUpdate("p", 7, 1, *LOAD[:5]))
     assert Send(NodeId("p"), Goodbye("stopped")) in effects and is_over(effects)
 
 

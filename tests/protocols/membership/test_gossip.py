@@ -19,7 +19,7 @@ LOAD = Load(5, 2.0, 1, 1)
 
 
 def update(node: str = "a", incarnation: int = 1, sequence: int = 1, load: Load = LOAD) -> LoadUpdate:
-    return LoadUpdate(node, incarnation, sequence, *load)
+    return LoadUpdate(node, incarnation, sequence, *load[:5])
 
 
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 3), st.integers(0, 3))))
@@ -45,7 +45,7 @@ def test_load_update_is_published_twice_a_second() -> None:
     for now in range(0, 2 * SECOND, 100 * MS):
         for effect in core.on_tick(now, LOAD):
             times.append(now // MS)
-            assert effect == Publish(LoadUpdate("me", 4, len(times), *LOAD))
+            assert effect == Publish(LoadUpdate("me", 4, len(times), *LOAD[:5]))
     assert times == [0, 500, 1000, 1500]
 
 
@@ -88,7 +88,7 @@ def test_hearsay_is_believed_of_strangers_only() -> None:
     core = Gossip(NodeId("me"), 1, GossipConfig())
     core.on_load_update(0, update("b", 1, 5))
     stranger, old, mine = Hearsay("x", 1, 1, 0, 0), Hearsay("b", 1, 4, 99, 0), Hearsay("me", 0, 9, 99, 0)
-    told = LoadUpdate("a", 1, 1, *LOAD, (stranger, old, mine))
+    told = LoadUpdate("a", 1, 1, *LOAD[:5], (stranger, old, mine))
     assert core.on_load_update(0, told) == [stranger]
     assert core.on_load_update(0, told) == (), "a copy says nothing new"
 
@@ -109,9 +109,9 @@ def test_who_says_something_false_of_others_is_not_believed(false: Hearsay) -> N
     published(core, 0)
     core.on_load_update(0, update("b", 1, 5))
     stranger = Hearsay("x", 1, 1, 0, 0)
-    assert core.on_load_update(0, LoadUpdate("a", 1, 1, *LOAD, (false, stranger))) == ()
-    assert core.on_load_update(0, LoadUpdate("a", 1, 2, *LOAD, (stranger,))) == ()
-    assert core.on_load_update(0, LoadUpdate("b", 1, 6, *LOAD, (stranger,))) == [stranger]
+    assert core.on_load_update(0, LoadUpdate("a", 1, 1, *LOAD[:5], (false, stranger))) == ()
+    assert core.on_load_update(0, LoadUpdate("a", 1, 2, *LOAD[:5], (stranger,))) == ()
+    assert core.on_load_update(0, LoadUpdate("b", 1, 6, *LOAD[:5], (stranger,))) == [stranger]
     assert core.view(0)["a"] == LOAD, "its own load counts"
 
 

@@ -457,7 +457,7 @@ def test_load_is_time_at_the_measured_rate() -> None:
 def test_load_of_a_huge_lease_fits_the_wire() -> None:
     bench = Bench(rate=1e7)
     bench.lease(LeaseGrant(0, 1 << 60, 1))
-    assert encode(LoadUpdate("w", 1, 1, *bench.core.load()))
+    assert encode(LoadUpdate("w", 1, 1, *bench.core.load()[:5]))
 
 
 def test_jobs_are_bounded() -> None:

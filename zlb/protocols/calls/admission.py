@@ -62,7 +62,8 @@ class RunAdmission:
 
     def admit(self, now: int) -> list[tuple[RunSetup, CallBatch]]:
         """Acquire for as many batches as possible, and return them."""
-        capacity, admitted = self._capacity, []
+        capacity = self._capacity
+        admitted: list[tuple[RunSetup, CallBatch]] = []
         if self.is_suspended and self._held and not capacity.acquire(self, self._sum_held()):
             return []
         self.is_suspended = False

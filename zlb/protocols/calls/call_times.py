@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 
+from zlb.core.limits import MS
+
 SAMPLES = 8
+NOTICEABLE_NS = 20 * MS
+"""Less work than this does not delay the program, however slow its peer is."""
 SLOWER = 2
 """Smaller differences between peers cost little, and are often those of the arguments."""
 STALE_CALLS = 50
@@ -27,6 +31,9 @@ class CallTimes:
         self._samples_ns.append(call_ns)
         self._cold_left -= self._cold_left > 0
         self.expires_at = now + STALE_CALLS * batch_ns
+
+    def is_negligible(self, calls: int) -> bool:
+        return self._samples_ns[-1] * calls < NOTICEABLE_NS
 
     def is_slower_than(self, other: CallTimes) -> bool:
         """Compare our best case with their usual one, so that a few long calls do not make a peer slow."""

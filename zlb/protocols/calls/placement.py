@@ -9,8 +9,6 @@ from zlb.protocols.calls.session import CallAttempt, PeerSession
 
 AVOID_NS = 30 * SECOND
 """A retry waits this long for a peer on which it has not died. The last one waits as long as there is such a peer."""
-NOTICEABLE_NS = 20 * MS
-"""A batch that is shorter than this even on a slow peer does not delay the program."""
 
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
@@ -45,11 +43,11 @@ def is_straggler(
     Therefore a peer is passed over only until calls have been held back, for `held_ns`, twice as long as it needs.
     """
     key = attempt.batch.function_key
-    times = session.times.get(key)
-    if times is None or now > times.expires_at:
+    times = session.times[key]
+    if now > times.expires_at:
         return False
     own_ns = times.median_ns * (attempt.calls + (0 if session.has_room else session.calls // session.slots))
-    if own_ns < NOTICEABLE_NS or held_ns > 2 * own_ns:
+    if held_ns > 2 * own_ns:
         return False
     calls_per_ns = 0.0
     for other in others:

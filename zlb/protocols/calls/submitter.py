@@ -434,7 +434,8 @@ class CallScheduler(Core):
     def _is_straggler(
         self, now: int, session: PeerSession, others: Collection[PeerSession], attempt: CallAttempt
     ) -> bool:
-        if len(others) < 2:
+        times = session.times.get(attempt.batch.function_key)
+        if times is None or times.is_negligible(session.calls + attempt.calls):
             return False
         waiting = sum(other.calls for other in self.unplaced.values() if other is not attempt)
         backlog = self._backlog + waiting + attempt.calls
