@@ -19,7 +19,7 @@ from zlb.wire.capabilities import CURRENT
 from zlb.wire.file_messages import FileReply
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, JobSpec, TaskAck, TaskTransfer, Welcome
 from zlb.wire.relay import Relay
-from zlb.wire.transport_messages import CircuitData
+from zlb.wire.transport_messages import CircuitData, CircuitOpen
 
 Open = Callable[..., Bus]
 
@@ -129,3 +129,19 @@ def test_a_goodbye_gets_through_before_the_relay_hangs_up(
     grid.dialler.close()
     grid.relay.hang_up(hear(Goodbye, grid.relay)[0])
     assert hear(Goodbye, grid.target, grid.relay)[0] == grid.dialler.me
+
+
+def test_one_relay_cannot_keep_others_from_a_target(open_bus: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlb.core.limits.CIRCUITS_MAX", 4)
+    target = open_bus("home", GridRole.WORKER)
+    relays = [open_bus(name, GridRole.WORKER, listens=True) for name in ("greedy", "hub")]
+    for relay in relays:
+        link(target, relay.listen, relay, accepts_circuits=True)
+        for circuit in range(5):
+            relay.send(target.me, CircuitOpen(circuit, target.me))
+        relay.send(target.me, Goodbye("after the circuits"))
+        hear(Goodbye, target)
+    assert [sum(end.relay == relay.me for end in target._tunnels._ends.values()) for relay in relays] == [
+        2,
+        2,
+    ]

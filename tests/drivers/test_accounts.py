@@ -1,0 +1,141 @@
+"""Outside a grid, a program unpickles only from peers whose account the kernel confirms."""
+
+import os
+import socket
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+
+import pytest
+import zmq
+
+from tests.drivers.test_link_guard import connect, hear, run_until
+from tests.membership.test_roles import CALLERS, NODES, ask_for_calls, open_bus, running
+from tests.support.accounts import NOBODY, needs_root
+from zlb.drivers.bus import Bus
+from zlb.drivers.curve import new_curve_key
+from zlb.drivers.system import accounts
+from zlb.protocols.membership.permissions import LocalRole
+from zlb.wire.messages import Hello, JobAdvert, TaskAck
+
+ASKED = "it runs no functions"
+"""What these peers answer if they are asked."""
+PEER = f"""
+import os, random, sys, zmq
+from zlb.core.config import PeerConfig
+from zlb.drivers.bus import Bus
+from zlb.drivers.reactor import Reactor
+from zlb.nodes.peer import Peer
+Bus("imports", zmq.Context.instance(), sys.argv[1], None).close()
+zmq.Context.instance().term()
+os.setuid({NOBODY})
+bus = Bus("theirs", zmq.Context(), sys.argv[1], None)
+print(bus.listen, flush=True)
+Reactor(Peer(bus.me, 1, "", "", (), PeerConfig(measure_kernel=""), random.Random(), {{}}), bus, lambda _: None).run()
+"""
+
+
+def plain_bus(listen=None):
+    return open_bus(CALLERS["local account"], new_curve_key(), listen)
+
+
+@contextmanager
+def peer_of_another_account(listen):
+    with subprocess.Popen([sys.executable, "-c", PEER, listen], stdout=subprocess.PIPE, text=True) as peer:
+        try:
+            yield peer.stdout.readline().strip()
+        finally:
+            peer.kill()
+
+
+@pytest.mark.parametrize("listen", ["tcp://127.0.0.1:*", "tcp://[::1]:*", "ipc://{}/peer"])
+def test_a_peer_of_our_account_is_asked(listen, memory_path) -> None:
+    with (
+        plain_bus(listen.format(memory_path)) as peer,
+        running(NODES["peer"](peer), peer),
+        plain_bus() as bus,
+    ):
+        assert ask_for_calls(bus, peer.listen) == ASKED
+
+
+@needs_root
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "listen", ["tcp://127.0.0.1:*", f"ipc://@zlb-test-{os.getpid()}"], ids=["tcp", "ipc"]
+)
+def test_a_peer_of_another_account_is_asked_only_if_that_is_named(listen, monkeypatch) -> None:
+    import pwd
+
+    with peer_of_another_account(listen) as endpoint:
+        for named in ("", "1,daemon", f"1, {NOBODY}", pwd.getpwuid(NOBODY).pw_name):
+            monkeypatch.setenv(accounts.TRUSTED_VARIABLE, named)
+            with plain_bus() as bus:
+                answer = ask_for_calls(bus, endpoint)
+            assert accounts.TRUSTED_VARIABLE in answer if named in ("", "1,daemon") else answer == ASKED
+
+
+def test_another_account_that_takes_over_the_port_gets_nothing(monkeypatch) -> None:
+    with plain_bus() as program, closing(program):
+        program.guard.checks_accounts = True
+        with plain_bus("tcp://127.0.0.1:*") as first, closing(first):
+            connect(program, first)
+        assert program.guard.role_of(first.me) is LocalRole.SELF
+        monkeypatch.setattr(accounts, "find_listener_account", lambda *_: "65533")
+        with zmq.Context() as context, closing(Bus(first.me, context, first.listen, None)) as second:
+            run_until(
+                lambda *_: False,
+                program,
+                second,
+                meanwhile=lambda: program.send(first.me, TaskAck("j", 1)),
+                until=lambda: program.guard.counts["account"] or second.received,
+            )
+            assert not second.received
+
+
+@pytest.mark.parametrize("lister", ["native", "psutil", "psutil without root"])
+def test_the_account_of_a_listener_is_found(lister, monkeypatch) -> None:
+    import psutil
+
+    def deny(_kind):
+        raise psutil.AccessDenied
+
+    if lister != "native":
+        monkeypatch.setattr(accounts, "_list_linux_sockets", accounts._list_sockets)
+    if lister == "psutil without root":  # as on macOS
+        monkeypatch.setattr(psutil, "net_connections", deny)
+        monkeypatch.setattr(psutil, "process_iter", lambda: [psutil.Process()])
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        assert accounts.is_trusted_account(accounts.find_listener_account("127.0.0.1", port))
+        assert not accounts.is_trusted_account(accounts.find_listener_account("127.0.0.2", port))
+
+
+@needs_root
+def test_a_connection_that_another_account_still_holds_spoils_our_listener() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        os.seteuid(NOBODY)
+        try:
+            accepted, _ = server.accept()
+        finally:
+            os.seteuid(0)
+        with accepted:
+            assert accounts.find_listener_account(*server.getsockname()) == accounts.UNKNOWN
+
+
+def test_an_insecure_neighbour_is_not_trusted_although_it_is_ours() -> None:
+    with open_bus(CALLERS["insecure"], new_curve_key(), "tcp://127.0.0.1:*") as peer, plain_bus() as program:
+        with running(NODES["peer"](peer), peer):
+            assert "allows searches only" in ask_for_calls(program, peer.listen)
+        assert not peer.counts["DENIED"], "it was never asked"
+
+
+def test_an_insecure_node_hears_no_published_advert_of_a_named_task() -> None:
+    with (
+        open_bus(CALLERS["insecure"], new_curve_key(), "tcp://127.0.0.1:*") as peer,
+        zmq.Context() as context,
+        closing(Bus("c", context, None, "tcp://127.0.0.1:*")) as coordinator,
+    ):
+        coordinator.send(peer.listen, Hello("c", 1, "", "", ""))
+        peer.link("c", hear(Hello, peer)[0], coordinator.publish_endpoint)
+        coordinator.publish(JobAdvert("c", 1, 1, "j", "task:t", 1))
+        run_until(lambda *_: False, peer, coordinator, until=lambda: peer.counts["DENIED"])

@@ -1,0 +1,372 @@
+"""Every role tries every operation at every service, over real sockets. The cases come from the role table.
+
+The services are the real nodes, each in a thread. They are shown only greetings and tracker requests; of all other
+messages the test notes whether they would have reached the node.
+"""
+
+import itertools
+import random
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import NamedTuple, get_args
+
+import pytest
+import zmq
+from msgspec.structs import replace
+
+from tests.drivers.test_link_guard import LATER_S, WITHIN_S, Grid
+from tests.golden.test_wire import SAMPLES
+from zlb.core import endpoints
+from zlb.core.config import FeedConfig, PeerConfig, RaftConfig
+from zlb.core.errors import ErrorCode
+from zlb.core.events import FunctionsAnswered, NeighbourRefused
+from zlb.core.files import Lookup, RemoveName
+from zlb.core.replica import Configuration, Saved, fold
+from zlb.core.work import StopRule
+from zlb.drivers.bus import ABOUT_KEYS, NEED_PREPARING, NOT_FOR_NODES, Bus
+from zlb.drivers.curve import CurveKey, new_curve_key
+from zlb.drivers.link_guard import Keys
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.membership.signing_key import is_signed
+from zlb.nodes.call_submitter import CallSubmitter
+from zlb.nodes.feed import FeedNode
+from zlb.nodes.file_server import FileServer
+from zlb.nodes.gateway import GatewayNode
+from zlb.nodes.peer import Peer
+from zlb.nodes.tracker import Tracker
+from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.feeds.pull_source import FeedSource
+from zlb.protocols.membership import permissions
+from zlb.protocols.membership.admission import Admission, name_node, sign_payload
+from zlb.protocols.membership.permissions import ALLOWED, OPERATION_OF, GridRole, LocalRole, Operation, Role
+from zlb.protocols.raft.sessions import open_session, repeatable
+from zlb.protocols.tracker import admin, commands, queries
+from zlb.protocols.tracker.cluster_start import make_first_snapshot
+from zlb.wire import codec
+from zlb.wire.balancing_messages import SentTask, TasksMove
+from zlb.wire.file_messages import FileRequest
+from zlb.wire.membership_messages import Credential, Revocation
+from zlb.wire.messages import ErrorReply, Hello, JobAdvert, JobSpec, TaskTransfer
+from zlb.wire.tracker_messages import (
+    Ask,
+    AskKind,
+    AskOutcome,
+    Heartbeat,
+    HeartbeatAck,
+    Roster,
+    TrackerReply,
+    TrackerRequest,
+)
+
+LOOPBACK = "tcp://127.0.0.1:*"
+SECURITY_PAGE = Path(__file__).parents[2] / "docs/reference/security.md"
+END = ErrorReply(ErrorCode.KIND, "the end of a try")
+"""Anyone may send this. When it has arrived, so has everything before it."""
+
+
+class Caller(NamedTuple):
+    """Who connects to a service in which setting, and the role that this should give it."""
+
+    setting: str
+    role: Role
+    certified: GridRole | None = None
+    expires_s: int = LATER_S
+
+
+CALLERS = {
+    "stranger": Caller("closed", GridRole.STRANGER),
+    "guest": Caller("open", GridRole.GUEST),
+    **{role.name.lower(): Caller("closed", role, role) for role in GridRole if role >= GridRole.WORKER},
+    "expired": Caller("closed", GridRole.STRANGER, GridRole.TRACKER, expires_s=1),
+    "expired, open grid": Caller("open", GridRole.GUEST, GridRole.TRACKER, expires_s=1),
+    "own key": Caller("closed", LocalRole.SELF),
+    "local account": Caller("no grid", LocalRole.OTHER_ACCOUNT),
+    "insecure": Caller("insecure", LocalRole.INSECURE),
+}
+KERNELS = {"sha256": Operation.SUBMIT, "task:t": Operation.SUBMIT_TASKS, "python": Operation.CALL_FUNCTIONS}
+
+
+def list_messages() -> Iterator[tuple[object, set[Operation]]]:
+    """Yield a message of each kind, in each variant that matters, and what its sender needs."""
+    yield FileRequest("c", 1, 0, Lookup(b"a")), {Operation.READ_FILES}
+    yield FileRequest("c", 1, 0, RemoveName(b"a", False)), {Operation.WRITE_FILES}
+    for kernel, needed in KERNELS.items():
+        yield JobAdvert("n", 1, 1, "j", kernel, 1), {Operation.COORDINATE, needed}
+        yield TaskTransfer("j", 1, (), JobSpec(kernel, b"", 0)), {Operation.COORDINATE, needed}
+        yield TasksMove(tuple(SentTask("t", 0, 1, k, b"", 0, 1, 1) for k in ("sha256", kernel))), {needed}
+    skipped = {FileRequest, JobAdvert, TaskTransfer, TasksMove, TrackerRequest, *NEED_PREPARING}
+    for kind, message in {type(message): message for message in SAMPLES}.items():
+        if kind not in skipped:
+            yield message, {OPERATION_OF[kind]}
+
+
+def list_asks(sender: str) -> Iterator[tuple[AskKind, bytes, Operation]]:
+    """Yield harmless asks of each operation."""
+    submit = commands.Submit("j", "key", "", "", b"", ((0, 1),), StopRule.ALL, 0)
+    calls = [
+        *((replace(submit, kernel=kernel), needed) for kernel, needed in KERNELS.items()),
+        (commands.Steer("none", commands.Status.PAUSED), Operation.SUBMIT),
+        (commands.Finish("none", 1, commands.Status.FAILED, ""), Operation.COORDINATE),
+        (commands.Leave((sender,)), Operation.COORDINATE),
+        (commands.Leave((sender, "another")), Operation.REPLICATE),
+        (commands.Assign("none", sender, 1), Operation.REPLICATE),
+        (commands.ShareFeed("f", ()), Operation.PUBLISH_FEEDS),
+    ]
+    yield from ((AskKind.COMMAND, repeatable(commands.pack(call)), needed) for call, needed in calls)
+    yield AskKind.COMMAND, open_session(), Operation.SUBMIT
+    yield AskKind.QUERY, commands.pack(queries.ListJobs()), Operation.WATCH
+    yield AskKind.STEERING, commands.pack(admin.Tell()), Operation.WATCH
+    for request in (admin.Remove("nobody"), admin.Transfer("nobody"), admin.Cut()):
+        yield AskKind.STEERING, commands.pack(request), Operation.ADMINISTER
+
+
+def make_tracker(bus: Bus) -> Tracker:
+    saved = fold(Saved(), make_first_snapshot(Configuration((bus.me,)), "history"))
+    return Tracker(bus.me, 1, bus.listen, "cluster", {}, saved, RaftConfig(), random.Random(1))
+
+
+NODES: dict[str, Callable[[Bus], object]] = {
+    "peer": lambda bus: Peer(
+        bus.me, 1, bus.listen, "", (), PeerConfig(measure_kernel=""), random.Random(), {}
+    ),
+    "tracker": make_tracker,
+    "files": lambda bus: FileServer(1),
+    "feed": lambda bus: FeedNode(
+        bus.me, 1, bus.listen, (), FeedSource(bus.me, 1, "f", FeedConfig()), random.Random()
+    ),
+    "gateway": lambda bus: GatewayNode(bus.me, 1, bus.listen, (), random.Random()),
+}
+GRID, REVOKED_KEY = Grid(), new_curve_key()
+_numbers = itertools.count()
+
+
+@contextmanager
+def open_bus(caller: Caller, curve: CurveKey, listen: str | None) -> Iterator[Bus]:
+    keys = None
+    if caller.setting in ("closed", "open"):
+        certificate = caller.certified and GRID.certify("m", caller.certified, curve, caller.expires_s)
+        revocation = sign_payload(Revocation(1, (REVOKED_KEY.public,)), GRID.key.sign)
+        keys = Keys(
+            curve, Admission(GRID.key.public, is_signed, certificate, revocation, caller.setting == "open")
+        )
+    context = zmq.Context()
+    try:
+        name = name_node("m", curve.public, f"n{next(_numbers)}")
+        yield Bus(name, context, listen, None, keys, insecure=caller.setting == "insecure")
+    finally:
+        context.destroy(linger=0)
+
+
+@contextmanager
+def running(node, bus: Bus, on_event=lambda event: None) -> Iterator[None]:
+    thread = ReactorThread(Reactor(node, bus, on_event, save=lambda records: None), "node")
+    try:
+        yield
+    finally:
+        thread.join()
+
+
+class Service:
+    """A node of the owner's machine, on plain loopback."""
+
+    def __init__(self, name: str, setting: str, stack: ExitStack, shown=Hello | TrackerRequest) -> None:
+        self.curve, self.arrived = new_curve_key(), SimpleQueue()
+        self.bus = stack.enter_context(open_bus(Caller(setting, None, GridRole.OWNER), self.curve, LOOPBACK))
+        node = NODES[name](self.bus)
+        handle = node.on_message
+
+        def on_message(now, src, message):
+            if isinstance(message, shown):
+                return handle(now, src, message)
+            self.arrived.put(message)
+            return []
+
+        node.on_message = on_message
+        stack.enter_context(running(node, self.bus))
+
+    @contextmanager
+    def connect(self, caller: Caller, curve: CurveKey) -> Iterator[tuple[zmq.Socket, str]]:
+        """Yield a connection that has shown its certificate and said HELLO, and its node id."""
+        with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+            socket.linger, socket.rcvtimeo = 0, 1_000 * WITHIN_S
+            if self.bus.keys is not None:
+                socket.curve_serverkey = self.curve.public
+                socket.curve_publickey, socket.curve_secretkey = curve
+            socket.connect(self.bus.listen)
+            if caller.certified:
+                socket.send(
+                    codec.encode(Credential(GRID.certify("c", caller.certified, curve, caller.expires_s)))
+                )
+            name = name_node("c", curve.public, f"n{next(_numbers)}")
+            socket.send(codec.encode(Hello(name, 1, self.bus.listen, "", "")))
+            yield socket, name
+
+    def try_sending(self, socket: zmq.Socket, *messages) -> tuple[bool, set[type]]:
+        """Return whether anything was denied, and the kinds that have reached the node."""
+        before = self.bus.counts["DENIED"]
+        for message in (*messages, END):
+            socket.send(codec.encode(message))
+        kinds = set(map(type, iter(lambda: self.arrived.get(timeout=WITHIN_S), END)))
+        return self.bus.counts["DENIED"] > before, kinds
+
+    def choose_key(self, caller: Caller) -> CurveKey:
+        return self.curve if caller.role is LocalRole.SELF else new_curve_key()
+
+
+@pytest.fixture(scope="module")
+def services() -> Iterator[Callable[[str, str], Service]]:
+    started = {}
+    with ExitStack() as stack:
+        yield lambda *key: started.get(key) or started.setdefault(key, Service(*key, stack))
+
+
+@pytest.mark.parametrize("service_name", NODES)
+@pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
+def test_a_service_gets_exactly_the_messages_that_the_role_allows(services, service_name, caller) -> None:
+    service = services(service_name, caller.setting)
+    with service.connect(caller, service.choose_key(caller)) as (socket, name):
+        service.try_sending(socket)
+        is_linked = service_name != "files" and Operation.SEARCH in ALLOWED[caller.role]
+        assert (name in service.bus.guard.linked) == is_linked
+        for message, needed in list_messages():
+            kind = type(message)
+            is_allowed = needed <= ALLOWED[caller.role] and not (
+                kind in ABOUT_KEYS and service.bus.keys is None
+            )
+            is_denied, arrived = service.try_sending(socket, message)
+            assert is_denied != is_allowed, message
+            assert (kind in arrived) == (is_allowed and kind not in NOT_FOR_NODES), message
+
+
+@pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
+def test_a_tracker_checks_each_ask(services, caller) -> None:
+    service = services("tracker", caller.setting)
+    with service.connect(caller, service.choose_key(caller)) as (socket, name):
+        service.try_sending(socket)
+        asks = list(list_asks(name))
+        request = TrackerRequest(tuple(Ask(number, int(ask[0]), ask[1]) for number, ask in enumerate(asks)))
+        is_denied, _ = service.try_sending(socket, request)
+        assert is_denied == (Operation.WATCH not in ALLOWED[caller.role])
+        replies = {}
+        while not is_denied and len(replies) < len(asks):
+            if isinstance(answer := codec.decode(socket.recv()), TrackerReply):
+                replies |= {reply.number: reply for reply in answer.replies}
+    for number, reply in replies.items():
+        needed = asks[number][2]
+        is_refused = reply.outcome == AskOutcome.IMPOSSIBLE and needed.value.encode() in reply.payload
+        assert is_refused == (needed not in ALLOWED[caller.role]), asks[number]
+
+
+@pytest.mark.slow
+def test_a_tracker_appoints_no_worker_although_it_prefers_the_newest_peer() -> None:
+    with ExitStack() as stack:
+        service = Service("tracker", "closed", stack, Hello | TrackerRequest | Heartbeat)
+        peers = [
+            stack.enter_context(service.connect(CALLERS[role], new_curve_key()))
+            for role in ("submitter", "worker")
+        ]
+        (submitter, name), (worker, _) = peers
+
+        def wait_for(socket, is_wanted):
+            """Keep both peers on the roster until `socket` gets such a message."""
+            by = time.monotonic() + WITHIN_S
+            while not (socket.poll(0) and is_wanted(message := codec.decode(socket.recv()))):
+                assert time.monotonic() < by
+                for peer in () if socket.poll(50) else {submitter, socket}:
+                    peer.send(codec.encode(Heartbeat(1, "tcp://10.0.0.1:1", 1, 0)))
+            return message
+
+        for count, socket in enumerate((submitter, worker), 1):
+            wait_for(
+                socket, lambda message, n=count: isinstance(message, HeartbeatAck) and len(message.peers) == n
+            )
+        kind, payload, _ = next(list_asks(name))
+        submitter.send(codec.encode(TrackerRequest((Ask(1, int(kind), payload),))))
+        roster = wait_for(
+            worker, lambda message: isinstance(message, Roster) and any(job.node for job in message.jobs)
+        )
+    assert (roster.jobs[0].node, roster.jobs[0].epoch) == (name, 1)
+
+
+@pytest.mark.parametrize("service_name", NODES)
+def test_a_revoked_key_gets_no_connection(services, service_name) -> None:
+    service = services(service_name, "closed")
+    received, by = service.bus.received, time.monotonic() + WITHIN_S
+    with service.connect(CALLERS["tracker"], REVOKED_KEY):
+        while not service.bus.guard.counts["revoked"]:
+            assert time.monotonic() < by
+            time.sleep(0.01)
+    assert service.bus.received == received
+
+
+def ask_for_calls(bus: Bus, endpoint: str) -> str:
+    """Return the first refusal that a program on that bus gets; empty if it denies the peer's WELCOME."""
+    events = SimpleQueue()
+    bus.guard.checks_accounts = True
+    signer = RunSigner(bytes(32), lambda _: bytes(64), "3.11")
+    with running(
+        CallSubmitter(bus.me, 1, [endpoint], signer, lambda _: None, random.Random()), bus, events.put
+    ):
+        by = time.monotonic() + WITHIN_S
+        while not bus.counts["DENIED"]:
+            assert time.monotonic() < by
+            with suppress(Empty):
+                if isinstance(event := events.get(timeout=0.01), FunctionsAnswered | NeighbourRefused):
+                    return event[-1]
+    return ""
+
+
+@pytest.mark.parametrize("service_name", NODES)
+def test_an_account_without_the_key_is_told_that_a_members_loopback_needs_it(services, service_name) -> None:
+    service = services(service_name, "closed")
+    received = service.bus.received
+    with open_bus(CALLERS["local account"], new_curve_key(), None) as bus:
+        assert "members of its grid only" in ask_for_calls(bus, service.bus.listen)
+    assert service.bus.received == received
+
+
+@pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
+def test_a_program_opens_runs_only_on_peers_that_may_return_pickles(caller, monkeypatch) -> None:
+    """tests/drivers/test_accounts.py has a real second account."""
+    monkeypatch.setattr("zlb.drivers.system.accounts.find_listener_account", lambda *_: "65533")
+    own, in_grid = new_curve_key(), caller.setting in ("closed", "open")
+    theirs = own if caller.role is LocalRole.SELF else new_curve_key()
+    program = Caller(caller.setting if in_grid else "no grid", None, GridRole.OWNER)
+    with open_bus(caller, theirs, LOOPBACK) as peer, running(NODES["peer"](peer), peer):
+        endpoint = endpoints.with_key(peer.listen, theirs.public) if in_grid else peer.listen
+        with open_bus(program, own, None) as bus:
+            was_asked = ask_for_calls(bus, endpoint) == "it runs no functions"
+    assert was_asked == (Operation.RETURN_PICKLES in ALLOWED[caller.role])
+
+
+def test_the_tries_cover_the_table() -> None:
+    assert {caller.role for caller in CALLERS.values()} == set(ALLOWED)
+    tried = {op for _, needed in list_messages() for op in needed} | {ask[2] for ask in list_asks("n")}
+    # The previous test has the first. The second takes the grid's key; tests/web/test_closed_grid.py has its browsers.
+    assert set(Operation) - tried == {Operation.RETURN_PICKLES, Operation.ADMIT}
+    calls = {*get_args(commands.Commands), *admin.AdminRequest.__subclasses__()}
+    assert {call.__name__ for call in calls} == set(permissions.TRACKER_CALLS)
+
+
+@pytest.mark.parametrize("payload", [b"\xc1", repeatable(b"\x91\xa3New"), repeatable(b"\x91\xa6Submit")])
+def test_an_ask_without_an_entry_is_denied(payload) -> None:
+    assert permissions.explain_ask_refusal(LocalRole.INSECURE, Ask(1, AskKind.COMMAND, payload), "n")
+
+
+def test_the_security_page_shows_the_table() -> None:
+    rows = re.findall(
+        r"^\| (.+) \| (\w+) \| (yes|no) \| (yes|no) \|$", SECURITY_PAGE.read_text(), re.MULTILINE
+    )
+    written = {phrase.lower(): tuple(cells) for phrases, *cells in rows for phrase in phrases.split("; ")}
+    keyless = LocalRole.OTHER_ACCOUNT, LocalRole.INSECURE
+    assert written == {
+        operation.value.lower(): (
+            min(role for role in GridRole if operation in ALLOWED[role]).name.lower(),
+            *("yes" if operation in ALLOWED[role] else "no" for role in keyless),
+        )
+        for operation in Operation
+    }
