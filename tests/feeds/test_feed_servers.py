@@ -35,7 +35,8 @@ def test_followers_are_shared_fairly_whoever_dies(
     environment: dict[str, str], spawn: Callable[..., Process], followers: list[FeedFollower]
 ) -> None:
     def serve() -> Process:
-        started = spawn(Process, "zlb.cli.main", "feed", "serve", "t", "--command", "date", "--every", "1s")
+        options = "--command", "date", "--every", "1s", "--heartbeat", "1s"  # as advised for busy machines
+        started = spawn(Process, "zlb.cli.main", "feed", "serve", "t", *options)
         started.wait_for("t is served at")
         return started
 

@@ -12,13 +12,13 @@ OURS, THEIRS = Update(1, 5, 100, b"ours"), Update(1, 7, 200, b"theirs")
 
 
 def corrects(value: CurrentValue) -> bool:
-    return any(value.correct(now) for now in range(30))
+    return any(value.correct() for _ in range(30))
 
 
 @pytest.fixture
 def behind() -> CurrentValue:
     """A server that has got a newer value from another one."""
-    value = CurrentValue(patience_ns=10)
+    value = CurrentValue(patience=2)
     assert value.on_reading(OURS)
     value.on_server("other", Holding(1, 7, crc32(b"theirs"), crc32(b"theirs")))
     assert value.on_forwarded(THEIRS)
@@ -28,7 +28,7 @@ def behind() -> CurrentValue:
 def test_the_value_of_a_live_source_is_kept_until_that_server_is_lost(behind: CurrentValue) -> None:
     assert not corrects(behind)
     behind.on_server_lost("other")
-    assert not behind.correct(0) and not behind.correct(9) and behind.correct(10)
+    assert [behind.correct() for _ in range(3)] == [False, False, True]
     assert behind.newest == OURS._replace(incarnation=2) and not corrects(behind)
 
 
@@ -50,7 +50,7 @@ def test_an_older_server_may_have_any_value(behind: CurrentValue) -> None:
 
 
 def test_a_later_reading_joins_the_incarnation_of_the_others() -> None:
-    value = CurrentValue(patience_ns=10)
+    value = CurrentValue(patience=2)
     value.on_reading(THEIRS)
     assert value.on_forwarded(OURS._replace(incarnation=2))
     assert value.newest == THEIRS._replace(incarnation=2)
@@ -68,7 +68,7 @@ def test_a_later_reading_joins_the_incarnation_of_the_others() -> None:
     ],
 )
 def test_what_a_sink_holds(holding: Holding, is_corrected: bool) -> None:
-    value = CurrentValue(patience_ns=10)
+    value = CurrentValue(patience=2)
     value.on_reading(OURS)
     value.on_sink(holding)
     assert corrects(value) == is_corrected
@@ -76,7 +76,7 @@ def test_what_a_sink_holds(holding: Holding, is_corrected: bool) -> None:
 
 def test_a_sink_with_our_value_and_a_higher_number_does_not_hide_a_stale_one() -> None:
     value, stale, ahead = (
-        CurrentValue(patience_ns=10),
+        CurrentValue(patience=2),
         Holding(1, 8, crc32(b"old")),
         Holding(2, 5, crc32(b"ours")),
     )

@@ -185,3 +185,14 @@ def test_a_locked_sink_polls_right_after_its_parent_has_news() -> None:
     sink.on_tick(sink.deadline())
     sink.on_unchanged(300 * MS, SOURCE, FeedUnchanged("t", 700 * MS))
     assert sink.deadline() == 1005 * MS
+
+
+@pytest.mark.parametrize(("held", "next_incarnation"), [(9, 10), (2**64 - 1, 7)])
+def test_the_source_outnumbers_an_incarnation_that_is_held_below_a_relay(
+    held: int, next_incarnation: int
+) -> None:
+    relay, origin = attached(), source()
+    relay.on_poll(0, NodeId("child"), "", FeedPoll("t", held, 3, SECOND, 1, 0, 1, 0, 2, 0, 0))
+    ((_, passed_on),) = sent(relay.on_tick(SECOND))
+    origin.on_poll(SECOND, NodeId("me"), "", passed_on)
+    assert (origin.update.incarnation, origin.update.value) == (next_incarnation, b"42")

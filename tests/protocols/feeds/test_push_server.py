@@ -144,3 +144,21 @@ def test_a_sink_gets_one_update_a_period_if_there_are_more() -> None:
     gaps = [later - earlier for (_, earlier), (_, later) in pairwise(shown)]
     assert sum(gaps) / len(gaps) == pytest.approx(100, abs=1)
     assert min(gaps) >= 85
+
+
+def test_a_restarted_publisher_may_repeat_a_version() -> None:
+    node = server()
+    node.on_subscribe(0, SINK, ask())
+    node.on_update(SECOND, update(1))
+    again = Update(2, 1, 2, b"restarted")
+    assert sent(node.on_update(3 * SECOND, again)) == [FeedPush("t", 1, 0, *again)]
+
+
+def test_a_lost_last_push_is_repeated() -> None:
+    node, sink = server(), PushSink("t", SECOND, random.Random(1))
+    sink.on_reached(0, ME, Endpoint("at-r1"))
+    node.on_subscribe(0, SINK, ask())
+    sink.on_push(ME, *sent(node.on_update(SECOND, update(1))))
+    assert sent(node.on_update(3 * SECOND, update(2)))  # lost
+    (reminder,) = sent(sink.on_tick(5 * SECOND) + sink.on_tick(10 * SECOND), FeedSubscribe)
+    assert sent(node.on_subscribe(10 * SECOND, SINK, reminder)) == [FeedPush("t", 1, 1, *update(2))]

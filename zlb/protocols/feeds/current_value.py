@@ -20,13 +20,16 @@ from zlb.wire.feed_messages import Holding
 
 
 class CurrentValue:
-    """`patience_ns` is how long another server may take to show that its source has a value."""
+    """`patience` is how many of our heartbeats another server may take to show that its source has a value.
 
-    def __init__(self, patience_ns: int) -> None:
+    It is no duration, because a server that was suspended for a while has had no chance to hear from the others.
+    """
+
+    def __init__(self, patience: int) -> None:
         self.newest = Update()
         self.is_failing = False
         """Whether our source has failed since its last reading."""
-        self._patience_ns = patience_ns
+        self._patience = patience
         self._checksum = 0
         """Of `newest`."""
         self._reading: Update | None = None
@@ -37,8 +40,9 @@ class CurrentValue:
         """What each live server holds; None for a release that does not say."""
         self._claim = Holding(0, 0, None)
         """An update that a sink holds and we may lack; of several, the first by `_rank_claim`."""
-        self._doubt: tuple[Holding, int] | None = None
-        """An update that keeps out our reading, and since when it has done so."""
+        self._doubted: Holding | None = None
+        self._doubted_beats = 0
+        """An update that keeps out the current value, and for how many heartbeats it has done so."""
 
     def describe(self) -> Holding:
         """Return what our heartbeat says."""
@@ -77,17 +81,18 @@ class CurrentValue:
         if (is_ahead or differs) and holding.incarnation < bound:
             self._claim = max(holding, self._claim, key=self._rank_claim)
 
-    def correct(self, now: int) -> bool:
-        """Start the next incarnation, and return true, if a stale update keeps out the current value for too long."""
+    def correct(self) -> bool:
+        """At each heartbeat: start the next incarnation, and return true, if a stale update has prevailed too long."""
         rival, current = self._find_rival(), self._find_current()
         is_stale = (self._is_outnumbered and not self.is_failing) or not self._is_supported(rival)
         if current is None or not is_stale:
-            self._doubt = None
-        elif self._doubt is None or self._doubt[0] != rival:
-            self._doubt = rival, now
-        elif now - self._doubt[1] >= self._patience_ns:
-            return self._take(current._replace(incarnation=rival.incarnation + 1))
-        return False
+            self._doubted = None
+            return False
+        self._doubted_beats = self._doubted_beats + 1 if rival == self._doubted else 0
+        self._doubted = rival
+        if self._doubted_beats < self._patience:
+            return False
+        return self._take(current._replace(incarnation=rival.incarnation + 1))
 
     @property
     def _source(self) -> int | None:

@@ -85,7 +85,7 @@ class PushServer(Core):
         """Sinks that we push to."""
         self.servers: dict[NodeId, str] = {me: ""}
         """Servers that live, and where the others listen. Sinks know best where they reach us."""
-        self.value = CurrentValue(config.silence_ns + SETTLED_BEATS * config.heartbeat_ns)
+        self.value = CurrentValue(config.missed_max + SETTLED_BEATS)
         self._forwarded: dict[NodeId, tuple[tuple[int, int], int]] = {}
         """By server: the update that we forwarded last, and when."""
         self._rng = rng
@@ -238,7 +238,7 @@ class PushServer(Core):
             self._on_server_lost(now, node, "fell silent")
         if now >= self._beat_at:
             self._beat_at = now + self.config.heartbeat_ns
-            if self.value.correct(now):
+            if self.value.correct():
                 self._emit(Notice(f"starts incarnation {self.update.incarnation} to replace a stale value"))
                 self._on_newest(now)
             self._share_unserved(now)

@@ -1,5 +1,6 @@
 """A systemd user unit, on Linux."""
 
+import getpass
 import os
 import sys
 from collections.abc import Sequence
@@ -28,9 +29,8 @@ class SystemdUnit(LoginService):
         return _systemctl("is-active", NAME, check=False) is not None
 
     def find_warning(self) -> str:
-        assert sys.platform != "win32"
         with suppress(ZlbError):  # without loginctl there is no logind to stop the user's units
-            shown = run_manager("loginctl", "show-user", str(os.getuid()), "--property=Linger", check=False)
+            shown = run_manager("loginctl", "show-user", getpass.getuser(), "--property=Linger", check=False)
             if shown is not None and "Linger=no" in shown:
                 return "the peer stops at your last logout; to keep it running, run: loginctl enable-linger"
         return ""
