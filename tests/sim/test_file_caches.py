@@ -32,11 +32,13 @@ def test_checker_tells_how_old_a_read_was() -> None:
 def test_readers_see_what_their_cache_promises(caching: Caching, has_server_cache: bool) -> None:
     row = measure(caching, has_server_cache, Writes.THROUGH, DURATION_S)
     assert (row.hits > 50) == (caching is not Caching.NONE)
+    assert row.saved <= row.hits
     match caching:
         case Caching.NONE | Caching.LEASE:
             assert row.stale == 0
         case Caching.OPEN:
             assert row.stale_at_open == 0 < row.stale
+            assert 70 < row.saved <= 90, "each open of ten reads asks the server"
         case Caching.TTL:
             assert 0 < row.oldest_s <= (TTL_NS_MAX + 2 * DELAY_NS) / SECOND
             assert row.stale_at_open > 0

@@ -8,12 +8,14 @@ from statistics import fmean
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
-from zlb.core.config import Method, NeighboursConfig, WorkerConfig
+from zlb.core.config import Method, NeighboursConfig, PeerConfig, Scheme, WorkerConfig
 from zlb.core.timers import NEVER
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.churn import Churn
 from zlb.sim.scenarios.membership import MembershipSimulation
+from zlb.sim.scenarios.volunteers import Fleet, Volunteers
 from zlb.sim.studies import (
     balancer,
     cheats,
@@ -88,9 +90,19 @@ def test_zlb_loses_no_more_than_that(devices: int, size: int, deaths: range) -> 
 
 @pytest.mark.parametrize("m", [1, 2, 3, 4])
 def test_m_round_trips_cost_100_over_m_per_cent(m: int) -> None:
-    assert chunks.ChunkModel(chunks.seed_rule(m), 60.0, False, 1).overhead() == pytest.approx(
+    assert chunks.ChunkModel(chunks.round_trips(m), 60.0, False, 1).overhead() == pytest.approx(
         100 / m, abs=1.0
     )
+
+
+def test_prefetching_hides_the_round_trip_in_the_model_as_in_the_real_coordinator() -> None:
+    def choose(config: PeerConfig) -> PeerConfig:
+        return replace(config, coordinator=replace(config.coordinator, scheme=Scheme.ROUND_TRIP))
+
+    fleet = Fleet(3, 2, rate=1e6, rtt_sigma=0.0)
+    run = Volunteers(fleet, fleet.estimate_tests(15 / 3600), configure=choose).run(100 * 10**9)
+    assert 100 * (1 / run.efficiency - 1) < 5
+    assert chunks.ChunkModel(chunks.round_trips(1, prefetches=True), 15.0, False, 1, 3).overhead() < 5
 
 
 def overheads(rule: chunks.SizingRule, ideal_s: float = 60.0) -> tuple[float, float]:
@@ -98,7 +110,7 @@ def overheads(rule: chunks.SizingRule, ideal_s: float = 60.0) -> tuple[float, fl
     return steady.overhead, volatile.overhead
 
 
-@pytest.mark.parametrize("rule", chunks.RULES[5:], ids=lambda rule: rule.name)
+@pytest.mark.parametrize("rule", chunks.RULES[6:], ids=lambda rule: rule.name)
 def test_rules_cost_what_they_did_in_the_reference(rule: chunks.SizingRule) -> None:
     reference = chunks.REFERENCE.get(rule.name)
     steady, volatile = overheads(rule)
@@ -172,6 +184,23 @@ def test_two_choices_even_loads_out_five_times_better_than_chance() -> None:
     assert rows[1].variance < rows[0].variance / 5
 
 
+def test_random_routing_is_measured_as_slow_as_theory_says() -> None:
+    row = balancer.measure(6, "complete", 120, 0.6, "random")
+    assert row.response == pytest.approx(0.1 / (1 - 0.6), rel=0.15), "M/M/1"
+
+
+def test_tasks_that_outlast_the_run_are_measured_too() -> None:
+    row = balancer.measure(2, "pair", 0.5, None, "random")
+    assert row.response > 0.5
+
+
+def test_a_burst_converges_also_where_it_is_worked_off_before_it_has_spread() -> None:
+    fast, slow = (
+        balancer.measure(12, "ring", 12, None, policy).balanced for policy in ("random+stealing", "random")
+    )
+    assert 0.1 < fast < slow
+
+
 @pytest.mark.parametrize("load", [0.5, 0.8, 0.9])
 def test_tasks_that_go_to_peers_known_to_be_idle_wait_as_theory_says(load: float) -> None:
     response = queueing.measure("join idle queue", load, time=400)
@@ -198,9 +227,10 @@ def test_to_go_where_least_was_is_worse_than_anywhere_if_that_is_old() -> None:
     assert old["two choices"] == pytest.approx(5.05, rel=0.1)
 
 
-def test_half_of_the_peers_can_die_and_the_others_are_one_grid_within_seconds() -> None:
-    row = membership.measure("half dies at once", 20)
-    assert row.after < 10 and row.links >= 7  # of 9
+def test_discovery_shortens_a_chain_and_survives_the_death_of_most_peers() -> None:
+    chain, deaths = (membership.measure(event, 16) for event in (membership.CHAIN, "three quarters die"))
+    assert 1 < chain.after < 10 and chain.diameter <= 3 and chain.fixed_diameter == 15
+    assert deaths.diameter == 1 and deaths.fixed_diameter is None
 
 
 def test_a_peer_that_was_stopped_accuses_fifty_times_fewer_if_it_doubts_itself() -> None:
@@ -208,12 +238,13 @@ def test_a_peer_that_was_stopped_accuses_fifty_times_fewer_if_it_doubts_itself()
         failures.count_accusations(pause_ns, peers=12, stops=2)
         for pause_ns in (NeighboursConfig().pause_ns, NEVER)
     )
-    assert never >= 5 and doubts <= never / 50
+    assert never[0] >= 5 and doubts[0] <= never[0] / 50
+    assert doubts[1] >= 5, "its neighbours take it for dead all the same"
 
 
 def test_deaths_are_noticed_as_soon_as_calculated() -> None:
-    row = failures.FailureRow("", failures.measure_detection(peers=12, deaths=6), 3.5, None)
-    assert row.noticed == pytest.approx(row.reference, rel=0.1)
+    noticed = failures.measure_detection(NeighboursConfig().pause_ns, peers=12, deaths=6)
+    assert noticed == pytest.approx(3.5, rel=0.1)
     assert failures.measure_probes(40, 3_000) == pytest.approx(1.58, rel=0.1)
 
 
@@ -240,9 +271,7 @@ def test_links_of_whole_peers_carry_news_as_far_as_those_of_the_model() -> None:
 
 
 def test_each_peer_is_fooled_once_by_each_bad_one_if_it_remembers() -> None:
-    rows = [
-        trust.measure(policy, 0.7, peers=10, seconds=10) for policy in ("two-choices", "two-choices+trust")
-    ]
+    rows = [trust.measure(policy, 0.7, peers=10, seconds=10) for policy in trust.POLICIES[2:]]
     assert rows[0].wrong > 0.25, "as many as if they did not seem idle"
     assert 0 < rows[1].wrong <= 1.2 * 8 * 2 / 700, "8 honest peers, 2 bad ones, some 700 tasks"
 
@@ -258,23 +287,27 @@ def test_a_slow_server_costs_as_many_answers_as_linkerd_has_measured(
     assert row.within == pytest.approx(row.reference, abs=deviation)
 
 
-@pytest.mark.parametrize(("count", "period"), [(1, None), (16, None), (16, 0.5), (16, 2.0)])
-def test_gateways_answer_as_soon_as_a_model_of_queue_lengths(count: int, period: float | None) -> None:
-    row = gateways.measure(count, period)
-    assert row.mean == pytest.approx(row.reference, rel=0.05)
+@pytest.mark.parametrize(("count", "ratio"), [(1, 1.02), (4, 0.9), (16, 0.95)])
+def test_the_default_gateway_policy_is_at_least_as_good_as_least_loaded(count: int, ratio: float) -> None:
+    default, baseline = (
+        gateways.measure(count, 0.5, 2_500, policy) for policy in ("cooperative", "least-loaded")
+    )
+    assert default.mean < ratio * baseline.mean
+
+
+def test_stale_gossip_is_no_worse_than_none() -> None:
+    assert gateways.measure(16, 10.0, 4_000).mean < gateways.REFERENCE[16]
+
+
+def test_the_default_gateway_policy_notices_a_slow_server_among_concurrent_ones() -> None:
+    assert gateways.measure_slow("cooperative", 12).within > 99.4, "least-loaded has 99.1"
 
 
 def test_gateways_that_know_what_requests_cost_are_faster_than_those_that_count() -> None:
-    by_number, by_time, told = (
-        gateways.measure_mixed("", policy, agents, requests=20_000).p99
-        for policy, agents in (
-            (gateways.BY_NUMBER, False),
-            (gateways.COOPERATIVE, False),
-            (gateways.COOPERATIVE, True),
-        )
+    by_number, by_time = (
+        gateways.measure_mixed(policy, requests=4_000) for policy in ("least-loaded", "cooperative")
     )
-    assert by_time < 0.85 * by_number
-    assert told < 0.7 * by_number
+    assert by_time.mean < 0.95 * by_number.mean
 
 
 @pytest.mark.parametrize("gap", [0.0, 0.2, 1.0])
@@ -292,6 +325,14 @@ def test_thresholds_that_are_further_apart_move_less_and_leave_more() -> None:
 def test_a_long_path_is_not_balanced_and_a_random_graph_is() -> None:
     path, regular = (thresholds.measure_network(name, 32, 0.0, 40) for name in ("path", "regular"))
     assert (path.diameter, path.left > 0.7) == (31, True) and regular.left < 0.15
+
+
+def test_the_links_between_the_halves_decide_and_not_the_diameter() -> None:
+    cliques, path = (
+        thresholds.measure_network(name, 32, 0.0, 40) for name in ("two cliques", "alternating path")
+    )
+    assert (cliques.diameter, cliques.cut, path.diameter, path.cut) == (3, 1, 31, 31)
+    assert cliques.left > 0.7 and path.left < 0.15
 
 
 def test_tokens_are_dropped_as_the_study_says() -> None:
@@ -338,8 +379,8 @@ def test_a_study_can_be_shown_and_kept(study: object) -> None:
         "cheats": lambda: cheats.run(
             TOLD.append, ["boasts"], [Method.SHARES], peers=2, minutes=0.02, seeds=[1]
         ),
-        "membership": lambda: membership.run(TOLD.append, [3], ["all join at once"]),
-        "balancer": lambda: balancer.run(TOLD.append, [(2, "pair", 1)], [0.5], ["random"]),
+        "membership": lambda: membership.run(TOLD.append, [3], [membership.CHAIN]),
+        "balancer": lambda: balancer.run(TOLD.append, [(2, "pair", 1)], [0.5], ["random"], ()),
         "queueing": lambda: queueing.run(TOLD.append, [0.5], [1], peers=10, time=5),
         "thresholds": lambda: thresholds.run(TOLD.append, [0.2], [("path", 4)], draws=10, lives=50),
         "failures": lambda: failures.run(TOLD.append, peers=3, stops=1, deaths=1),

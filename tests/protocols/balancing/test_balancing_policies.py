@@ -173,3 +173,16 @@ def test_a_wrong_name_is_refused_with_one_line(name: str) -> None:
     with pytest.raises(ValueError, match="polic") as refused:
         find_policy(name)
     assert "\n" not in str(refused.value)
+
+
+def test_the_thresholds_of_neighbour_can_be_set() -> None:
+    move = find_policy("two-choices+neighbour:0.5:2+trust").move
+    assert move is not None
+    assert [move.asks(Queue(wait, (), 100)) for wait in (49, 50)] == [True, False]
+    assert [move.gives(Queue(wait, [10], 100), 0) for wait in (200, 201)] == [[], [0]]
+
+
+@pytest.mark.parametrize("thresholds", ["", "1", "a:b", "1:2:3", "2:1", "-1:1", "nan:1"])
+def test_invalid_thresholds_are_refused(thresholds: str) -> None:
+    with pytest.raises(ValueError, match=r"neighbour:OFFER:ACCEPT|T_accept"):
+        find_policy(f"neighbour:{thresholds}")

@@ -74,6 +74,16 @@ def test_downloads_are_spread_evenly():
     assert [backend.in_flight for backend in router.backends.values()] == [10] * 4
 
 
+def test_the_downloads_of_other_gateways_count_for_longer_than_their_heads_took():
+    router = Router(SERVERS[:2], 256, random.Random(1))
+    for _ in range(100):
+        route = router.begin(0, "GET", "/download")
+        router.begin_body(MS, route)
+        router.end(SECOND, route, Verdict.OK)
+    router.hear(SECOND, "other", GatewayLoad(1, (BackendWork(SERVERS[0], 10 * MS),)))
+    assert {router.begin(SECOND + 50 * MS, "GET", "/download").address for _ in range(6)} == {SERVERS[1]}
+
+
 @pytest.mark.parametrize(("busy_elsewhere", "used"), [(1, 3), (2, 1)])
 def test_light_traffic_is_spread_until_gateways_compete_for_idle_servers(busy_elsewhere, used):
     router, dice, got = Router(SERVERS, 256, random.Random(1)), random.Random(1), Counter()

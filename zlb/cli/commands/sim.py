@@ -252,7 +252,7 @@ def _show(asked: Study, rows: Sequence[Row]) -> None:
 
     from zlb.cli.output.console import SafeConsole
 
-    table = Table(title=asked.question)
+    table = Table(title=asked.question, caption=f"This study runs {asked.basis}.")
     for shown in asked.columns.values():
         table.add_column(shown.heading, overflow="fold")
     for row in rows:

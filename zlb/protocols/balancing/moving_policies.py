@@ -80,7 +80,7 @@ def use_thresholds(offer: float = OFFER, accept: float = ACCEPT, saturated_ns: i
     Raises ValueError unless 0 <= offer < accept.
     """
     if not 0 <= offer < accept:
-        raise ValueError(f"T_accept ({accept:g}) must be above T_offer ({offer:g}), and that at least 0")
+        raise ValueError(f"T_accept ({accept:g}) must be above T_offer ({offer:g}), which must be at least 0")
 
     def asks(queue: Queue) -> bool:
         return queue.wait_ns < offer * (queue.mean_ns if saturated_ns is None else saturated_ns)

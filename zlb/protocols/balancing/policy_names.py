@@ -1,4 +1,7 @@
-"""Finds policies by name: `two-choices`, or parts put together as in `two-choices+stealing+trust`."""
+"""Finds policies by name: `two-choices`, or parts put together as in `two-choices+stealing+trust`.
+
+`neighbour` may be followed by its two thresholds, as in `neighbour:0.8:1.2`.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +43,8 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
     for part in parts:
         if part == TRUST:
             continue
+        if part.startswith("neighbour:"):
+            known[part] = _parse_thresholds(part)
         if part not in known:
             raise ValueError(f"unknown policy {part!r}; known: {', '.join((*known, TRUST))}")
         policy = known[part]
@@ -51,6 +56,16 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
     if found == Policy():
         raise ValueError(f"{TRUST!r} needs a policy to go with, such as two-choices+{TRUST}")
     return _avoid_distrusted(found) if TRUST in parts else found
+
+
+def _parse_thresholds(part: str) -> Policy:
+    try:
+        offer, accept = map(float, part.split(":")[1:])
+    except ValueError:
+        raise ValueError(
+            f"invalid policy {part!r}: write neighbour:OFFER:ACCEPT, as in neighbour:0.8:1.2"
+        ) from None
+    return Policy(move=moving.use_thresholds(offer, accept))
 
 
 def _avoid_distrusted(policy: Policy) -> Policy:

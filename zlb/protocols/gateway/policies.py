@@ -31,7 +31,7 @@ class Request(NamedTuple):
     cost_ns: int
     """The expected cost."""
     average_ns: int
-    lasting_ns: int
+    turnover_ns: int
     """See `RequestClasses`."""
     is_contested: bool = False
     """Whether other gateways keep many servers busy, and so compete for the idle ones."""
@@ -51,12 +51,12 @@ def choose_soonest(drawn: Iterable[Backend], request: Request) -> Backend:
     everybody has heard to be idlest. So among nearly equal servers each gateway prefers the one that answered it last,
     which the others still believe to be busier than it is.
     """
-    now, cost_ns, average_ns, lasting_ns, is_contested = request
+    now, cost_ns, average_ns, turnover_ns, is_contested = request
     slack_ns = SLACK * min(cost_ns, average_ns) if is_contested else 0.0
     idle_wanted = IDLE_COMPARED if is_contested else 1
     waits: list[tuple[float, Backend]] = []
     for backend in drawn:
-        work_ns = backend.work_ns + backend.estimate_others(now, lasting_ns)
+        work_ns = backend.work_ns + backend.estimate_others(now, turnover_ns)
         work_ns += backend.count_held(now) * average_ns
         penalty = _find_penalty(backend.find_slowness(now) / backend.find_strength(now))
         waits.append(((work_ns + cost_ns) * penalty, backend))

@@ -47,6 +47,8 @@ class RequestClasses:
         """CPU time of a request of each class, as far as agents tell."""
         self._others = 0.0
         """Cores that other programs of a machine keep busy."""
+        self._body_ns = 1.0
+        """The typical time from a response's head to its end."""
         self.set_average(FIRST_COST_NS)
 
     def __contains__(self, name: str) -> bool:
@@ -56,6 +58,11 @@ class RequestClasses:
     def lasting_ns(self) -> int:
         """The expected duration of the request that a server is busy with at a random time: most likely a long one."""
         return max(1, round(self._square / self.average_ns))
+
+    @property
+    def turnover_ns(self) -> int:
+        """The time in which the loads of servers change: `lasting_ns`, or longer if most responses are streamed."""
+        return max(self.lasting_ns, round(self._body_ns))
 
     def set_average(self, average_ns: int) -> None:
         """Set the same cost for all requests."""
@@ -69,8 +76,9 @@ class RequestClasses:
             return self.average_ns
         return round(max(self._cpu.get(name, self._costs[name]), IDLE_MIN * self._costs[name]))
 
-    def learn(self, name: str, took_ns: int) -> None:
-        """Add the latency of a request of that class."""
+    def learn(self, name: str, took_ns: int, body_ns: int = 0) -> None:
+        """Add a request of that class: its time to the response head, and from there to the end."""
+        self._body_ns *= (max(1, body_ns) / self._body_ns) ** LEARNING
         self.average_ns = max(1, self.average_ns + round(LEARNING * (took_ns - self.average_ns)))
         self._square += LEARNING * (took_ns**2 - self._square)
         cost = self._costs.get(name, max(1, took_ns))

@@ -150,7 +150,7 @@ class Router:
         if (first := next(drawn, None)) is None:
             return None
         is_contested = sum(map(len, self._busy.values())) > CONTESTED * len(self._all)
-        request = Request(now, cost_ns, self.classes.average_ns, self.classes.lasting_ns, is_contested)
+        request = Request(now, cost_ns, self.classes.average_ns, self.classes.turnover_ns, is_contested)
         return self._policy.choose(chain((first,), drawn), request)
 
     def _draw(self, now: int, avoided: Collection[str]) -> Iterator[Backend]:
@@ -189,7 +189,7 @@ class Router:
             return
         took_ns = backend.judge(now, request, verdict)
         if verdict is Verdict.OK:
-            self.classes.learn(route.request_class, took_ns)
+            self.classes.learn(route.request_class, took_ns, now - request.began - took_ns)
             if backend.cpu_look is not None:
                 answered = backend.cpu_look.answered
                 answered[route.request_class] = answered.get(route.request_class, 0) + 1
@@ -239,7 +239,9 @@ class Router:
         if works == self._reported and now < self._repeat_at:
             return None
         self._reports, self._reported = self._reports + 1, works
-        self._repeat_at = now + (min(self.classes.lasting_ns // 2, REPEAT_NS_MAX) if works else REPEAT_NS_MAX)
+        self._repeat_at = now + (
+            min(self.classes.turnover_ns // 2, REPEAT_NS_MAX) if works else REPEAT_NS_MAX
+        )
         return GatewayLoad(self._reports, works, self.classes.describe())
 
     def hear(self, now: int, gateway: str, message: GatewayLoad) -> None:

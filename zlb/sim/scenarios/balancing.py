@@ -23,7 +23,7 @@ from zlb.core.limits import HEARSAY_MAX, MS, SECOND
 from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.node import Core
-from zlb.core.work import Outcome, Record, SearchRange, Task
+from zlb.core.work import Checker, Outcome, Record, SearchRange, Task
 from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
@@ -61,9 +61,10 @@ class BalancingPeer(Core):
         rng: random.Random,
         slots: int = 1,
         others: Sequence[NodeId] = (),
+        checker: Checker | None = None,
     ) -> None:
         super().__init__()
-        self.queue = TaskQueue(me, slots, policy, config, itertools.count(1), rng)
+        self.queue = TaskQueue(me, slots, policy, config, itertools.count(1), rng, checker)
         self._neighbours, self._others = neighbours, others
         self._gossip = Gossip(me, incarnation, gossip)
         self._phase_ns = rng.randrange(gossip.period_ns)
@@ -163,7 +164,7 @@ class BalancingResult:
     transfers: float | None
     """How often a task moved on average."""
     balanced_after: float | None
-    """When queues were long and balanced for the first time; None if they never were."""
+    """The convergence time, as `_find_balance` defines it; None if loads never were balanced."""
     last_result: float
     """When the last result came."""
     digest: str
@@ -186,7 +187,7 @@ class Host(NamedTuple):
 class BalancingSimulation:
     """A simulated grid of `hosts`; without them, of as many as `setting` says.
 
-    `submitters` are further nodes, which only give tasks away.
+    `submitters` are further nodes, which only give tasks away. With a `checker`, all nodes verify results.
     """
 
     def __init__(
@@ -196,6 +197,7 @@ class BalancingSimulation:
         policy: Policy,
         hosts: Sequence[Host] = (),
         submitters: Sequence[NodeId] = (),
+        checker: Checker | None = None,
     ) -> None:
         self.setting, self.name = setting, name
         self.world = World(setting.seed, None, self._on_event, CODED_EVERY)
@@ -210,7 +212,8 @@ class BalancingSimulation:
         def add(host: Host, near: Sequence[NodeId], policy: Policy, others: Sequence[NodeId]) -> None:
             def boot(incarnation: int, _kept: list[Record], rng: random.Random) -> BalancingPeer:
                 me, slots, _ = host
-                return BalancingPeer(me, incarnation, near, policy, config, gossip, rng, slots, others)
+                kind = self._choose_kind(me)
+                return kind(me, incarnation, near, policy, config, gossip, rng, slots, others, checker)
 
             cpu = partial(Cpu, host.slots, SECOND * host.speed, {})
             self.world.add(host.name, boot, cpu, _endpoint_of(host.name))
@@ -243,6 +246,10 @@ class BalancingSimulation:
                 loads.append(self._read_loads())
                 tell(step / SAMPLES)
         return self._measure(tuple(loads))
+
+    def _choose_kind(self, _name: NodeId) -> type[BalancingPeer]:
+        """Return the class of a node. Studies override this."""
+        return BalancingPeer
 
     def _submit_until(self, until: int) -> None:
         """Schedule the tasks that come until then. They are a Poisson process over all submitters."""
@@ -323,7 +330,6 @@ def measure(
     loads: tuple[tuple[float, ...], ...],
 ) -> BalancingResult:
     """Return the results of a run. `tasks` are (submitted at, length), `ended` are (at, response), all in ns."""
-    seconds = setting.duration_ns / SECOND
     responses = sorted(response for _, response in ended) or [0]
     steady = loads[len(loads) // 4 :] if setting.load and not setting.burst else loads
     return BalancingResult(
@@ -339,15 +345,17 @@ def measure(
         messages=None,
         messages_per_task=None,
         transfers=None,
-        balanced_after=_find_balance(loads, seconds, BUSY_TASKS * setting.task_ns / SECOND),
+        balanced_after=_find_balance(loads, setting),
         last_result=max((at for at, _ in ended), default=0) / SECOND,
         digest="",
         loads=loads,
     )
 
 
-def find_ideal(tasks: Sequence[tuple[int, int]], speeds: Sequence[float], until: int) -> float:
-    """Return the mean response in ns if all peers shared one queue: each task goes to the peer that is free first."""
+def find_ideal(
+    tasks: Sequence[tuple[int, int]], speeds: Sequence[float], until: int, since: int = 0
+) -> float:
+    """Return the mean response in ns if all peers shared one queue, of the tasks between `since` and `until`."""
     free_at = [(0.0, speed) for speed in sorted(speeds, reverse=True)]
     heapify(free_at)
     times = []
@@ -355,16 +363,24 @@ def find_ideal(tasks: Sequence[tuple[int, int]], speeds: Sequence[float], until:
         free, speed = free_at[0]
         done = max(free, at) + cost_ns / speed
         heapreplace(free_at, (done, speed))
-        if done <= until:
+        if at >= since and done <= until:
             times.append(done - at)
     return fmean(times) if times else 0.0
 
 
-def _find_balance(loads: tuple[tuple[float, ...], ...], seconds: float, busy: float) -> float | None:
-    """Return when loads were balanced for the first time, while they were at least `busy` on average; None if never."""
+def _find_balance(loads: tuple[tuple[float, ...], ...], setting: BalancingSettings) -> float | None:
+    """Return when the standard deviation of the loads first fell below `BALANCED` of their mean; None if never.
+
+    Without a burst, only times with long queues count. A burst may be worked off faster than it spreads, so there
+    the scale is at least each peer's fair share of it.
+    """
+    busy, fair_share = (
+        tasks * setting.task_ns / SECOND for tasks in (BUSY_TASKS, setting.burst / setting.peers)
+    )
     for step, row in enumerate(loads, 1):
-        if fmean(row) >= busy and pvariance(row) <= (BALANCED * fmean(row)) ** 2:
-            return seconds * step / len(loads)
+        scale = max(fmean(row), busy, fair_share) if setting.burst else fmean(row)
+        if scale >= busy and pvariance(row) <= (BALANCED * scale) ** 2:
+            return setting.duration_ns / SECOND * step / len(loads)
     return None
 
 

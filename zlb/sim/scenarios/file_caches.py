@@ -242,7 +242,7 @@ class CachingClient(Core):
         if isinstance(step, int):
             self._wakes_at = now + step
             return []
-        self._scenario.requests += 1
+        self._scenario.read_requests += isinstance(step, ReadFile | GetAttributes)
         self._asked, effects = self._calls.ask(now, step)
         return effects
 
@@ -335,7 +335,8 @@ class FileCaches:
     files: int = 100
     history: FileHistory = field(default_factory=FileHistory)
     hits: int = 0
-    requests: int = 0
+    read_requests: int = 0
+    """Requests that reads have caused: for content, or to revalidate a copy."""
     read_ns: list[int] = field(default_factory=list)
     """The time that each read took."""
     write_ns: list[int] = field(default_factory=list)

@@ -34,6 +34,21 @@ def build_edges(name: str, count: int, rng: random.Random) -> Edges:
     return TOPOLOGIES[name](count, rng)
 
 
+def find_diameter(graph: Graph) -> int | None:
+    """Return the greatest distance between two nodes, in edges; None if the graph is not connected."""
+    furthest = 0
+    for start in range(len(graph)):
+        seen, edge, steps = {start}, {start}, -1
+        while edge:
+            edge = {other for node in edge for other in graph[node]} - seen
+            seen |= edge
+            steps += 1
+        if len(seen) < len(graph):
+            return None
+        furthest = max(furthest, steps)
+    return furthest
+
+
 def _pair(count: int, _rng: random.Random) -> Edges:
     if count != 2:
         raise ValueError(f"a pair has 2 peers, not {count}")

@@ -89,14 +89,21 @@ class SizingRule:
     prefetches: bool = False
     """Whether workers ask for the next subjob when little is left of the current one; if not, when nothing is."""
     ahead: bool = False
-    """Whether they ask as soon as they begin one, and subjobs of stragglers are split: as in production."""
+    """Whether they ask as soon as they begin one, as in production."""
     steals: bool = False
     """Whether a worker takes over a part of the busiest one's subjob when no work is left."""
 
 
-def seed_rule(m: int) -> SizingRule:
-    """Return the naive rule: each subjob takes m round trips, so the efficiency is m / (m + 1)."""
-    return SizingRule(f"m = {m}", lambda one, _left, _power, _work: one.estimate * m * one.rtt_ns / SECOND)
+def round_trips(m: int, prefetches: bool = False) -> SizingRule:
+    """Return the rule that each subjob takes m round trips. Without prefetching, its efficiency is m / (m + 1).
+
+    zlb's workers always prefetch, also under `--scheme round-trip`.
+    """
+    return SizingRule(
+        f"m = {m}{' + prefetch' * prefetches}",
+        lambda one, _left, _power, _work: one.estimate * m * one.rtt_ns / SECOND,
+        ahead=prefetches,
+    )
 
 
 def static() -> SizingRule:
@@ -133,7 +140,8 @@ def production() -> SizingRule:
 
 
 RULES = (
-    *map(seed_rule, (1, 2, 3, 4)),
+    *map(round_trips, (1, 2, 3, 4)),
+    round_trips(1, prefetches=True),
     static(),
     fixed(),
     factoring(1, prefetches=False, name="GSS"),
@@ -335,4 +343,11 @@ def draw(rows: Sequence[ChunkRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("chunks", "What does a rule for the size of subjobs cost?", ChunkRow, run, draw)
+STUDY = Study(
+    "chunks",
+    "What does a rule for the size of subjobs cost?",
+    ChunkRow,
+    run,
+    draw,
+    "a model with zlb's sizing rule",
+)

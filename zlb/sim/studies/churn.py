@@ -103,4 +103,11 @@ def draw(rows: Sequence[ChurnRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("churn", "How much of what volunteers offer is used?", ChurnRow, run, draw)
+STUDY = Study(
+    "churn",
+    "How much of what volunteers offer is used?",
+    ChurnRow,
+    run,
+    draw,
+    "zlb with timers ten times slower",
+)

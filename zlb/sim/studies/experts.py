@@ -130,5 +130,10 @@ def draw(rows: Sequence[ExpertRow], axes: Any) -> None:
 
 
 STUDY = Study(
-    "experts", "Tokens are routed to experts with limited room: how many are dropped?", ExpertRow, run, draw
+    "experts",
+    "Tokens are routed to experts with limited room: how many are dropped?",
+    ExpertRow,
+    run,
+    draw,
+    "a model with zlb's policies",
 )

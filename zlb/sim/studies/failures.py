@@ -18,7 +18,7 @@ from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.membership import PERIOD_NS, MembershipSimulation
-from zlb.sim.studies.rows import Column, Say, Study
+from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
 
 PEERS = 20
 STOPPED = 1
@@ -35,38 +35,45 @@ PROBES = 20_000
 class FailureRow:
     """`noticed` is the time from a death until a neighbour notices, in s; `reference` is the calculated one.
 
-    `accused` is the number of living neighbours that a peer takes for dead each time it was suspended.
+    `accused` is the number of living neighbours that a peer takes for dead each time it was suspended, and
+    `accusers` the number of neighbours that take it for dead meanwhile, which no timeout can avoid.
     """
 
     detector: Annotated[str, Column("detector")]
     noticed: Annotated[float, Column("noticed after", "{:.2f} s")]
     reference: Annotated[float, Column("calculated", "{:.2f} s")]
     accused: Annotated[float | None, Column("living ones accused", "{:.2f}")]
+    accusers: Annotated[float | None, Column("its accusers", "{:.2f}")]
 
 
-def count_accusations(pause_ns: int, peers: int = PEERS, stops: int = STOPS, seed: int = 1) -> float:
-    """Suspend peers in turn. Return how many living neighbours each takes for dead afterwards, on average."""
+def count_accusations(
+    pause_ns: int, peers: int = PEERS, stops: int = STOPS, seed: int = 1
+) -> tuple[float, float]:
+    """Suspend peers in turn. Return the mean number of neighbours that each accuses, and that accuse it."""
     grid = MembershipSimulation(
         [[], *([0] for _ in range(peers - 1))], seed=seed, neighbours=NeighboursConfig(pause_ns=pause_ns)
     )
     rng = stream(seed, "stops")
     grid.run(JOINED_S)
-    accused = 0
+    accused = accusers = 0
     for number in range(stops):
         name, seconds = grid.names[-1 - number % STOPPED], rng.uniform(*STOPPED_S)
-        before = grid.accusers[name]
+        before, known = grid.accusers[name], len(grid.accusations)
         grid.world.machines[name].paused_until = grid.world.now + int(seconds * SECOND)
         grid.separate([name])
         grid.run(seconds)
         grid.separate(())
         grid.run(RECOVERED_S)
         accused += grid.accusers[name] - before
-    return accused / stops
+        accusers += sum(node == name for _, node in grid.accusations[known:])
+    return accused / stops, accusers / stops
 
 
-def measure_detection(peers: int = PEERS, deaths: int = DEATHS, seed: int = 1) -> float:
+def measure_detection(pause_ns: int, peers: int = PEERS, deaths: int = DEATHS, seed: int = 1) -> float:
     """Kill peers one after the other. Return the mean time until a neighbour notices, in seconds."""
-    grid = MembershipSimulation([[], *([0] for _ in range(peers - 1))], seed=seed)
+    grid = MembershipSimulation(
+        [[], *([0] for _ in range(peers - 1))], seed=seed, neighbours=NeighboursConfig(pause_ns=pause_ns)
+    )
     rng = stream(seed, "deaths")
     grid.run(JOINED_S)
     waits = []
@@ -98,21 +105,30 @@ def run(say: Say, peers: int = PEERS, stops: int = STOPS, deaths: int = DEATHS) 
     """Return a row for zlb's detector, one for the same without Lifeguard's doubt, and one for SWIM's probes."""
     config = NeighboursConfig()
     reference = (config.silence_ns - PERIOD_NS / 2) / SECOND
-    noticed = measure_detection(peers, deaths)
-    say(f"a dead peer is noticed after {noticed:.2f} s")
     rows = []
-    for detector, pause_ns in (("silence, doubts itself", config.pause_ns), ("silence, never doubts", NEVER)):
-        rows.append(FailureRow(detector, noticed, reference, count_accusations(pause_ns, peers, stops)))
-        say(f"{detector}: {rows[-1].accused:.2f} living neighbours accused at each stop")
+    for detector, pause_ns in (("timeout, pause detection", config.pause_ns), ("timeout alone", NEVER)):
+        noticed = measure_detection(pause_ns, peers, deaths)
+        rows.append(FailureRow(detector, noticed, reference, *count_accusations(pause_ns, peers, stops)))
+        say(
+            f"{detector}: deaths noticed after {noticed:.2f} s, {rows[-1].accused:.2f} accused per suspension"
+        )
     probes = measure_probes(peers, PROBES // 10)
-    return [*rows, FailureRow("SWIM, a probe a second", probes, 1 / (1 - exp(-1)), None)]
+    return [*rows, FailureRow("SWIM, first probe", probes, 1 / (1 - exp(-1)), None, None)]
 
 
 def draw(rows: Sequence[FailureRow], axes: Any) -> None:
-    """Draw the accusations as bars."""
+    """Plot the detection times, and the false positives in both directions."""
+    times, errors = split_axes(axes, 1, 1)
+    series = {"simulated": [row.noticed for row in rows], "calculated": [row.reference for row in rows]}
+    plot_bars(times, [row.detector.replace(", ", ",\n") for row in rows], series, "time to detect a death, s")
     shown = [row for row in rows if row.accused is not None]
-    axes.bar([row.detector for row in shown], [row.accused for row in shown])
-    axes.set(ylabel="living neighbours accused by a peer that was stopped")
+    series = {
+        "by the suspended peer": [row.accused or 0 for row in shown],
+        "about it": [row.accusers or 0 for row in shown],
+    }
+    plot_bars(
+        errors, [row.detector.replace(", ", ",\n") for row in shown], series, "false positives per suspension"
+    )
 
 
 STUDY = Study(
@@ -121,4 +137,5 @@ STUDY = Study(
     FailureRow,
     run,
     draw,
+    "zlb; SWIM is a model",
 )

@@ -1,5 +1,4 @@
-"""Studies caches of file clients and servers: how much faster are they, and how old are the contents? See
-docs/internals/studies/files.md.
+"""Studies caches of file clients and servers: how much faster are they, and how old are the contents?
 
 20 clients open 100 files, some much more often than others, and a tenth of the time to write. In the middle the server
 loses power; times are those before that.
@@ -16,7 +15,7 @@ from typing import Annotated, Any
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.file_disk import Writes
 from zlb.sim.scenarios.file_caches import Caching, FileCaches
-from zlb.sim.studies.rows import Column, Say, Study
+from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
 
 DURATION_S = 300
 
@@ -38,6 +37,8 @@ class FileCacheRow:
     """The share of reads whose content was already stale when the file was opened: 0 with close-to-open consistency."""
     lost: Annotated[int, Column("lost")]
     """The number of acknowledged writes that were lost when the power failed."""
+    saved: Annotated[float, Column("requests saved", "{:z.0f} %", after="hits")]
+    """The share of requests that the client's cache saves. It is below `hits` if copies are revalidated."""
 
 
 def measure(
@@ -61,6 +62,7 @@ def measure(
         oldest_s=max(ages)[0] / SECOND,
         stale_at_open=100 * mean(age > 0 for _, age in ages),
         lost=scenario.history.lost,
+        saved=100 * (1 - scenario.read_requests / len(ages)),
     )
 
 
@@ -74,13 +76,19 @@ def run(say: Say, duration_s: int = DURATION_S) -> list[FileCacheRow]:
 
 
 def draw(rows: Sequence[FileCacheRow], axes: Any) -> None:
-    """Plot the share of stale reads over the time that a read takes."""
-    for caching in Caching:
-        own = [row for row in rows if row.client == caching]
-        axes.plot([row.read_ms for row in own], [row.stale for row in own], "o", label=f"client: {caching}")
-    axes.set_xlabel("ms a read takes")
-    axes.set_ylabel("stale reads, %")
-    axes.legend()
+    """Plot read latency, saved requests and stale reads for each pair of caches, with write-through."""
+    shown = [row for row in rows if row.writes == Writes.THROUGH]
+    names = [f"client cache: {row.client}" for row in shown if row.server == "on"]
+    panels = ("read_ms", "read latency, ms"), ("saved", "requests saved, %"), ("stale", "stale reads, %")
+    for number, (panel, (field, label)) in enumerate(zip(split_axes(axes, 1, 1, 1), panels, strict=True)):
+        series = {
+            f"server cache {server}": [getattr(row, field) for row in shown if row.server == server]
+            for server in ("off", "on")
+        }
+        plot_bars(panel, names, series, label)
+        if number:
+            panel.set_yticks([])
+            panel.get_legend().remove()
 
 
 STUDY = Study(
@@ -89,4 +97,5 @@ STUDY = Study(
     FileCacheRow,
     run,
     draw,
+    "zlb's server with modelled caches",
 )

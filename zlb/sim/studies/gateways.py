@@ -9,9 +9,9 @@ from statistics import mean, quantiles
 from typing import Annotated, Any
 
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.gateway.policies import COOPERATIVE, POLICIES, GatewayPolicy, choose_least_loaded
+from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 from zlb.sim.scenarios.gateways import GatewayModel
-from zlb.sim.studies.rows import Column, Say, Study
+from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
 
 EXCHANGE, SLOW, MIXED = "equal servers", "a slow server", "heavy requests"
 
@@ -22,18 +22,9 @@ WORK_NS = 40 * MS
 REQUESTS = 10_000
 PERIODS = (0.5, 2.0, 10.0)
 """The times between two reports of a gateway, in units of `WORK_NS`."""
-REFERENCE = {
-    (1, None): 2.02,
-    (4, None): 2.57,
-    (16, None): 3.43,
-    (4, 0.5): 2.13,
-    (16, 0.5): 2.16,
-    (4, 2.0): 2.38,
-    (16, 2.0): 2.49,
-    (4, 10.0): 3.31,
-    (16, 10.0): 3.78,
-}
-"""The mean response of two random choices by queue length, from an independent model, in which reports do not age."""
+BASELINE = "least-loaded"
+REFERENCE = {1: 1.03, 4: 2.06, 16: 3.17}
+"""The mean response of `BASELINE` without gossip, by the number of gateways, from an independent model."""
 
 SLOW_SERVERS, SLOW_RATE = 11, 1_000
 SLOW_WORK_NS, SLOW_DEVIATION_NS, SLOWED_NS = 167 * MS, 5 * MS, 2 * SECOND
@@ -43,18 +34,9 @@ SLOW_SECONDS = 60.0
 LINKERD = {"round-robin": 95.0, "least-loaded": 99.0, "peak-ewma": 99.9}
 """The share of answers within a second, in %, that Linkerd measured (Jenson, "Beyond Round Robin", 2016)."""
 
-PANELS = (
-    (EXCHANGE, "mean", "mean answer, in service times"),
-    (SLOW, "within", "answers within a second, %"),
-    (MIXED, "p99", "99 % of answers within, in service times"),
-)
-"""The panels of the figure: the case of their rows, the field, and its label."""
-
 MIXED_REQUESTS = 50_000
 """The number of requests: those of eight seconds. Agents need two to measure the costs of requests."""
 LIGHT_NS, HEAVY_NS, HEAVY_SHARE = MS, 100 * MS, 0.05
-BY_NUMBER = GatewayPolicy(2, choose_least_loaded)
-"""The policy `cooperative`, but all requests have the same cost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +56,14 @@ class GatewayRow:
     """The reference for `within` if it is not None, else for `mean`."""
 
 
-def measure(gateways: int, period: float | None, requests: int = REQUESTS) -> GatewayRow:
+def measure(
+    gateways: int, period: float | None, requests: int = REQUESTS, policy: str = DEFAULT_POLICY
+) -> GatewayRow:
     """Simulate gateways that report to each other every `period` service times, or never."""
-    model = GatewayModel(
-        gateways, SERVERS, WORK_NS, tells=period is not None, period_ns=round((period or 1) * WORK_NS)
-    )
-    reference = REFERENCE.get((gateways, period))
-    return GatewayRow(
-        EXCHANGE, "cooperative", gateways, period, *_run_evenly(model, requests), None, reference
-    )
+    period_ns = round((period or 1) * WORK_NS)
+    model = GatewayModel(gateways, SERVERS, WORK_NS, period is not None, period_ns, policy=POLICIES[policy])
+    reference = REFERENCE.get(gateways) if (policy, period) == (BASELINE, None) else None
+    return GatewayRow(EXCHANGE, policy, gateways, period, *_run_evenly(model, requests), None, reference)
 
 
 def measure_slow(policy: str, seconds: float = SLOW_SECONDS) -> GatewayRow:
@@ -107,17 +88,17 @@ def measure_slow(policy: str, seconds: float = SLOW_SECONDS) -> GatewayRow:
     return GatewayRow(SLOW, policy, 1, None, *_summarize(model), within, LINKERD.get(policy))
 
 
-def measure_mixed(
-    name: str, policy: GatewayPolicy, agents: bool = False, requests: int = MIXED_REQUESTS
-) -> GatewayRow:
+def measure_mixed(policy: str, agents: bool = False, requests: int = MIXED_REQUESTS) -> GatewayRow:
     """Simulate one gateway. One request in twenty takes a hundred times as long as the others."""
 
     def draw(rng: random.Random) -> tuple[str, float]:
         return ("/report", HEAVY_NS) if rng.random() < HEAVY_SHARE else ("/page", LIGHT_NS)
 
     work_ns = round(HEAVY_SHARE * HEAVY_NS + (1 - HEAVY_SHARE) * LIGHT_NS)
-    model = GatewayModel(1, SERVERS, work_ns, policy=policy, draw=draw, agents=agents)
-    return GatewayRow(MIXED, name, 1, None, *_run_evenly(model, requests), None, None)
+    model = GatewayModel(1, SERVERS, work_ns, policy=POLICIES[policy], draw=draw, agents=agents)
+    return GatewayRow(
+        MIXED, policy + " with agents" * agents, 1, None, *_run_evenly(model, requests), None, None
+    )
 
 
 def _run_evenly(model: GatewayModel, requests: int) -> tuple[float, float]:
@@ -137,44 +118,45 @@ def run(say: Say, requests: int = REQUESTS) -> list[GatewayRow]:
     rows = []
     for gateways in GATEWAYS:
         for period in (None, *PERIODS) if gateways > 1 else (None,):
-            rows.append(measure(gateways, period, requests))
+            rows += [measure(gateways, period, requests, policy) for policy in (BASELINE, DEFAULT_POLICY)]
             say(f"{gateways} gateways, a message every {period} service times: {rows[-1].mean:.2f}")
     for policy in POLICIES:
         rows.append(measure_slow(policy))
         say(f"one slow server, {policy}: {rows[-1].within:.2f} % within a second")
-    for name, mixed, agents in (
-        ("with agents", COOPERATIVE, True),
-        ("cooperative", COOPERATIVE, False),
-        ("by number", BY_NUMBER, False),
-    ):
-        rows.append(measure_mixed(name, mixed, agents))
-        say(f"heavy requests among light ones, {name}: {rows[-1].p99:.1f}")
+    for policy, agents in ((DEFAULT_POLICY, True), (DEFAULT_POLICY, False), (BASELINE, False)):
+        rows.append(measure_mixed(policy, agents))
+        say(f"heavy requests among light ones, {rows[-1].policy}: {rows[-1].mean:.2f}")
     return rows
 
 
 def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
-    """Plot the three cases side by side as bars, and references as dots."""
-    figure = axes.figure
-    figure.suptitle(axes.get_title())
-    axes.remove()
-    panels = figure.subplots(1, 3, width_ratios=(9, 5, 3))
-    for panel, (case, field, label) in zip(panels, PANELS, strict=True):
-        shown = [row for row in rows if row.case == case]
-        names = [_name(row) for row in shown]
-        panel.bar(names, [getattr(row, field) for row in shown])
-        panel.plot(names, [row.reference for row in shown], "ko", label="reference")
-        panel.set_title(case, fontsize=10)
-        panel.set_ylabel(label)
-        panel.tick_params(axis="x", labelsize=8, rotation=90)
-    panels[0].legend()
-    panels[0].set_xlabel("gateways, and service times between their messages")
-    panels[1].set_ylim(94, 100)
+    """Plot the three cases side by side."""
+    panels = dict(zip((EXCHANGE, SLOW, MIXED), split_axes(axes, 2, 1, 1), strict=True))
+    equal, slow, mixed = ([row for row in rows if row.case == case] for case in panels)
+    series = {name: [row.mean for row in equal if row.policy == name] for name in (DEFAULT_POLICY, BASELINE)}
+    names = [
+        f"{row.gateways}, {'no gossip' if row.period is None else f'every {row.period:g}'}"
+        for row in equal
+        if row.policy == BASELINE
+    ]
+    plot_bars(
+        panels[EXCHANGE],
+        names,
+        series,
+        f"{EXCHANGE}, by gateways and gossip:\nmean latency in service times",
+        "{:.2f}",
+    )
+    late = {"": [100 - (row.within or 0) for row in slow]}
+    plot_bars(panels[SLOW], [row.policy for row in slow], late, f"{SLOW}:\n% later than 1 s", "{:.2f}")
+    names = [row.policy.replace(" ", "\n", 1) for row in mixed]
+    plot_bars(panels[MIXED], names, {"": [row.mean for row in mixed]}, f"{MIXED}:\nmean latency")
 
 
-def _name(row: GatewayRow) -> str:
-    if row.case != EXCHANGE:
-        return row.policy
-    return f"{row.gateways}, {'silent' if row.period is None else f'{row.period:g}'}"
-
-
-STUDY = Study("gateways", "How well do gateways share requests?", GatewayRow, run, draw)
+STUDY = Study(
+    "gateways",
+    "How well do gateways share requests?",
+    GatewayRow,
+    run,
+    draw,
+    "zlb's router with modelled backends",
+)

@@ -20,8 +20,9 @@ from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers, scale_configuration
 from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
 
-TREES = ((5, 6), (5, 7), (100, 2), (100, 3), (100, 6), (1000, 1))
-"""The number of devices k and of levels h: log_k of 34,360 subjobs, rounded down or up, and 6."""
+TREES = ((5, 1), (5, 6), (5, 7), (100, 1), (100, 2), (100, 3), (100, 6), (1000, 1))
+"""The number of devices k and of levels h: log_k of 34,360 subjobs, rounded down or up, and 6. One level
+is the simplest scheme: a fixed share for each device."""
 PATHS = 200_000
 """The number of random paths in each tree. The standard error is then at most 0.1 percentage points."""
 SIZE = 1 << 32
@@ -109,4 +110,6 @@ def draw(rows: Sequence[LossRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("loss", "What does the death of one device cost?", LossRow, run, draw)
+STUDY = Study(
+    "loss", "What does the death of one device cost?", LossRow, run, draw, "zlb; the trees are a model"
+)

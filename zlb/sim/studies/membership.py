@@ -1,84 +1,109 @@
-"""Studies how soon peers form one grid, at the start and after a partition or many deaths.
+"""Studies how soon peers form a robust overlay, at the start and after a partition or many deaths.
 
-Each peer knows the endpoint of the first. They form one grid when every peer can reach every other over links.
+Being connected says little: a star or a chain is connected from the start, and falls apart with one death. So the
+overlay counts as formed when it is connected and every running peer has `LINKS_MIN` running neighbours. The baseline is
+the same event without discovery, where peers keep only their configured links.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from statistics import fmean
 from typing import Annotated, Any
 
-from zlb.core.limits import SECOND
+from zlb.core.config import PeerConfig
+from zlb.core.limits import MS, SECOND
 from zlb.sim.scenarios.membership import MembershipSimulation
+from zlb.sim.scenarios.topologies import Graph, find_diameter
 from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 PEERS = 16, 30, 100
-STEP_S = 0.1
+LINKS_MIN = 7
+"""About half of the links that a peer aims for."""
+LATENCY_NS = 25 * MS
+STEP_S = 0.025
 PATIENCE_S = 60
 CUT_S = 20
-SETTLED_S = 5
+SETTLED_S = 20
+CHAIN = "all join in a chain"
+"""Each peer knows only its predecessor. In the other events, all know only the first peer."""
 
 
 @dataclass(frozen=True, slots=True)
 class MembershipRow:
-    """`after` is the time until all running peers form one grid, in s. `links` is then the mean number per peer."""
+    """`after` is the time until the overlay has formed, in s, and `diameter` is its diameter then."""
 
     event: Annotated[str, Column("event")]
     peers: Annotated[int, Column("peers")]
-    after: Annotated[float, Column("one grid after", "{:.1f} s")]
-    links: Annotated[float, Column("links", "{:.1f}")]
-    most: Annotated[int, Column("most links", "{}")]
+    after: Annotated[float, Column("formed after", "{:.2f} s")]
+    diameter: Annotated[int, Column("diameter")]
+    fixed_diameter: Annotated[int | None, Column("with fixed links")]
+    """The diameter without discovery; None if that grid has fallen apart."""
     messages: Annotated[float, Column("messages", "{:.0f}/s")]
     """The number of messages a second and peer, until then."""
 
 
-def join(grid: MembershipSimulation) -> int:
-    """Do nothing: all peers start at the same time. Return how many are running."""
-    return len(grid.names)
+def join(_grid: MembershipSimulation) -> None:
+    """Do nothing: all peers start at the same time."""
 
 
-def cut(grid: MembershipSimulation) -> int:
-    """Separate half of the peers from the others for a while. Return how many are running."""
+def cut(grid: MembershipSimulation) -> None:
+    """Separate half of the peers from the others for a while."""
     grid.run(SETTLED_S)
     grid.separate(grid.names[::2])
     grid.run(CUT_S)
     grid.separate(())
-    return len(grid.names)
 
 
-def kill_half(grid: MembershipSimulation) -> int:
-    """Kill half of the peers, with the one that all knew. Return how many are running."""
+def kill_most(grid: MembershipSimulation) -> None:
+    """Kill three quarters of the peers, with the one that all knew."""
     grid.run(SETTLED_S)
-    for name in grid.names[::2]:
-        machine = grid.world.machines[name]
-        machine.returns = False
-        grid.world.crash(machine)
-    return len(grid.names) - len(grid.names[::2])
+    for number, name in enumerate(grid.names):
+        if number % 4 != 1:
+            grid.world.machines[name].returns = False
+            grid.world.crash(grid.world.machines[name])
 
 
-EVENTS: dict[str, Callable[[MembershipSimulation], int]] = {
-    "all join at once": join,
-    "half was cut off for 20 s": cut,
-    "half dies at once": kill_half,
+EVENTS: dict[str, Callable[[MembershipSimulation], None]] = {
+    "all join at one peer": join,
+    CHAIN: join,
+    "a partition ends": cut,
+    "three quarters die": kill_most,
 }
 
 
+def simulate(event: str, peers: int, links: int) -> MembershipSimulation:
+    """Return a grid just after `event`, whose peers aim for `links` links."""
+    grid = MembershipSimulation(
+        [[], *([before if event == CHAIN else 0] for before in range(peers - 1))], links
+    )
+    grid.world.network.get_latency_ns = lambda _src, _to: LATENCY_NS
+    EVENTS[event](grid)
+    return grid
+
+
+def read_overlay(grid: MembershipSimulation) -> Graph:
+    """Return the links among the running peers."""
+    running = [name for name in grid.names if grid.world.machines[name].node is not None]
+    numbers = {name: number for number, name in enumerate(running)}
+    return [[numbers[other] for other in grid.links_of(name) if other in numbers] for name in running]
+
+
 def measure(event: str, peers: int) -> MembershipRow:
-    """Simulate an event, and measure how long it takes until all running peers form one grid."""
-    grid = MembershipSimulation([[], *([0] for _ in range(peers - 1))])
-    living = EVENTS[event](grid)
-    began, sent = grid.world.now, grid.world.network.sent
-    while True:
+    """Simulate an event, and measure how long the overlay takes to form."""
+    grid = simulate(event, peers, PeerConfig().links)
+    began, sent, diameter = grid.world.now, grid.world.network.sent, None
+    while diameter is None:
         grid.run(STEP_S)
         after = (grid.world.now - began) / SECOND
-        if len(grid.find_parts()[0]) == living:
-            break
-        assert after < PATIENCE_S, f"{peers} peers are no grid after {after:.0f} s"
-    links = [count for count in grid.count_links() if count]
+        assert after < PATIENCE_S, f"{peers} peers have formed no overlay after {after:.0f} s"
+        overlay = read_overlay(grid)
+        if min(map(len, overlay)) >= min(LINKS_MIN, len(overlay) - 1):
+            diameter = find_diameter(overlay)
+    fixed = simulate(event, peers, 0)
+    fixed.run(SETTLED_S)
     messages = (grid.world.network.sent - sent) / after / peers
-    return MembershipRow(event, peers, after, fmean(links), max(links[1:]), messages)
+    return MembershipRow(event, peers, after, diameter, find_diameter(read_overlay(fixed)), messages)
 
 
 def run(say: Say, peers: Sequence[int] = PEERS, events: Sequence[str] = tuple(EVENTS)) -> list[MembershipRow]:
@@ -87,14 +112,14 @@ def run(say: Say, peers: Sequence[int] = PEERS, events: Sequence[str] = tuple(EV
     for event in events:
         for count in peers:
             rows.append(measure(event, count))
-            say(f"{event}, {count} peers: one grid after {rows[-1].after:.1f} s")
+            say(f"{event}, {count} peers: formed after {rows[-1].after:.2f} s")
     return rows
 
 
 def draw(rows: Sequence[MembershipRow], axes: Any) -> None:
     """Plot the time over the number of peers."""
     plot_lines(rows, axes, "event", "peers", "after")
-    axes.set(xscale="log", xlabel="peers", ylabel="seconds until they are one grid")
+    axes.set(xlabel="peers", ylabel="seconds until the overlay has formed")
     axes.legend()
 
 
@@ -104,4 +129,5 @@ STUDY = Study(
     MembershipRow,
     run,
     draw,
+    "zlb",
 )

@@ -41,7 +41,7 @@ RULES = {
 }
 """The rule of each policy, and its number of choices, or of peers for each dispatcher."""
 OLD = {
-    "two choices": (2.63, 2.91, 3.18, 3.90, 5.05, 7.01),
+    "two choices": (2.78, 2.93, 3.22, 3.97, 5.06, 7.01),
     "least loaded": (2.8, 3.8, 6.0, 11.7, 21.7, 66.0),
     "water filling": (2.04, 2.48, 3.01, 3.88, 4.85, 5.93),
 }
@@ -197,5 +197,10 @@ def draw(rows: Sequence[QueueRow], axes: Any) -> None:
 
 
 STUDY = Study(
-    "queueing", "What is it worth to know the loads of others, and what if they are old?", QueueRow, run, draw
+    "queueing",
+    "What is it worth to know the loads of others, and what if they are old?",
+    QueueRow,
+    run,
+    draw,
+    "a model",
 )

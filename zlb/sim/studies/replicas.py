@@ -137,4 +137,6 @@ def draw(rows: Sequence[ReplicaRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("replicas", "How soon are sinks served again when their server dies?", ReplicaRow, run, draw)
+STUDY = Study(
+    "replicas", "How soon are sinks served again when their server dies?", ReplicaRow, run, draw, "zlb"
+)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple, get_type_hints
 
@@ -31,7 +31,8 @@ class Column:
 class Study(NamedTuple):
     """A study of `zlb sim study`: its question, the dataclass of its rows, and its functions.
 
-    `run` returns the rows, and `draw` plots them on matplotlib's axes.
+    `run` returns the rows, and `draw` plots them on matplotlib's axes. `basis` says which parts are zlb's own code, and
+    which are only a model.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Study(NamedTuple):
     row_type: type
     run: Callable[[Say], Sequence[Row]]
     draw: Callable[[Sequence[Row], Any], None]
+    basis: str
 
     @property
     def columns(self) -> dict[str, Column]:
@@ -62,6 +64,30 @@ def plot_lines(rows: Sequence[Row], axes: Any, by: str, x: str, y: str) -> None:
     for name in dict.fromkeys(getattr(row, by) for row in rows):
         points = [row for row in rows if getattr(row, by) == name]
         axes.plot([getattr(row, x) for row in points], [getattr(row, y) for row in points], "o-", label=name)
+
+
+def split_axes(axes: Any, *widths: int) -> Any:
+    """Replace `axes` with a row of panels of these relative widths. Its title becomes that of the figure."""
+    figure = axes.figure
+    figure.suptitle(axes.get_title())
+    axes.remove()
+    return figure.subplots(1, len(widths), width_ratios=widths)
+
+
+def plot_bars(
+    axes: Any, names: Sequence[str], series: Mapping[str, Sequence[float]], label: str, form: str = "{:.3g}"
+) -> None:
+    """Draw a group of labelled horizontal bars for each name, with one bar of each series."""
+    height = 0.8 / len(series)
+    for number, (legend, values) in enumerate(series.items()):
+        bars = axes.barh([row + number * height for row in range(len(names))], values, height, label=legend)
+        axes.bar_label(bars, fmt=form, padding=2, fontsize=8)
+    axes.set_yticks([row + 0.4 - height / 2 for row in range(len(names))], names, fontsize=9)
+    axes.invert_yaxis()
+    axes.margins(x=0.3)
+    axes.set_xlabel(label)
+    if len(series) > 1:
+        axes.legend(loc="lower center", bbox_to_anchor=(0.5, 1), ncols=2, fontsize=9)
 
 
 def mark_bars(

@@ -1,7 +1,7 @@
 """Studies a rule with two thresholds for balancing (Jones, homework 11 of "Operating Systems", 1997).
 
 A machine with a load below T_offer offers to take a process. A neighbour above T_accept gives it the largest one below
-half the difference of their loads. How well does that balance loads, by the gap between the thresholds and the diameter
+half the difference of their loads. How well does that balance loads, by the gap between the thresholds and the shape
 of the network?
 
 The unit of time is the mean life of a process, and a load of 1 is a saturated machine. Processes come at random, live
@@ -21,8 +21,8 @@ from typing import Annotated, Any
 from zlb.protocols.balancing.moving_policies import use_thresholds
 from zlb.protocols.balancing.policy import Queue
 from zlb.sim.engine.faults import stream
-from zlb.sim.scenarios.topologies import Graph, build_graph
-from zlb.sim.studies.rows import Column, Say, Study
+from zlb.sim.scenarios.topologies import Graph, build_graph, find_diameter
+from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
 
 ALONE = "one exchange", "two machines"
 """The names of rows about two machines that get the same load."""
@@ -52,6 +52,8 @@ NETWORKS = (
     ("path", 8),
     ("path", 16),
     ("path", 32),
+    ("alternating path", 32),
+    ("two cliques", 32),
     ("ring", 32),
     ("grid", 36),
     ("hypercube", 32),
@@ -77,6 +79,8 @@ class ThresholdRow:
     reference: Annotated[float | None, Column("reference", "{:.3f}")]
     moves: Annotated[float | None, Column("moves", "{:.3f}")]
     saturated: Annotated[float | None, Column("saturated", "{:.1%}")]
+    machines: Annotated[int, Column("machines", after="network")] = 2
+    cut: Annotated[int, Column("links between halves", after="diameter")] = 1
 
 
 class Machines:
@@ -161,7 +165,7 @@ def measure_two(gap: float, lives: float, seed: int = 1) -> ThresholdRow:
 
 def measure_network(name: str, count: int, gap: float, lives: float, seed: int = 1) -> ThresholdRow:
     """Simulate a network of which one half gets most of the load. Offers come every tenth of a mean life."""
-    graph = build_graph(name, count, stream(seed, "graph"))
+    graph = build_network(name, count, stream(seed, "graph"))
     half = count // 2
     arrivals = [HOT] * half + [COLD] * (count - half)
     machines = Machines(graph, arrivals, gap, 0.1, stream(seed, f"{name}/{count}/{gap}"))
@@ -177,21 +181,28 @@ def measure_network(name: str, count: int, gap: float, lives: float, seed: int =
     left = fmean(differences) / ((HOT - COLD) * size)
     moves = machines.moves / machines.started
     diameter = find_diameter(graph)
+    assert diameter is not None
+    cut = sum(other >= half for one in range(half) for other in graph[one])
     reference = PATHS.get((diameter, gap)) if name in ("pair", "path") else None
-    return ThresholdRow(name, diameter, gap, left, reference, moves, saturated / len(differences))
+    return ThresholdRow(name, diameter, gap, left, reference, moves, saturated / len(differences), count, cut)
 
 
-def find_diameter(graph: Graph) -> int:
-    """Return the greatest distance between two nodes, in edges."""
-    furthest = 0
-    for start in range(len(graph)):
-        seen, edge, steps = {start}, {start}, -1
-        while edge:
-            edge = {other for node in edge for other in graph[node]} - seen
-            seen |= edge
-            steps += 1
-        furthest = max(furthest, steps)
-    return furthest
+def build_network(name: str, count: int, rng: random.Random) -> Graph:
+    """Return a graph whose first half is loaded. Two special ones tell the diameter from the cut."""
+    half = count // 2
+    if name == "two cliques":
+        graph = [
+            [other for other in range(count) if other != one and other // half == one // half]
+            for one in range(count)
+        ]
+        graph[0].append(half)
+        graph[half].insert(0, 0)
+        return graph
+    if name == "alternating path":
+        order = [step // 2 + step % 2 * half for step in range(count)]
+        path = build_graph("path", count, rng)
+        return [sorted(order[step] for step in path[order.index(one)]) for one in range(count)]
+    return build_graph(name, count, rng)
 
 
 def run(
@@ -218,19 +229,21 @@ def run(
 
 
 def draw(rows: Sequence[ThresholdRow], axes: Any) -> None:
-    """Plot what is left of the difference over the diameter."""
-    for gap, mark in ((0.0, "o"), (0.2, "s")):
-        points = [row for row in rows if row.gap == gap and row.network not in ALONE]
-        axes.plot(
-            [row.diameter for row in points], [100 * row.left for row in points], mark, label=f"gap {gap:g}"
-        )
-    for row in rows:
-        if row.network not in ALONE and row.gap == 0:
-            axes.annotate(f" {row.network}", (row.diameter, 100 * row.left), fontsize=7)
-    axes.set(
-        xscale="log", xlabel="diameter of the network", ylabel="difference of its halves that is left, %"
-    )
-    axes.legend()
+    """Plot imbalance and moves of two machines over the gap, and the imbalance that each network keeps."""
+    two, networks = split_axes(axes, 1, 1)
+    shown = [row for row in rows if row.network == ALONE[1]]
+    for field, label in (("left", "load difference"), ("moves", "moves per task")):
+        two.plot([row.gap for row in shown], [getattr(row, field) for row in shown], "o-", label=label)
+    two.set_xlabel("two machines: T_accept - T_offer")
+    two.legend()
+    shown = sorted((row for row in rows if row.network not in ALONE), key=lambda row: row.cut / row.machines)
+    names = [
+        f"{row.network} of {row.machines}\ncut {row.cut}, diameter {row.diameter}"
+        for row in shown
+        if not row.gap
+    ]
+    series = {f"gap {gap:g}": [100 * row.left for row in shown if row.gap == gap] for gap in (0.0, 0.2)}
+    plot_bars(networks, names, series, "imbalance left between halves, %", "{:.0f}")
 
 
 STUDY = Study(
@@ -239,4 +252,5 @@ STUDY = Study(
     ThresholdRow,
     run,
     draw,
+    "a model with zlb's rule",
 )

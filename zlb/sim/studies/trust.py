@@ -1,24 +1,22 @@
 """Studies trust: how much better is it to avoid peers with wrong results?
 
-A fifth of the peers return wrong results at once, without working. So they always seem idle, and attract tasks. Each
-result is checked, and tasks with a wrong one are repeated. Peers trust others less after a wrong result. Queues,
-gossip, policies and trust are those of real peers.
+A fifth of the peers return a false hit at once, without working. So they always seem idle, and attract tasks. Checking
+results, repeating tasks and learning whom to distrust are all done by the real `TaskQueue`.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from statistics import fmean
 from typing import Annotated, Any
 
+from zlb.core.effects import Effect
 from zlb.core.events import Event, TaskEnded
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND
+from zlb.core.work import Hit, Oracle, Outcome, Searched
 from zlb.protocols.balancing.policy_names import find_policy
-from zlb.protocols.verification.trust import STRANGER, Trust
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.scenarios.balancing import BalancingPeer, BalancingSettings, BalancingSimulation
 from zlb.sim.studies.rows import Column, Say, Study, plot_lines
@@ -30,7 +28,7 @@ HASTE = 1_000
 """The factor by which bad peers seem faster than others."""
 LOADS = 0.3, 0.5, 0.7
 """The loads, as a part of all peers' capacity. That of the honest ones is 0.8."""
-POLICIES = "random", "random+trust", "two-choices", "two-choices+trust"
+POLICIES = "random", "random+trust", "two-choices+stealing", "two-choices+stealing+trust"
 SECONDS = 30.0
 
 
@@ -45,42 +43,35 @@ class TrustRow:
     done: Annotated[float, Column("done", "{:.1%}")]
 
 
+class Forger(BalancingPeer):
+    """A peer that adds a false hit to each of its own results."""
+
+    def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
+        """See `Node`."""
+        assert isinstance(outcome, Searched)
+        return super().on_done(now, run_id, outcome._replace(hits=(Hit(0, b"forged"),)))
+
+
 class CheckedSimulation(BalancingSimulation):
-    """A grid of which the last `bad` peers return wrong results. Tasks come to the others, which check the results."""
+    """A grid of which the last `bad` peers are forgers. Tasks come to the others, and have no true hits."""
 
     def __init__(self, setting: BalancingSettings, policy: str, bad: int) -> None:
-        super().__init__(setting, policy, find_policy(policy))
+        super().__init__(setting, policy, find_policy(policy), checker=lambda *_: Oracle(self._reject))
         self.bad = self.names[len(self.names) - bad :]
         self.submitters = [name for name in self.names if name not in self.bad]
         for name in self.bad:
             self.world.machines[name].make_cpu = partial(Cpu, 1, HASTE * SECOND, {})
         self.wrong = 0
-        self.good_after: list[int] = []
-        """For each task, the time from its submission to its right result, in ns."""
-        self._first_at: dict[str, int] = {}
-        """For each repeated task, when it was submitted for the first time."""
-        self._trust: defaultdict[tuple[NodeId, NodeId], Trust] = defaultdict(lambda: STRANGER)
+
+    def _choose_kind(self, name: NodeId) -> type[BalancingPeer]:
+        return Forger if name in self.bad else BalancingPeer
+
+    def _reject(self, _n: int) -> None:
+        self.wrong += 1
 
     def _on_event(self, node: NodeId, event: Event) -> None:
-        if not isinstance(event, TaskEnded):
-            return
-        began = self._first_at.pop(event.task, self._submitted[event.task])
+        assert not (isinstance(event, TaskEnded) and (event.hits or event.error)), f"{event} was accepted"
         super()._on_event(node, event)
-        known = self._trust[node, event.worker]
-        is_good = event.worker not in self.bad
-        trust = self._trust[node, event.worker] = known.add_success() if is_good else known.add_failure()
-        if is_good:
-            self.good_after.append(self.world.now - began)
-            return
-        self.wrong += 1
-        again = self.make_task(self.world.now)
-        self._first_at[again.id] = began
-
-        def repeat(peer: BalancingPeer, now: int) -> list[Any]:
-            peer.queue.on_trust(event.worker, float(trust.accepted))
-            return peer.submit(now, [again])
-
-        self.world.call(self.world.now, node, repeat)
 
 
 def measure(
@@ -90,10 +81,8 @@ def measure(
     setting = BalancingSettings(peers=peers, load=load, duration_ns=int(seconds * SECOND), seed=seed)
     scenario = CheckedSimulation(setting, policy, int(BAD * peers))
     found = scenario.run()
-    tasks = found.submitted - scenario.wrong
-    done = len(scenario.good_after)
-    response = fmean(scenario.good_after) / SECOND if done else float("inf")
-    return TrustRow(policy, load, scenario.wrong / tasks, response, done / tasks)
+    done = found.finished / found.submitted
+    return TrustRow(policy, load, scenario.wrong / found.submitted, found.response, done)
 
 
 def run(
@@ -119,4 +108,4 @@ def draw(rows: Sequence[TrustRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("trust", "What is it worth to avoid peers whose results are wrong?", TrustRow, run, draw)
+STUDY = Study("trust", "What is it worth to avoid peers whose results are wrong?", TrustRow, run, draw, "zlb")
