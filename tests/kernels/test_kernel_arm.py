@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
-from hashlib import sha256
+from hashlib import md5, sha256
 from pathlib import Path as File
 
 import numpy as np
@@ -15,7 +15,7 @@ from llvmlite import binding
 from zlb.kernels.hashes import compile_cache, cpu_variants, search_loop
 from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.cpu_variants import VARIABLE, VARIANTS
-from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
+from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
 from zlb.kernels.hashes.search_loop import FRAME, TEST_WORDS, LoopSpec
 
 ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "qemu-aarch64"
@@ -124,6 +124,7 @@ class EmulatedLoop:
             "tests": TEST_WORDS,
             "records": given["records_max"] * spec.record_words,
             "stop_flag": 1,
+            "digest": spec.function.digest_words if spec.rejects_early else 0,
         }
         return {name: count * spec.function.word_bytes for name, count in words.items()}
 
@@ -138,6 +139,8 @@ HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "
         ("generic", SHA256, {"prefix": bytes(60), "suffix": bytes(130), "difficulty": 8}),
         ("generic", SHA256D, HEADER | {"versions": 4}),
         ("generic", MD5, {"difficulty": 8}),
+        ("generic", MD5, {"digest": md5(b"21000").digest()}),
+        ("generic", SHA1, {"difficulty": 8}),
         ("generic", SHA512, {"difficulty": 8}),
         ("generic", SHA3_256, {"difficulty": 8}),
         ("generic", BLAKE2B, {"prefix": bytes(130), "difficulty": 8}),

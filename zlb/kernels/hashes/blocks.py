@@ -43,7 +43,10 @@ class LaneCompressor:
         )
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
-        """Return the hash values after one more block. Without `whole`, the first and the last take less."""
+        """Return the hash values after one more block. Without `whole`, the first and the last take less.
+
+        If the function's rounds are all unrolled, `block` may already include the schedule.
+        """
         function = self._function
         last = self._rounds if whole else self._rounds - PARTIAL
         rolled = range(ROLLED_FROM, last) if function.repeats else range(self._rounds, self._rounds)
@@ -94,7 +97,7 @@ class LaneCompressor:
 
     def _do_round(self, variables: State, w: dict[int, Word], t: int) -> State:
         function = self._function
-        if t >= BLOCK_WORDS:
+        if t not in w:
             w[t] = self._schedule_word(self._e, w, t)
         return function.round(self._e, variables, self._e.add(w[t], function.constants[t]), t)
 

@@ -12,6 +12,7 @@ import numpy.typing as npt
 
 from zlb.kernels.hashes import compile_cache, search_loop
 from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.early_reject import can_gain
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout, Rows
@@ -35,9 +36,12 @@ class Candidates(NamedTuple):
 
 
 class CompiledFinder:
-    """Finds candidates with the search loop that was compiled for a layout."""
+    """Finds candidates with the search loop that was compiled for a layout.
 
-    def __init__(self, layout: Layout, times: int, variant: CpuVariant) -> None:
+    If only one `digest` is a hit, searches without patterns skip the last steps of the hash.
+    """
+
+    def __init__(self, layout: Layout, times: int, variant: CpuVariant, digest: bytes | None = None) -> None:
         self._layout = layout
         self._times = times
         self._variant = variant
@@ -48,6 +52,10 @@ class CompiledFinder:
             "tail_blocks": len(layout.tail),
             "more_hashes": max(0, times - 2),
         }
+        self._digest: Words | None = None
+        if digest is not None and can_gain(layout.function, variant):
+            self._digest = layout.function.read_words(digest)
+            self._arguments["digest"] = self._digest.ctypes.data
 
     def find(
         self,
@@ -59,7 +67,7 @@ class CompiledFinder:
     ) -> Candidates:
         """Test `rows`. Return early if the stop flag is set, after `enough` candidates, or if records run out."""
         layout = self._layout
-        spec = self._make_spec(test.word * 32 // layout.function.word_bits)
+        spec = self.choose_spec(test, patterns)
         loop = compile_cache.load(spec)
         tests = pack_tests(layout.function, test, patterns)
         records = np.empty((RECORDS_MAX, spec.record_words), layout.function.dtype)
@@ -86,21 +94,22 @@ class CompiledFinder:
         passed = matches[:, record, place] & (numbers < row_ends * spec.versions)
         return Candidates(stopped_at, [sorted(numbers[chosen].tolist()) for chosen in passed])
 
-    def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
-        return compile_cache.make_frame(rows.table, len(rows.table), **self._arguments, **arguments)
-
-    def _make_spec(self, word: int) -> search_loop.LoopSpec:
+    def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> search_loop.LoopSpec:
+        """Return the loop for a search with these tests."""
         layout = self._layout
-        tail = len(layout.tail) > 0
         return search_loop.LoopSpec(
             layout.function,
             min(self._times, 3),
             layout.varying,
-            tail,
-            word,
+            len(layout.tail) > 0,
+            test.word * 32 // layout.function.word_bits,
             layout.prefix_count,
             self._variant,
+            rejects_early=self._digest is not None and not patterns,
         )
+
+    def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
+        return compile_cache.make_frame(rows.table, len(rows.table), **self._arguments, **arguments)
 
     def _read_numbers(
         self, spec: search_loop.LoopSpec, groups: Words, place: npt.NDArray[np.int64]

@@ -35,6 +35,8 @@ class CpuVariant(Struct, frozen=True):
     """LLVM's names of the features by which a CPU is recognised as supporting this variant."""
     ternary: bool = False
     """Whether there is an instruction for any bitwise function of three words, `vpternlogd`."""
+    slices: bool = False
+    """Whether Keccak is faster on bit slices: there is a byte shuffle, but a rotation takes three instructions."""
     sha: Literal["x86", "arm"] | None = None
     """Whose SHA-256 instructions hash the blocks, if any."""
 
@@ -46,7 +48,7 @@ VARIANTS = {
     variant.name: variant
     for variant in (
         CpuVariant("avx512", 16, 2, "x86-64-v4", "", _V4, ternary=True),
-        CpuVariant("avx2", 8, 1, "x86-64-v3", "", _V3),
+        CpuVariant("avx2", 8, 1, "x86-64-v3", "", _V3, slices=True),
         CpuVariant("shani", 1, 4, "x86-64-v3", "+sha", ("sha", *_V3), sha="x86"),
         CpuVariant("shani_sse", 1, 2, "x86-64-v2", "+sha", ("sha", "sse4.2", "ssse3"), sha="x86"),
         CpuVariant("sse2", 4, 1, "x86-64", "", ("sse2",)),

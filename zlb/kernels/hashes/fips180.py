@@ -4,6 +4,7 @@ Functions take the operations on words as their argument `ops` (`words.Operation
 one message, with those on arrays many, and with those of `partial_evaluation` they emit machine code.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 from zlb.kernels.hashes.hash_function import HashFunction, State, rotl
@@ -82,27 +83,27 @@ def sha256_schedule(ops: Any, w: Any, t: int) -> Any:
 
 
 def sha256_round(ops: Any, state: State, kw: Any, _t: int) -> State:
-    """§6.2.2 step 3, with Σ_0 and Σ_1 of §4.1.2."""
-    a, e = state[0], state[4]
-    sum0 = ops.parity(ops.rotr(a, 2), ops.rotr(a, 13), ops.rotr(a, 22))
-    sum1 = ops.parity(ops.rotr(e, 6), ops.rotr(e, 11), ops.rotr(e, 25))
-    return _sha2_round(ops, state, kw, sum0, sum1)
+    """§6.2.2 step 3, with the rotations of Σ_0 and Σ_1 in §4.1.2."""
+    return _sha2_round(ops, state, kw, (2, 13, 22), (6, 11, 25))
 
 
 def sha512_round(ops: Any, state: State, kw: Any, _t: int) -> State:
-    """§6.4.2 step 3, with Σ_0 and Σ_1 of §4.1.3."""
-    a, e = state[0], state[4]
-    sum0 = ops.parity(ops.rotr(a, 28), ops.rotr(a, 34), ops.rotr(a, 39))
-    sum1 = ops.parity(ops.rotr(e, 14), ops.rotr(e, 18), ops.rotr(e, 41))
-    return _sha2_round(ops, state, kw, sum0, sum1)
+    """§6.4.2 step 3, with the rotations of Σ_0 and Σ_1 in §4.1.3."""
+    return _sha2_round(ops, state, kw, (28, 34, 39), (14, 18, 41))
 
 
-def _sha2_round(ops: Any, state: State, kw: Any, sum0: Any, sum1: Any) -> State:
-    """Do the part of a round that SHA-256 and SHA-512 share. Terms are added in the order in which they are known."""
+def _sha2_round(ops: Any, state: State, kw: Any, turns0: Sequence[int], turns1: Sequence[int]) -> State:
+    """Do a round of SHA-256 or SHA-512. Terms are added in the order in which they are known.
+
+    The new e comes first: the next round waits for it, and a CPU prefers the older of two instructions.
+    """
     a, b, c, d, e, f, g, h = state
+    sum1 = ops.parity(*(ops.rotr(e, n) for n in turns1))
     t1 = ops.add(h, kw, ops.ch(e, f, g), sum1)
+    new_e = ops.add(d, t1)
+    sum0 = ops.parity(*(ops.rotr(a, n) for n in turns0))
     t2 = ops.add(sum0, ops.maj(a, b, c))
-    return ops.add(t1, t2), a, b, c, ops.add(d, t1), e, f, g
+    return ops.add(t1, t2), a, b, c, new_e, e, f, g
 
 
 def sha1_schedule(ops: Any, w: Any, t: int) -> Any:
@@ -120,5 +121,11 @@ def sha1_round(ops: Any, state: State, kw: Any, t: int) -> State:
 SHA256 = HashFunction("sha256", SHA256_H, SHA256_K, sha256_schedule, sha256_round, repeats=True)
 SHA512 = HashFunction("sha512", SHA512_H, SHA512_K, sha512_schedule, sha512_round, repeats=True, word_bits=64)
 SHA1 = HashFunction(
-    "sha1", SHA1_H, tuple(k for k in SHA1_K for _ in range(20)), sha1_schedule, sha1_round, repeats=False
+    "sha1",
+    SHA1_H,
+    tuple(k for k in SHA1_K for _ in range(20)),
+    sha1_schedule,
+    sha1_round,
+    repeats=False,
+    has_linear_schedule=True,
 )

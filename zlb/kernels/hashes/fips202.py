@@ -36,20 +36,20 @@ def keccak_round(ops: Any, state: State, constant: Any, _t: int) -> State:
         for x in range(5)
     ]
     change = [xor(parities[x - 1], rotl(ops, parities[(x + 1) % 5], 1)) for x in range(5)]
-    # ρ and π
-    moved: list[Any] = [0] * 25
-    for at, offset in enumerate(OFFSETS):
-        x, y = at % 5, at // 5
-        word = xor(state[at], change[x])
-        moved[y + 5 * ((2 * x + 3 * y) % 5)] = rotl(ops, word, offset) if offset else word
-    # χ: not y and z is a choice by y between nothing and z
-    mixed = [
-        xor(moved[row + x], ops.ch(moved[row + (x + 1) % 5], 0, moved[row + (x + 2) % 5]))
-        for row in range(0, 25, 5)
-        for x in range(5)
-    ]
-    # ι
-    return (xor(mixed[0], constant), *mixed[1:])
+    # One plane of the result at a time: a CPU with 16 registers then stores each word only once per round.
+    mixed = []
+    for y in range(5):
+        # ρ and π
+        plane = []
+        for x in range(5):
+            at = (x + 3 * y) % 5 + 5 * x
+            word = xor(state[at], change[at % 5])
+            plane.append(rotl(ops, word, OFFSETS[at]) if OFFSETS[at] else word)
+        # χ: not y and z is a choice by y between nothing and z
+        mixed += [xor(plane[x], ops.ch(plane[(x + 1) % 5], 0, plane[(x + 2) % 5])) for x in range(5)]
+        if y == 0:  # ι
+            mixed[0] = xor(mixed[0], constant)
+    return tuple(mixed)
 
 
 def _sponge(name: str, padding: int) -> HashFunction:
@@ -61,6 +61,7 @@ def _sponge(name: str, padding: int) -> HashFunction:
         round=keccak_round,
         repeats=True,
         byteorder="little",
+        streams=1,  # its 25 words fill the registers, and have enough independent operations
         word_bits=64,
         block_words=RATE_WORDS,
         output_words=4,

@@ -43,6 +43,8 @@ class HashFunction(Struct, frozen=True):
     """The number of words in a digest, if that is only the beginning of the state."""
     sponge: int | None = None
     """For a sponge function, the first byte of its padding; None for others."""
+    has_linear_schedule: bool = False
+    """Whether the schedule of the xor of two blocks is the xor of their schedules. See `message_rows`."""
 
     compress_block: Callable[[Any, State, Sequence[Any]], State] | None = None
     """`compress_block(ops, state, block)` returns the state after one more block. For BLAKE2b, whose state ends with
@@ -129,6 +131,15 @@ def compress(ops: Any, function: HashFunction, state: Sequence[Any], block: Sequ
             w.append(function.schedule(ops, w, t))
         variables = function.round(ops, variables, ops.add(w[t], k), t)
     return tuple(ops.add(h, variable) for h, variable in zip(state, variables, strict=True))
+
+
+def expand_block(ops: Any, function: HashFunction, block: Sequence[Any]) -> list[Any]:
+    """Return the schedule of a block: W_t for each round."""
+    assert function.schedule is not None
+    w = list(block)
+    for t in range(BLOCK_WORDS, len(function.constants)):
+        w.append(function.schedule(ops, w, t))
+    return w
 
 
 def absorb_block(ops: Any, state: Sequence[Any], block: Sequence[Any]) -> State:

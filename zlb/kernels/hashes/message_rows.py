@@ -7,6 +7,10 @@
 A row is the integers with the same high digits. Their messages have the same words, except for the one or two that
 contain the low digits. What these digits add to a word is looked up in columns, which all rows share. So the loop needs
 no divisions to convert numbers into digits.
+
+SHA-1's schedule is linear: each of its words is the xor of a part that depends only on the row and a part that depends
+only on the low digits. The second part is then looked up too, which replaces up to seven operations by one. That takes
+about 60 columns, so rows are kept short enough for them to stay in the second-level cache.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ import numpy as np
 import numpy.typing as npt
 
 from zlb.kernels.hashes.encoding import Encoding
-from zlb.kernels.hashes.hash_function import HashFunction, State, compress
+from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
 from zlb.kernels.hashes.words import Words
 
 ROW_MAX = 1 << 16
@@ -31,6 +35,12 @@ ROW_MIN = 1000
 as long to hash."""
 COLUMN_SLACK = 64
 """Words after the end of each column: the last group of a row may look up some of them."""
+SHORT_ROWS = range(200, 1297)
+"""Lengths of rows for which a linear schedule is looked up. Shorter rows cost too much to start; the columns of the
+longest, two digits of [a-z0-9], take 330 KiB."""
+SCHEDULE_COLUMN_WORDS = SHORT_ROWS[-1] + COLUMN_SLACK
+"""The length of all columns if they include the schedule. As a constant, it saves the loop 60 pointers."""
+CACHE_LINE_BYTES = 64
 
 
 class Rows(NamedTuple):
@@ -47,7 +57,7 @@ class Layout:
     """Where the digits of a number are in its message. All numbers have `digits` digits.
 
     Several `prefixes` may differ in their whole blocks only, as those of a block header's versions do. Each number is
-    then hashed with every prefix.
+    then hashed with every prefix. `looks_up_schedule` allows columns for a linear schedule.
     """
 
     def __init__(
@@ -57,6 +67,7 @@ class Layout:
         encoding: Encoding,
         digits: int,
         suffix: bytes,
+        looks_up_schedule: bool = False,
     ) -> None:
         self.function = function
         self.prefix_count = len(prefixes)
@@ -65,6 +76,10 @@ class Layout:
         prefix_bytes = len(prefixes[0])
         message_bytes, block_bytes = prefix_bytes + digits + len(suffix), function.block_bytes
         self._low = count_low_digits(encoding, digits, prefix_bytes, block_bytes)
+        short = count_low_digits(encoding, digits, prefix_bytes, block_bytes, SHORT_ROWS[-1])
+        looks_up_schedule &= function.has_linear_schedule and encoding.base**short in SHORT_ROWS
+        if looks_up_schedule:
+            self._low = short
         self.span = encoding.base**self._low
         """The number of integers in a whole row."""
         low_at = prefix_bytes if encoding.little else prefix_bytes + digits - self._low
@@ -90,6 +105,8 @@ class Layout:
             for block in range(beyond - first)
         )
         self.columns = columns(encoding, self._low, low_at % function.word_bytes, function)
+        if looks_up_schedule:
+            self.varying, self.columns = add_schedule_columns(function, self.varying, self.columns)
 
     @cached_property
     def prepared_tail(self) -> Words:
@@ -99,11 +116,9 @@ class Layout:
             return self.tail
         prepared = np.empty((len(self.tail), len(function.constants)), function.dtype)
         for block, row in zip(self.tail.tolist(), prepared, strict=True):
-            w = block
-            for t, k in enumerate(function.constants):
-                if t >= function.block_words:
-                    w.append(function.schedule(function.plain, w, t))
-                row[t] = function.plain.add(w[t], k)
+            row[:] = list(
+                map(function.plain.add, expand_block(function.plain, function, block), function.constants)
+            )
         return prepared
 
     def rows(self, start: int, stop: int) -> Rows:
@@ -150,10 +165,12 @@ class Layout:
         return states
 
 
-def count_low_digits(encoding: Encoding, digits: int, prefix_bytes: int, block_bytes: int) -> int:
+def count_low_digits(
+    encoding: Encoding, digits: int, prefix_bytes: int, block_bytes: int, row_max: int = ROW_MAX
+) -> int:
     """Return how many of the last digits differ within a row."""
     low = min(digits, LOW_DIGITS_MAX)
-    while encoding.base**low > ROW_MAX:
+    while encoding.base**low > row_max:
         low -= 1
     in_last_block = (prefix_bytes + digits) % block_bytes or block_bytes
     in_first_block = block_bytes - prefix_bytes % block_bytes
@@ -181,6 +198,30 @@ def columns(encoding: Encoding, low: int, at: int, function: HashFunction) -> Wo
         table[place // size, :span] |= values[numbers // encoding.base**weight % encoding.base] << shift
     table.flags.writeable = False
     return table
+
+
+def add_schedule_columns(
+    function: HashFunction, varying: tuple[tuple[int, ...], ...], digit_columns: Words
+) -> tuple[tuple[tuple[int, ...], ...], Words]:
+    """Return `Layout.varying` and `Layout.columns` with all words of a linear schedule that the low digits change."""
+    remaining, zeros = iter(digit_columns), np.zeros_like(digit_columns[0])
+    changed: list[dict[int, Words]] = []
+    for numbers in varying:
+        block = [next(remaining) if at in numbers else zeros for at in range(function.block_words)]
+        schedule = expand_block(function.plain, function, block)
+        changed.append({t: column for t, column in enumerate(schedule) if column.any()})
+    found = [column for block_columns in changed for column in block_columns.values()]
+    table = _make_aligned_table(len(found), SCHEDULE_COLUMN_WORDS, function)
+    table[:, : len(zeros)] = found
+    return tuple(map(tuple, changed)), table
+
+
+def _make_aligned_table(rows: int, words: int, function: HashFunction) -> Words:
+    """Return zeros that begin on a cache line: a vector that straddles two takes two loads."""
+    size = rows * words * function.word_bytes
+    memory = np.zeros(size + CACHE_LINE_BYTES, np.uint8)
+    table: Any = memory[-memory.ctypes.data % CACHE_LINE_BYTES :][:size].view(function.dtype)
+    return table.reshape(rows, words)
 
 
 @lru_cache(maxsize=64)

@@ -44,6 +44,14 @@ class Lanes(Struct, frozen=True):
 Word = int | Uniform | Lanes
 
 
+class Step(Struct, frozen=True):
+    """A vector operation that was emitted."""
+
+    result: Lanes
+    operation: str
+    operands: tuple[Word, ...]
+
+
 class PartialEvaluator:
     """The `words.Operations` on words of the three kinds. Subclasses say what `scalar` and `vector` operations do."""
 
@@ -143,6 +151,8 @@ class Emitter(PartialEvaluator):
         self.streams = streams
         self.type: ir.Type = ir.VectorType(self.word, lanes) if lanes > 1 else self.word
         self.lanes = lanes
+        self.steps: dict[Word, Step] = {}
+        """All vector operations so far, by their result."""
         self._ternary = ternary
         self._splats: dict[ir.Value, ir.Value] = {}
         self._constants: dict[int, ir.Constant] = {}
@@ -151,7 +161,10 @@ class Emitter(PartialEvaluator):
         return Uniform(self._each(self.early, operation, operands, self._as_scalar))
 
     def vector(self, operation: str, *operands: Word) -> Lanes:
-        return Lanes(self._each(self.late, operation, operands, self._as_vector))
+        operation, operands = self._simplify(operation, operands)
+        result = Lanes(self._each(self.late, operation, operands, self._as_vector))
+        self.steps[result] = Step(result, operation, operands)
+        return result
 
     def get_vector(self, word: Word, stream: int) -> ir.Value:
         """Return a word as the vector of one stream."""
@@ -186,6 +199,19 @@ class Emitter(PartialEvaluator):
         return builder.shuffle_vector(
             first, undefined, ir.Constant(ir.VectorType(I32, self.lanes), [0] * self.lanes)
         )
+
+    def _simplify(self, operation: str, operands: tuple[Word, ...]) -> tuple[str, tuple[Word, ...]]:
+        """Return an equivalent operation that takes fewer instructions, or the same one."""
+        match operation, operands:
+            # With ternary logic, LLVM merges these two into the xor that follows them in Keccak, MD5 and RIPEMD.
+            case "ch", (x, 0, z):
+                return "and_not", (z, x)
+            case "ch", (x, y, self.plain.all_ones):
+                return "or_not", (y, x)
+            # LLVM merges two xors only if the inner one has no other use. In Keccak's θ it has five.
+            case "xor", (x, y) if self._ternary and y in self.steps and self.steps[y].operation == "xor":
+                return "parity", (x, *self.steps[y].operands)
+        return operation, operands
 
     def _each(
         self,
@@ -230,8 +256,14 @@ class Emitter(PartialEvaluator):
         match operation:
             case "add":
                 return b.add(x, y)
+            case "subtract":
+                return b.sub(x, y)
             case "xor":
                 return b.xor(x, y)
+            case "and_not":
+                return b.and_(x, b.xor(y, self._all_ones(y)))
+            case "or_not":
+                return b.or_(x, b.xor(y, self._all_ones(y)))
             case "shr":
                 return b.lshr(x, y)
             case "rotr":
@@ -245,6 +277,10 @@ class Emitter(PartialEvaluator):
                 # In the next round, x and y are y and z: so LLVM has to compute only one of the two differences.
                 return b.xor(y, b.and_(b.xor(x, y), b.xor(y, z)))
         raise AssertionError(operation)
+
+    def _all_ones(self, like: ir.Value) -> ir.Constant:
+        ones = self.plain.all_ones
+        return self.constant(ones) if like.type == self.type else ir.Constant(self.word, ones)
 
 
 def _part(word: Uniform | Lanes, stream: int) -> ir.Value:

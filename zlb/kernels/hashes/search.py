@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 CALL_NUMBERS = 1 << 24
 """Integers in one call of compiled code, which reads the stop flag itself. With so many, the call costs nothing."""
+CALL_ROWS = 2048
+"""The most rows in one call. If it returns early, as it does when hits are frequent, the rest were made in vain."""
 ENOUGH_MAX = 1 << 32
 """More candidates than a call can report."""
 FEW = 10_000
@@ -172,11 +174,11 @@ class HashSearch:
     ) -> int:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
         layout, finder = self._get_finder(segment)
-        at = segment.first
+        at, call_numbers = segment.first, min(CALL_NUMBERS // self._prefix_count, CALL_ROWS * layout.span)
         while at < segment.end:
             if stop_flag[0]:
                 return max(integers.start, self._to_integer(segment, at))
-            rows = layout.rows(at, min(segment.end, at + CALL_NUMBERS // self._prefix_count))
+            rows = layout.rows(at, min(segment.end, at + call_numbers))
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
             candidates = finder.find(rows, self._test, patterns, stop_flag, enough)
             base = self._to_integer(segment, rows.base)
@@ -221,24 +223,24 @@ class HashSearch:
                 known = self._finders[segment.key] = self._make_finder(segment)
             return known
 
-    def _make_layout(self, segment: Segment) -> Layout:
+    def _make_layout(self, segment: Segment, looks_up_schedule: bool = False) -> Layout:
         puzzle = self._puzzle
         encoding, prefixes, digits = puzzle.encoding, [puzzle.prefix], segment.key
         if puzzle.versions is not None:
             first = segment.key * self._prefix_count
             prefixes = [puzzle.versions.prefix(first + number) for number in range(self._prefix_count)]
             digits = encoding.width or 0
-        return Layout(self._function, prefixes, encoding, digits, puzzle.suffix)
+        return Layout(self._function, prefixes, encoding, digits, puzzle.suffix, looks_up_schedule)
 
     def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
-        layout, times = self._make_layout(segment), self._puzzle.algorithm.times
+        layout, times = self._make_layout(segment, looks_up_schedule=True), self._puzzle.algorithm.times
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 
             return layout, NumbaFinder(layout, times, self._variant)
         from zlb.kernels.hashes.candidates_compiled import CompiledFinder  # imports llvmlite
 
-        return layout, CompiledFinder(layout, times, self._variant)
+        return layout, CompiledFinder(layout, times, self._variant, self._puzzle.rule.digest)
 
     @cached_property
     def _variant(self) -> CpuVariant:

@@ -12,21 +12,27 @@ Between passes the digests of a batch stay in the first-level cache. `FRAME` lis
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import reduce
 
 from llvmlite import ir
 from msgspec import Struct
 
+from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.cpu_variants import CpuVariant
-from zlb.kernels.hashes.hash_function import HashFunction, State
+from zlb.kernels.hashes.early_reject import find_earliest_test
+from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
+from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
 from zlb.kernels.hashes.sha_instructions import COMPRESSORS, ShaCompressor
 from zlb.kernels.validation import PATTERNS_MAX
 
 BATCH_GROUPS = 16
-"""Groups in a batch. Their digests take 16 KiB with two streams of 512-bit vectors: half a first-level cache."""
+"""The most groups in a batch. SHA-256 digests then take 16 KiB with two streams of 512-bit vectors."""
+BATCH_BYTES = 1 << 15
+"""The most that the states of a batch may take: a first-level cache."""
 
 FRAME = (
     "rows",
@@ -44,6 +50,7 @@ FRAME = (
     "stopped_index",
     "found",
     "more_hashes",
+    "digest",
 )
 """The arguments of the compiled function `search`, which gets a pointer to them. Each has 64 bits.
 
@@ -56,6 +63,7 @@ FRAME = (
     stop_flag              pointer to a byte; return soon if it is not zero
     stopped_row, _index    output: the first integer that was not tested; row_count and 0 at the end
     more_hashes            if `LoopSpec.times` is 3: how often digests are hashed again, not counting the last time
+    digest                 if `LoopSpec.rejects_early`: the words of the only digest that is a hit
     found                  output: words that passed the rule's test, also of integers beyond the end of a row
 
 A word has as many bits as those of the hash function. `search` returns the number of records, which are in ascending
@@ -71,7 +79,8 @@ class LoopSpec(Struct, frozen=True):
     times: int
     """How often the function is applied: 1, 2, or 3 for `more_hashes` + 2 times, see `FRAME`."""
     varying: tuple[tuple[int, ...], ...]
-    """For each block of a row, the numbers of the words that contain last digits. The first block has at least one."""
+    """For each block of a row, the numbers of the words that contain last digits. The first block has at least one.
+    Numbers beyond the block are words of a linear schedule, which are looked up; see `message_rows`."""
     tail: bool
     """Whether further blocks follow, which are the same for all integers."""
     word: int
@@ -82,10 +91,23 @@ class LoopSpec(Struct, frozen=True):
     only_hashes: bool = False
     """Whether the caller loops and tests. `search(frame, row, first, count, words)` then hashes `count` > 0 integers
     of a row, rounded up to whole groups, stores the tested word of each digest, and returns how many it stored."""
+    rejects_early: bool = False
+    """Whether groups are tested only if they may contain `digest`; see `early_reject`. Samples are then incomplete."""
+
+    @property
+    def looks_up_schedule(self) -> bool:
+        """Whether the columns include the schedule."""
+        return max(self.varying[0]) >= self.function.block_words
 
     @property
     def streams(self) -> int:
         """The number of vectors that are hashed at the same time."""
+        if self.function.sponge and self.variant.slices:
+            return SLICES
+        if self.looks_up_schedule and self.variant.name != "sse2":
+            return (
+                2  # no schedule fills the gaps between rounds; with SSE2 the copies cost more than that gains
+            )
         if self.versions == 1:
             return self.function.streams or self.variant.streams
         return min(self.versions, 4 if self.variant.sha else 2)
@@ -137,7 +159,7 @@ def make_compressor(
     if function.compress_block is not None:
         return UnrolledCompressor(e, function)
     if function.schedule is None:
-        return SpongeCompressor(e, function)
+        return (SlicedCompressor if variant.slices else SpongeCompressor)(e, function)
     return LaneCompressor(e, function)
 
 
@@ -159,8 +181,10 @@ class _LoopEmitter:
         bits = spec.function.word_bits
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
         self.blocks = make_compressor(self.e, spec.function, variant)
-        self.groups = BATCH_GROUPS // spec.sets
-        self.digests = b.alloca(self.e.word, self.hashes * spec.streams * spec.lanes * BATCH_GROUPS)
+        state_words = self.hashes * spec.streams * spec.lanes
+        slots = min(BATCH_GROUPS, BATCH_BYTES // (state_words * self.e.word_bytes))
+        self.groups = slots // spec.sets
+        self.digests = b.alloca(self.e.word, state_words * slots)
         self.digests.align = spec.lanes * self.e.word_bytes
         self.records = b.alloca(I64)
         b.store(I64(0), self.records)
@@ -244,7 +268,7 @@ class _LoopEmitter:
             for set_, digest in enumerate(self._hash_first_block(index)):
                 for stage in stages:
                     digest = stage(digest, index)
-                self._test(digest, index, I64(set_))
+                self._check(digest, index, I64(set_))
 
     def _emit_passes(self, first: ir.Value, groups: ir.Value, stages: list[Stage]) -> None:
         """Emit a loop over the groups for each stage. Between stages digests are in memory."""
@@ -257,7 +281,7 @@ class _LoopEmitter:
                 index = self._find_index(first, b.udiv(slot.index, I64(sets)))
                 digest = stage(self._load_digest(slot.index), index)
                 if stage is stages[-1]:
-                    self._test(digest, index, b.urem(slot.index, I64(sets)))
+                    self._check(digest, index, b.urem(slot.index, I64(sets)))
                 else:
                     self._store_digest(slot.index, digest)
 
@@ -334,19 +358,49 @@ class _LoopEmitter:
         size = self.spec.function.block_words
         words: list[Word] = list(self.words[size * number : size * (number + 1)])
         column = sum(len(varying) for varying in self.spec.varying[:number])
+        if self.spec.looks_up_schedule:
+            words = expand_block(self.e, self.spec.function, words)
         for at in self.spec.varying[number]:
-            words[at] = self.e.add(words[at], self._load_column(column, index))
+            terms = words[at], self._load_column(column, index), 0
+            # In a block, the digits fill bytes that are zero in the row: sum and xor are the same there.
+            words[at] = self.e.parity(*terms) if at >= size else self.e.add(*terms)
             column += 1
         return words
 
     def _load_column(self, number: int, index: ir.Value) -> Lanes:
         b, e = self.b, self.e
-        start = b.add(b.mul(self.arguments["column_words"], I64(number)), index)
-        places = [
-            locate_word(b, self._get_pointer("columns"), b.add(start, I64(at)))
-            for at in range(0, self.spec.step, e.lanes)
-        ]
+        length = I64(SCHEDULE_COLUMN_WORDS) if self.spec.looks_up_schedule else self.arguments["column_words"]
+        start = locate_word(
+            b, locate_word(b, self._get_pointer("columns"), index), b.mul(length, I64(number))
+        )
+        places = [locate_word(b, start, at) for at in range(0, self.spec.step, e.lanes)]
         return Lanes(tuple(load(b, e.type, place, e.word_bytes) for place in places))
+
+    def _check(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+        """Emit `_test`, behind the early test if there is one. LLVM moves the steps between them into the branch."""
+        if not self.spec.rejects_early:
+            self._test(digest, index, set_)
+            return
+        b, e, early = self.b, self.e, self.early
+        pointer = self._get_pointer("digest", early)
+        wanted = {
+            word: Uniform((early.load(locate_word(early, pointer, at)),))
+            for at, word in enumerate(digest[: self.spec.function.digest_words])
+        }
+        word, value = find_earliest_test(e, wanted)
+        differ = [
+            b.icmp_unsigned("!=", *pair) for pair in zip(e.flatten([word]), e.flatten([value]), strict=True)
+        ]
+        with self._unless_all(differ):
+            self._test(digest, index, set_)
+
+    def _unless_all(self, fails: list[ir.Value]) -> AbstractContextManager[object]:
+        """Open a branch for the rare case that a lane of these comparisons is false."""
+        b, bits = self.b, ir.IntType(fails[0].type.count)
+        # "All fail" is faster than "any passes": comparisons of 512-bit vectors include this "and".
+        all_fail = b.icmp_unsigned("==", b.bitcast(reduce(b.and_, fails), bits), bits(-1))
+        branch: AbstractContextManager[object] = b.if_then(b.not_(all_fail), likely=False)
+        return branch
 
     def _test(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
         """Emit the test of a group's digests. If any word passes, all are recorded, and the caller finds out which it
@@ -361,9 +415,7 @@ class _LoopEmitter:
         masked = [b.and_(vector, sample_mask) for vector in vectors]
         fails = rule + [b.icmp_unsigned("!=", vector, sample) for sample in samples for vector in masked]
         bits = ir.IntType(vectors[0].type.count)
-        # "All fail" is faster than "any passes": comparisons of 512-bit vectors include this "and".
-        all_fail = b.icmp_unsigned("==", b.bitcast(reduce(b.and_, fails), bits), bits(-1))
-        with b.if_then(b.not_(all_fail), likely=False):
+        with self._unless_all(fails):
             numbers = [resize(b, number, self.e.word) for number in (self.row, index, set_)]
             self._record([*numbers, *vectors])
             count = declare(b, "llvm.ctpop.i32", I32, I32)

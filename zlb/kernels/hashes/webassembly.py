@@ -70,7 +70,7 @@ class WasmProgram(CompiledFinder):
     def __init__(self, layout: Layout, times: int, test: WordTest) -> None:
         super().__init__(layout, times, WASM)
         function = layout.function
-        self._spec = spec = self._make_spec(test.word * 32 // function.word_bits)
+        self._spec = spec = self.choose_spec(test)
         self._fields = {
             "frame": search_loop.FRAME,
             "columns": layout.columns.tobytes(),

@@ -1,0 +1,175 @@
+"""The generator's shortcuts lose no hit and no sample: a digest is planted, with digits anywhere in a block.
+
+The shortcuts are early rejection, SHA-1's schedule in columns, bit slices and merged ternary logic. Which of them apply
+depends on the words that the digits are in, and each choice is a loop to compile. So a run takes a few seeded layouts;
+with `--kernel-seed` it takes every position and every message length up to two blocks, in about ten minutes:
+
+    pytest tests/kernels/test_kernel_shortcuts.py --kernel-seed 1
+"""
+
+import hashlib
+from random import Random
+
+import numpy as np
+import pytest
+from llvmlite import ir
+from msgspec.structs import replace
+
+from zlb.kernels import load_kernel
+from zlb.kernels.hashes import compile_cache, cpu_variants, partial_evaluation, search_loop
+from zlb.kernels.hashes.cpu_variants import NUMBA, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.md5 import MD5
+from zlb.kernels.interface import Found, Hit, Pattern
+
+BLOCK_BYTES = {"md5": 64, "sha1": 64, "sha256": 64, "sha512": 128, "sha3_256": 136}
+ENCODINGS = {
+    "[a-z]:7": (26**3, lambda n: bytes(97 + n // 26**place % 26 for place in range(6, -1, -1))),
+    "dec:8": (10**4, lambda n: b"%08d" % n),
+    "u32le": (2**16, lambda n: n.to_bytes(4, "little")),
+}
+"""An integer at which a row begins, and the encoder."""
+WINDOW = 120
+QUICK_LAYOUTS = 1
+EMULATED = replace(VARIANTS["avx512"], name="emulated_avx512", cpu="", needs=())
+"""The code for AVX-512, compiled for this CPU, with a function in place of `vpternlog`."""
+SHA256_ONLY = [NUMBA, *(variant.name for variant in list_supported() if variant.sha)]
+CASES = [
+    *(
+        (kernel, variant.name)
+        for kernel in BLOCK_BYTES
+        for variant in (*list_supported(), EMULATED)
+        if not variant.sha
+    ),
+    *(("sha256", name) for name in SHA256_ONLY),
+]
+
+
+def declare_with_ternary(b, name, returns, *takes, declare=partial_evaluation.declare):
+    if "pternlog" not in name:
+        return declare(b, name, returns, *takes)
+    function = declare(b, "ternary", returns, *takes)
+    if function.is_declaration:
+        function.linkage = "internal"
+        b, (*words, table) = ir.IRBuilder(function.append_basic_block()), function.args
+        result = returns(0)
+        for row in range(8):
+            x, y, z = (word if row & 4 >> at else b.not_(word) for at, word in enumerate(words))
+            is_set = b.trunc(b.lshr(table, table.type(row)), ir.IntType(1))
+            result = b.select(is_set, b.or_(result, b.and_(b.and_(x, y), z)), result)
+        b.ret(result)
+    return function
+
+
+@pytest.fixture
+def emulated_avx512(monkeypatch):
+    supported = (*list_supported(), EMULATED)
+    monkeypatch.setitem(VARIANTS, EMULATED.name, EMULATED)
+    monkeypatch.setattr(cpu_variants, "list_supported", lambda: supported)
+    monkeypatch.setattr(partial_evaluation, "declare", declare_with_ternary)
+
+
+def check_planted(rng, kernel, encoding, prefix_bytes, suffix_bytes, times=1):
+    row, encode = ENCODINGS[encoding]
+    prefix, suffix = rng.randbytes(prefix_bytes), rng.randbytes(suffix_bytes)
+    start = rng.randrange(1, 9000) * row - rng.randrange(WINDOW)
+    digests = {n: prefix + encode(n) + suffix for n in range(start, start + WINDOW)}
+    for _ in range(times):
+        digests = {n: hashlib.new(kernel, message).digest() for n, message in digests.items()}
+    planted = rng.choice(list(digests))
+    params = {"prefix": prefix, "suffix": suffix, "encoding": encoding, "times": times}
+    search = load_kernel(kernel).prepare(params | {"digest": digests[planted]})
+    words = {n: int.from_bytes(digest[-4:], "little") for n, digest in digests.items()}
+    for patterns in ((), (Pattern(3, 1), Pattern(2**32 - 1, rng.choice(list(words.values()))))):
+        samples = tuple(tuple(n for n in words if words[n] & mask == value) for mask, value in patterns)
+        found = search.search(start, start + WINDOW, np.zeros(1, np.uint8), 2, patterns)
+        assert found == Found(start + WINDOW, (Hit(planted, digests[planted]),), samples), (params, start)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("emulated_avx512")
+@pytest.mark.parametrize(("kernel", "variant"), CASES)
+def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch, request):
+    monkeypatch.setenv(VARIABLE, variant)
+    seed, block = request.config.getoption("--kernel-seed"), BLOCK_BYTES[kernel]
+    rng = Random(f"{seed} {kernel} {variant}")
+    layouts = [(prefix, 0) for prefix in range(block + 8)]
+    if seed is None:
+        layouts = rng.sample(layouts, QUICK_LAYOUTS)
+    else:
+        layouts += [(0, suffix) for suffix in range(1, 2 * block)]
+        layouts += [(prefix, rng.randrange(block)) for prefix in rng.sample(range(block), 8)]
+        check_planted(rng, kernel, "[a-z]:7", 0, 0, times=3)
+    for prefix, suffix in layouts:
+        for encoding in ENCODINGS:
+            if seed is not None or encoding == "[a-z]:7":
+                check_planted(rng, kernel, encoding, prefix, suffix)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kernel", "encoding", "prefix", "suffix", "times"),
+    [
+        ("md5", "[a-z]:7", 0, 0, 1),
+        ("md5", "u32le", 0, 70, 2),
+        ("sha1", "u32le", 62, 0, 1),  # the second block has no columns
+        ("sha1", "[a-z]:7", 58, 0, 1),  # both blocks have some
+        ("sha3_256", "dec:8", 0, 140, 3),
+    ],
+)
+def test_shortcuts_in_several_blocks_and_iterations(kernel, encoding, prefix, suffix, times, monkeypatch):
+    monkeypatch.setenv(VARIABLE, list_supported()[0].name)
+    check_planted(Random(0), kernel, encoding, prefix, suffix, times)
+
+
+@pytest.mark.parametrize(
+    ("function", "varying", "rounds"),
+    [(MD5, 0, 45), (MD5, 1, 52), (SHA1, 1, 75), (SHA256, 1, 57), (SHA512, 0, 73)],
+)
+def test_early_rejection_needs_only_the_first_rounds(function, varying, rounds, monkeypatch):
+    ends, needed = [], []  # the sums that each round leaves in the state; the words that the test needs
+
+    def noting_round(e, *arguments):
+        state = function.round(e, *arguments)
+        ends.append(
+            {
+                word
+                for word in set(state) - set(arguments[0])
+                if word in e.steps and e.steps[word].operation == "add"
+            }
+        )
+        return state
+
+    def find(e, digest, find=search_loop.find_earliest_test):
+        word, value = find(e, digest)
+        needed.append(word)
+        for word in reversed(e.steps):
+            if word in needed:
+                needed.extend(e.steps[word].operands)
+        return needed[0], value
+
+    monkeypatch.setattr(search_loop, "find_earliest_test", find)
+    unrolled = replace(function, round=noting_round, repeats=False)
+    search_loop.build(
+        search_loop.LoopSpec(unrolled, 1, ((varying,),), False, 0, 1, VARIANTS["sse2"], rejects_early=True)
+    )
+    assert max(t for t, words in enumerate(ends) if words & set(needed)) + 1 == rounds
+
+
+def test_searches_take_the_shortcuts(monkeypatch):
+    def load(spec):
+        raise LookupError(spec)
+
+    def spec_of(kernel, goal, patterns=()):
+        search = load_kernel(kernel).prepare({"encoding": "[a-z]:7", **goal})
+        with pytest.raises(LookupError) as raised:
+            search.search(0, 9, np.zeros(1, np.uint8), 1, patterns)
+        return raised.value.args[0]
+
+    monkeypatch.setattr(compile_cache, "load", load)
+    monkeypatch.setenv(VARIABLE, "generic")
+    assert spec_of("md5", {"digest": bytes(16)}).rejects_early
+    assert not spec_of("md5", {"digest": bytes(16)}, [Pattern(1, 1)]).rejects_early
+    assert not spec_of("md5", {"digest": "00..."}).rejects_early
+    assert spec_of("sha1", {"difficulty": 9}).looks_up_schedule
+    assert not spec_of("sha1", {"difficulty": 9, "encoding": "[!-~]:7"}).looks_up_schedule

@@ -1,0 +1,69 @@
+"""Runs the last steps of a hash backwards from a known digest, so that the search loop can skip them.
+
+Most operations of a hash can be undone: if a sum and one of its terms are known, so is the other term. Starting from
+the digest, this gives the values that some intermediate words have in a hit. They are computed once per row. The loop
+compares the earliest such word, and only finishes the hash for a group in which a lane matches.
+
+Nothing here knows a particular hash: it works on the operations that the `Emitter` has recorded. MD5 can be undone up
+to the last step that reads the varying word, and SHA-2 by four rounds.
+
+Samples are defined by a word of the real digest, which a rejected integer never gets. A search with patterns therefore
+uses the ordinary loop.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+
+from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.hash_function import HashFunction, rotl
+from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Step, Word
+
+
+def can_gain(function: HashFunction, variant: CpuVariant) -> bool:
+    """Return whether a loop that rejects early is worth compiling.
+
+    The digests of Keccak, BLAKE2b and HASH160 reveal too little of the state, and SHA instructions hide their steps.
+    """
+    return function.schedule is not None and function.finish is None and not variant.sha
+
+
+def find_earliest_test(e: Emitter, digest: Mapping[Lanes, Word]) -> tuple[Lanes, Word]:
+    """Return the earliest word whose value follows from the values in `digest`, and that value."""
+    depths: dict[Word, int] = defaultdict(int)
+    steps_of: dict[Word, list[Step]] = defaultdict(list)
+    for step in e.steps.values():
+        depths[step.result] = 1 + max(depths[operand] for operand in step.operands)
+        for word in (step.result, *step.operands):
+            steps_of[word].append(step)
+    known, unvisited = dict(digest), list(digest)
+    while unvisited:
+        for step in steps_of[unvisited.pop()]:
+            unknown = [
+                word
+                for word in (step.result, *step.operands)
+                if isinstance(word, Lanes) and word not in known
+            ]
+            if len(unknown) == 1 and (value := _solve(e, step, unknown[0], known)) is not None:
+                known[unknown[0]] = value
+                unvisited.append(unknown[0])
+    # Of two that are equally deep, the one that was found later is further from the digest.
+    return min(reversed(known.items()), key=lambda item: depths[item[0]])
+
+
+def _solve(e: Emitter, step: Step, unknown: Lanes, known: Mapping[Lanes, Word]) -> Word | None:
+    """Return the value of the only unknown word of a step, or None if the others do not determine it."""
+    others = [known[word] if isinstance(word, Lanes) else word for word in step.operands if word != unknown]
+    if unknown == step.result:
+        return e.scalar(step.operation, *others)
+    result = known[step.result]
+    match step.operation, others:
+        case "add", [term]:
+            return e.scalar("subtract", result, term)
+        case "xor" | "parity", _:
+            return e.scalar(step.operation, result, *others)
+        case "rotr", [int(bits)]:
+            undone: Word = rotl(e, result, bits)
+            return undone
+    return None
