@@ -3,6 +3,7 @@
     .venv/bin/python bench/kernel.py                       all figures: 5 rounds, a minute
     .venv/bin/python bench/kernel.py --rounds 9 --only sha256d
     .venv/bin/python bench/kernel.py --native PATH         a cpuminer, run with --benchmark
+    .venv/bin/python bench/kernel.py --hashcat --rounds 3  five hashes against hashcat: two minutes
 
 Every round measures everything once, and a ratio is taken within a round: what slows the machine slows both. Figures
 are medians. One thread is timed by its own CPU time, so that other programs hardly count; several by the clock.
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import platform
 import re
 import shutil
 import statistics
@@ -19,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -27,15 +30,28 @@ from pathlib import Path
 from typing import Any
 
 import click
+import hashcat
 import numba
 import numpy as np
 from common import median_spread, options, print_table, record
 from msgspec.structs import replace
-from vector_bound import count_slots, operations_a_hash, operations_a_second, sha_headers_a_second
+from vector_bound import (
+    bound_a_second,
+    count_instructions,
+    count_slots,
+    operations_a_hash,
+    operations_a_second,
+    sha_headers_a_second,
+)
 
+from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import cpu_variants, numba_functions, variant_trials
+from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.fips180 import SHA256
+from zlb.kernels.hashes.message_rows import Layout
+from zlb.kernels.hashes.puzzle import Puzzle
+from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 
 HEADER = bytes(range(76))
@@ -66,11 +82,13 @@ class Figure:
     of: str
     over: str
     factor: float = 1.0
-    goal: float | None = None
 
 
 class Searching:
-    """Measures one kernel on one puzzle, on one or more threads, for about so many `seconds`."""
+    """Measures one kernel on one puzzle, on one or more threads, for about so many `seconds`.
+
+    Several threads are timed by `clock`.
+    """
 
     seconds = 0.25
 
@@ -83,7 +101,9 @@ class Searching:
         threads: int = 1,
         patterns: tuple[Pattern, ...] = (),
         first: int = FIRST,
+        clock: Callable[[], float] = time.perf_counter,
     ) -> None:
+        self._clock = time.thread_time if threads == 1 else clock
         self._kernel, self._params, self._path = kernel, params, path
         self._first, self._threads, self._patterns = first, threads, patterns
         self._pool = ThreadPoolExecutor(threads)
@@ -110,13 +130,12 @@ class Searching:
         return self._rate()
 
     def _rate(self) -> float:
+        started = self._clock()
         if self._threads == 1:
-            started = time.thread_time()
             self._run(0, self._count)
-            return self._count / (time.thread_time() - started)
-        started = time.perf_counter()
-        list(self._pool.map(lambda thread: self._run(thread, self._count), range(self._threads)))
-        return self._count * self._threads / (time.perf_counter() - started)
+        else:
+            list(self._pool.map(lambda thread: self._run(thread, self._count), range(self._threads)))
+        return self._count * self._threads / (self._clock() - started)
 
     def _run(self, thread: int, count: int) -> None:
         first = self._first + thread * self._count
@@ -264,33 +283,31 @@ def measures(native_path: str | None) -> dict[str, Measure]:
 
 
 def figures(names: Iterable[str]) -> list[Figure]:
-    """What the measures are compared for: goals are those for a CPU with 512-bit vector units."""
+    """Return the ratios that can be taken of the measures with these names."""
     header = sum(operations_a_hash(True, 3, 7).values())
     first = sum(operations_a_hash(False, 0, 7).values())
     ninth = sum(operations_a_hash(False, 8, 7).values())
     wanted = [
-        Figure("sha256d header / hashlib loop", "sha256d", "hashlib sha256d", goal=45),
-        Figure("sha256d header / openssl halved", "sha256d", "openssl", 2, 4.4),
-        Figure("2 versions / sha256d", "sha256d, 2 versions", "sha256d", goal=1.06),
-        Figure("4 versions / sha256d", "sha256d, 4 versions", "sha256d", goal=1.10),
-        Figure("sha256 u32be / hashlib loop", "sha256 u32be", "hashlib sha256", goal=55),
-        Figure("sha256 u64be / hashlib loop", "sha256 u64be", "hashlib sha256", goal=55),
-        Figure("sha256 u32be / openssl", "sha256 u32be", "openssl", goal=4.6),
-        Figure("sha256 u64be / openssl", "sha256 u64be", "openssl", goal=4.6),
-        Figure("sha256d: share of the vector bound", "sha256d", "vector operations", header, 0.80),
-        Figure("sha256 u32be: share of the vector bound", "sha256 u32be", "vector operations", first, 0.80),
-        Figure("... behind 32 bytes", "sha256 u32be behind 32 bytes", "vector operations", ninth, 0.80),
-        Figure("2 threads / 1, sha256d", "sha256d, 2 threads", "sha256d", goal=1.9),
-        Figure("2 threads / 1, sha256", "sha256, 2 threads", "sha256 u32be", goal=1.9),
-        Figure("all hits at 8 bits / none", "sha256 all at 8 bits", "sha256 u32be", goal=0.5),
-        Figure("numba variant / default", "sha256d by numba", "sha256d", goal=0.9),
-        Figure("own kernel with sha256_batch / built-in", "sha256_batch", "sha256 u32be", goal=0.5),
+        Figure("sha256d header / hashlib loop", "sha256d", "hashlib sha256d"),
+        Figure("sha256d header / openssl halved", "sha256d", "openssl", 2),
+        Figure("2 versions / sha256d", "sha256d, 2 versions", "sha256d"),
+        Figure("4 versions / sha256d", "sha256d, 4 versions", "sha256d"),
+        Figure("sha256 u32be / hashlib loop", "sha256 u32be", "hashlib sha256"),
+        Figure("sha256 u64be / hashlib loop", "sha256 u64be", "hashlib sha256"),
+        Figure("sha256 u32be / openssl", "sha256 u32be", "openssl"),
+        Figure("sha256 u64be / openssl", "sha256 u64be", "openssl"),
+        Figure("sha256d: share of the vector bound", "sha256d", "vector operations", header),
+        Figure("sha256 u32be: share of the vector bound", "sha256 u32be", "vector operations", first),
+        Figure("... behind 32 bytes", "sha256 u32be behind 32 bytes", "vector operations", ninth),
+        Figure("2 threads / 1, sha256d", "sha256d, 2 threads", "sha256d"),
+        Figure("2 threads / 1, sha256", "sha256, 2 threads", "sha256 u32be"),
+        Figure("all hits at 8 bits / none", "sha256 all at 8 bits", "sha256 u32be"),
+        Figure("numba variant / default", "sha256d by numba", "sha256d"),
+        Figure("own kernel with sha256_batch / built-in", "sha256_batch", "sha256 u32be"),
         Figure("sha256d / native miner", "sha256d", NATIVE),
         Figure("sha256d, 4 versions / native miner", "sha256d, 4 versions", NATIVE),
     ]
-    wanted += [
-        Figure(f"{name} / u32be", f"sha256 {name}", "sha256 u32be", goal=0.85) for name in ENCODINGS[1:]
-    ]
+    wanted += [Figure(f"{name} / u32be", f"sha256 {name}", "sha256 u32be") for name in ENCODINGS[1:]]
     wanted += [
         Figure(f"{name} / hashlib loop", name, "hashlib sha256")
         for name in ("sha256 in a numba function", "sha256 by numba")
@@ -305,13 +322,71 @@ def figures(names: Iterable[str]) -> list[Figure]:
         wanted.append(Figure(f"{name} / native miner", name, NATIVE))
     widest = next(path.name for path in cpu_variants.list_supported() if not path.sha)
     for way in WAYS:
-        goal = {"sse2": 0.10, "avx2": 0.30, "shani": 0.30}.get(way)
         for kernel in ("sha256d", "sha256"):
             name = f"{kernel} by {way}"
-            wanted.append(Figure(f"{name} / {widest}", name, f"{kernel} by {widest}", goal=goal))
-            wanted.append(Figure(f"{name}, 4 patterns / none", f"{name}, 4 patterns", name, goal=0.98))
+            wanted.append(Figure(f"{name} / {widest}", name, f"{kernel} by {widest}"))
+            wanted.append(Figure(f"{name}, 4 patterns / none", f"{name}, 4 patterns", name))
     known = set(names)
     return [figure for figure in wanted if {figure.of, figure.over} <= known and figure.of != figure.over]
+
+
+def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
+    """Return the figures of each round for a search for one digest: millions per CPU-second, and ratios.
+
+    Both programs use all cores. Only the share of the instruction bound is measured on one.
+    """
+    found: Any = load_kernel(kernel)
+    (digest,) = found.algorithm.digests(b"", [b"not in the mask"])
+    params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
+    search = partial(Searching, kernel, params, first=0, clock=time.process_time)
+    alone, plain, sampling = (
+        search(),
+        search(threads=count_cores()),
+        search(threads=count_cores(), patterns=PATTERNS),
+    )
+    for each in (alone, plain, sampling):
+        each.compile()
+    spec = find_spec(found.puzzle(params))
+    counted = count_instructions(spec)
+    figures: dict[str, list[float]] = defaultdict(list)
+    for _ in range(rounds):
+        before, rival, after = (plain(), sampling()), hashcat.measure(kernel, digest), (plain(), sampling())
+        ours, sampled = map(statistics.mean, zip(before, after, strict=True))
+        bound = bound_a_second(spec.variant, counted) * spec.step
+        for name, value in {
+            "hashcat": rival / 1e6,
+            "zlb": ours / 1e6,
+            "ratio": ours / rival,
+            "ratio with samples": sampled / rival,
+            "instructions per hash": counted.total() / spec.step,
+            "bound": bound / 1e6,
+            "share of the bound": alone() / bound,
+        }.items():
+            figures[name].append(value)
+    return figures
+
+
+def find_spec(puzzle: Puzzle) -> LoopSpec:
+    """Return the loop that searches a puzzle without samples. Its messages are only digits, of a fixed width."""
+    function = getattr(puzzle.algorithm.load_module(), puzzle.algorithm.function.upper())
+    layout = Layout(function, [b""], puzzle.encoding, puzzle.encoding.width, b"", looks_up_schedule=True)
+    finder = CompiledFinder(layout, 1, variant_trials.find_fastest(function), puzzle.rule.digest)
+    return finder.choose_spec(puzzle.rule.word_test())
+
+
+def print_hashcat_table(rounds: int, only: str, keep: Callable[[dict[str, Any]], None]) -> None:
+    kernels = [kernel for kernel in hashcat.MODES if only in kernel]
+    if not kernels:
+        raise click.UsageError(f"--only {only} matches none of {', '.join(hashcat.MODES)}")
+    if not shutil.which("hashcat") or platform.machine() != "x86_64":
+        raise click.UsageError("--hashcat needs x86-64, hashcat, and an OpenCL runtime for CPUs such as PoCL")
+    rows = []
+    for kernel in kernels:
+        print(f"measuring {kernel}", file=sys.stderr)
+        figures = compare_with_hashcat(kernel, rounds)
+        keep({"hashcat": kernel, "rounds": figures})
+        rows.append((f"`{kernel}`", *(f"{statistics.median(values):.3g}" for values in figures.values())))
+    print_table(("million per CPU-second", *figures), rows)
 
 
 def start_up(rounds: int) -> dict[str, list[float]]:
@@ -337,7 +412,12 @@ def start_up(rounds: int) -> dict[str, list[float]]:
 @options(rounds=5, seconds=Searching.seconds, of="Of each measurement of a search.")
 @click.option("--only", default="", help="Measure only what has this in its name, or 'headline'.")
 @click.option("--native", "native_path", type=click.Path(exists=True), help="A native miner to compare with.")
-def main(rounds: int, seconds: float, only: str, native_path: str | None, save: bool) -> None:
+@click.option(
+    "--hashcat", "with_hashcat", is_flag=True, help="Compare with hashcat, and measure nothing else."
+)
+def main(
+    rounds: int, seconds: float, only: str, native_path: str | None, with_hashcat: bool, save: bool
+) -> None:
     """Measure, print, record."""
     Searching.seconds = seconds
 
@@ -345,6 +425,9 @@ def main(rounds: int, seconds: float, only: str, native_path: str | None, save: 
         if save:
             record("kernel", {"rounds": rounds, "seconds": seconds}, result)
 
+    if with_hashcat:
+        print_hashcat_table(rounds, only, keep)
+        return
     chosen = {
         name: measure
         for name, measure in measures(native_path).items()
@@ -370,12 +453,11 @@ def main(rounds: int, seconds: float, only: str, native_path: str | None, save: 
         ratios = [
             figure.factor * of / over for of, over in zip(rates[figure.of], rates[figure.over], strict=True)
         ]
-        goal = "" if figure.goal is None else f"{figure.goal:g}"
         text = f"{statistics.median(ratios):.3f} ({min(ratios):.3f} - {max(ratios):.3f})"
-        ratios_of.append((figure.name, text, goal))
+        ratios_of.append((figure.name, text))
         spread = median_spread(ratios)
-        keep({"figure": figure.name, "ratio": spread, "goal": figure.goal, "rounds": ratios})
-    print_table(("figure", "ratio", "goal"), ratios_of)
+        keep({"figure": figure.name, "ratio": spread, "rounds": ratios})
+    print_table(("figure", "ratio"), ratios_of)
     if not native_path:
         print("\nno native miner was given (--native PATH): not compared with one")
     if not only:

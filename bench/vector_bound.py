@@ -3,19 +3,25 @@
 Operations are counted on the expressions themselves, evaluated over values that only remember what they were made
 from; those the tested word does not depend on do not count. What the units can do is measured by a loop of
 independent additions and exclusive ors.
+
+For any other hash, `count_instructions` reads the compiled x86 loop, and `bound_a_second` measures how fast the CPU
+runs that mix of instructions if none waits for another and none touches memory.
 """
 
 from __future__ import annotations
 
 import ctypes
+import re
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from llvmlite import binding, ir
+from msgspec.structs import replace
 
+from zlb.kernels.hashes import search_loop
 from zlb.kernels.hashes.compile_cache import machine_for
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
@@ -31,6 +37,10 @@ SLOTS = {"rotr": 3, "parity": 2, "ch": 3, "maj": 3}
 """Instructions before AVX-512; of a majority the next round needs one again, which is not counted there."""
 SHA_HEADER = {"add": 99, "sha256rnds2": 62, "sha256msg1": 20, "sha256msg2": 23}
 """Instructions that a block header takes where a CPU has some for SHA-256. Shuffles count as additions."""
+GROUP_DEPTH = 3
+"""Search loops nest as rows, batches, groups, rounds."""
+MIX_LENGTH = 600
+"""The instructions in the loop that imitates a search loop."""
 
 
 @dataclass(eq=False)
@@ -94,12 +104,66 @@ def operations_a_second(variant: CpuVariant) -> float:
 
 def sha_headers_a_second(variant: CpuVariant) -> float:
     """Block headers a second by SHA instructions if none of them waited for another."""
-    placed = [((number + 0.5) / count, name) for name, count in SHA_HEADER.items() for number in range(count)]
-    return turns_a_second(variant, [name for _, name in sorted(placed)])
+    return turns_a_second(variant, interleave(SHA_HEADER))
 
 
-def turns_a_second(variant: CpuVariant, names: Sequence[str]) -> float:
-    """How often a second one core performs these instructions, in a loop whose independent chains take turns."""
+def interleave(counts: Mapping[str, int]) -> list[str]:
+    """Return each name as often as its count, evenly spread."""
+    placed = [((number + 0.5) / count, name) for name, count in counts.items() for number in range(count)]
+    return [name for _, name in sorted(placed)]
+
+
+def trace_group(spec: search_loop.LoopSpec, machine: binding.TargetMachine) -> list[str]:
+    """Return the instructions that run for one group of integers without a hit, with inner loops written out."""
+    module = search_loop.build(spec)
+    module.triple = machine.triple
+    machine.set_asm_verbosity(True)
+    assembly = machine.emit_assembly(binding.parse_assembly(str(module)))
+    blocks = {block.name: block for block in module.get_global("search").blocks}
+    trace = []
+    for text in re.split(r"(?m)^(?=\.LBB|(?://|#) %bb)", assembly):
+        depth = re.search(r"(?:in Loop: Header=\w+|Loop Header:) Depth=(\d)", text)
+        name = text.partition("\n")[0].rpartition("%")[2]
+        if depth and int(depth[1]) >= GROUP_DEPTH and not re.search(r"\.if\b", name):
+            iterations = count_iterations(blocks[name]) if int(depth[1]) > GROUP_DEPTH else 1
+            trace += re.findall(r"(?m)^\t[a-z].*", text) * iterations
+    return trace
+
+
+def count_iterations(body: ir.Block) -> int:
+    """Return how often a loop of `llvm.loop` runs. It must be one block, with constant bounds."""
+    following, end = body.terminator.operands[0].operands
+    index, step = following.operands
+    return len(range(index.incomings[0][0].constant, end.constant, step.constant))
+
+
+def count_instructions(spec: search_loop.LoopSpec) -> Counter[str]:
+    """Count the x86 vector instructions for one group, without moves, loads and stores, by what `emit` calls them."""
+    counted: Counter[str] = Counter()
+    for line in trace_group(spec, machine_for(spec.variant)):
+        name = line.split()[0].removeprefix("v")
+        if name.startswith("sha256"):
+            counted[name] += 1
+        elif name.startswith(("psll", "psrl", "pror", "prol", "pshuf", "palign")):
+            counted["lshr"] += 1  # these have fewer execution ports than the others
+        elif "mm" in line and not name.startswith(("mov", "pbroadcast", "broadcast")):
+            counted["add"] += 1
+    return counted
+
+
+def bound_a_second(variant: CpuVariant, counted: Counter[str]) -> float:
+    """How often a second one core could run these instructions at best."""
+    mix = interleave({name: round(count * MIX_LENGTH / counted.total()) for name, count in counted.items()})
+    if variant.sha:
+        variant = replace(variant, lanes=4)
+    return turns_a_second(variant, mix, opaque=True) * len(mix) / counted.total()
+
+
+def turns_a_second(variant: CpuVariant, names: Sequence[str], opaque: bool = False) -> float:
+    """How often a second one core performs these instructions, in a loop whose independent chains take turns.
+
+    With `opaque`, for x86 only, LLVM cannot merge two instructions of a chain.
+    """
     module = ir.Module("bound")
     kind = ir.VectorType(I32, variant.lanes)
     function = ir.Function(module, ir.FunctionType(I64, [I64]), "chains")
@@ -111,7 +175,10 @@ def turns_a_second(variant: CpuVariant, names: Sequence[str]) -> float:
     with loop(b, I64(0), function.args[0], 1, start) as iteration:
         for number, name in enumerate(names):
             value = iteration.carried[number % REGISTERS]
-            iteration.carried[number % REGISTERS] = emit(b, name, value, operand)
+            value = emit(b, name, value, value.type(1) if name == "lshr" else operand)
+            if opaque:
+                value = b.asm(ir.FunctionType(kind, [kind]), "", "=v,0", [value], True)
+            iteration.carried[number % REGISTERS] = value
     total = iteration.carried[0]
     for value in iteration.carried[1:]:
         total = b.xor(total, value)
@@ -126,7 +193,7 @@ def turns_a_second(variant: CpuVariant, names: Sequence[str]) -> float:
 
 
 def emit(b: ir.IRBuilder, name: str, value: ir.Value, operand: ir.Value) -> ir.Value:
-    """Emit an addition, an exclusive or, or a SHA instruction."""
+    """Emit an addition, an exclusive or, a shift, or a SHA instruction."""
     if not name.startswith("sha"):
         return getattr(b, name)(value, operand)
     operands = [value, operand, operand][: 3 if name == "sha256rnds2" else 2]
