@@ -84,10 +84,10 @@ def test_compact_targets(nbits: int, target: int) -> None:
         (0x22000100, "256 bits"),
         (0x23000001, "256 bits"),
         (0xFF123456, "256 bits"),
-        (-1, "32 bits"),
-        (2**32, "32 bits"),
-        (True, "32 bits"),
-        (1.0, "32 bits"),
+        (-1, "32-bit integer"),
+        (2**32, "32-bit integer"),
+        (True, "32-bit integer"),
+        (1.0, "32-bit integer"),
     ],
 )
 def test_targets_nobody_can_mine_are_refused(nbits: int, what: str) -> None:
@@ -219,7 +219,7 @@ def test_all_versions_together_have_each_field_once() -> None:
     ],
 )
 def test_other_numbers_of_versions_are_refused(count: object) -> None:
-    with pytest.raises(KernelError, match="versions is a power of two from 1 to 65536"):
+    with pytest.raises(KernelError, match="versions must be a power of two from 1 to 65536"):
         read_versions(bytes(76), count)
 
 

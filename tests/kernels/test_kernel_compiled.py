@@ -300,7 +300,7 @@ def test_a_way_that_there_is_not_is_refused_in_one_line(monkeypatch: pytest.Monk
     with pytest.raises(KernelError) as refusal:
         SHA256.prepare(PARAMS)
     text = str(refusal.value)
-    assert text.startswith("ZLB_SIMD is one of avx512, avx2, ")
+    assert text.startswith("ZLB_SIMD must be one of avx512, avx2, ")
     assert text.isascii() and text.isprintable()
     assert len(text) < 200
 

@@ -96,10 +96,10 @@ def test_parts_of_a_digest_as_people_write_them(text: str, wins: str, loses: str
     [
         ("e7b0", 'not 4; to match a prefix, write "e7b0..."'),
         (65 * "0", "64 hex digits, not 65"),
-        ("bits:12...", "after bits: come the digits 0 and 1"),
-        ("a...b...", "written in hex digits"),
-        ("xyz...", "written in hex digits"),
-        ("0" * 10**6, "written in hex digits"),
+        ("bits:12...", "may contain only 0, 1 and ?"),
+        ("a...b...", "must be hex digits"),
+        ("xyz...", "must be hex digits"),
+        ("0" * 10**6, "must be hex digits"),
     ],
 )
 def test_other_parts_are_refused(text: str, why: str) -> None:

@@ -69,12 +69,12 @@ def test_they_are_installed() -> None:
 REFUSED: list[tuple[Any, str]] = [
     (None, "a map"),
     ([], "a map"),
-    ({1: 2}, "names are text, not int"),
+    ({1: 2}, "names must be strings, not int"),
     ({"second": 1}, "unknown parameter 'second'; known: crash, every, fail, hang, hits, seconds, slow"),
     ({"\x1b[2J" * 1000: 1}, r"unknown parameter '\\x1b"),
     ({"skip": 0.5}, "unknown parameter 'skip'"),
     *(
-        ({"seconds": bad}, "seconds is a number from 1e-12 to 86400")
+        ({"seconds": bad}, "seconds must be a number from 1e-12 to 86400")
         for bad in (
             0,
             -1,
@@ -93,20 +93,23 @@ REFUSED: list[tuple[Any, str]] = [
         )
     ),
     *(
-        ({name: bad}, f"{name} is an integer from 0 to ")
+        ({name: bad}, f"{name} must be an integer from 0 to ")
         for name in ("hits", "fail", "crash", "hang")
         for bad in (-1, CAPACITY, True, 1.0, "7", None, [1, "2"], [[1]], {}, 10**5000, [10**5000])
     ),
     ({"fail": [1] * (LISTED_MAX + 1)}, "fail lists 10001 integers"),
-    *(({"every": bad}, "every is an integer from 1") for bad in (0, -1, True, "2", 2.0, None, [1], 2**65)),
-    ({"every": 3, "hits": [1]}, "only one of both"),
-    ({"fail": [5, 17], "hang": 17}, "17 cannot both fail and hang"),
     *(
-        ({"slow": bad}, "slow is a map of two")
+        ({"every": bad}, "every must be an integer from 1")
+        for bad in (0, -1, True, "2", 2.0, None, [1], 2**65)
+    ),
+    ({"every": 3, "hits": [1]}, "only one of them"),
+    ({"fail": [5, 17], "hang": 17}, "17 is listed in both fail and hang"),
+    *(
+        ({"slow": bad}, "slow must be a map")
         for bad in (1, [], {}, {"from": 1}, {"from": 1, "factor": 2, "more": 3})
     ),
-    ({"slow": {"from": -1, "factor": 2}}, "slow: from is an integer"),
-    ({"slow": {"from": 1, "factor": 0}}, "slow: factor is a number from 1e-06"),
+    ({"slow": {"from": -1, "factor": 2}}, "slow: from must be an integer"),
+    ({"slow": {"from": 1, "factor": 0}}, "slow: factor must be a number from 1e-06"),
 ]
 
 
@@ -301,7 +304,7 @@ def test_only_who_allows_it_is_crashed(kernel: Any, root: Path) -> None:
     assert done.stderr == "zlb: integer 17 crashes this process as asked\n"
     done = crash("")
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout == "integer 17 is to crash this process, which takes ZLB_MAY_CRASH=1\n"
+    assert done.stdout == "integer 17 would crash this process; set ZLB_MAY_CRASH=1 to allow that\n"
 
 
 def test_describing_a_job_needs_no_numpy(root: Path) -> None:

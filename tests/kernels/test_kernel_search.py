@@ -481,7 +481,7 @@ def test_times_are_what_they_say() -> None:
 
 @pytest.mark.parametrize("times", [0, 1001, True, "2", 2.0])
 def test_other_times_are_refused(times: object) -> None:
-    with pytest.raises(KernelError, match="times is an integer from 1 to 1000"):
+    with pytest.raises(KernelError, match="times must be an integer from 1 to 1000"):
         SHA256.validate({"difficulty": 1, "times": times}, [])
     with pytest.raises(KernelError, match="times cannot go with hash160"):
         HASH160.validate({"difficulty": 1, "times": 2}, [])

@@ -57,7 +57,7 @@ class UnknownKernel(KernelError):
 def register_kernel(kernel: Kernel) -> None:
     """Let `load_kernel` find a kernel, in this process only. Raise KernelError if an installed one has its name."""
     if kernel.name in kernel_names() and load_kernel(kernel.name) is not kernel:
-        raise KernelError(f"there is an installed kernel called {kernel.name}: choose another name")
+        raise KernelError(f"a kernel named {kernel.name} is already installed; choose another name")
     _registered[kernel.name] = kernel
 
 

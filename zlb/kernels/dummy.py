@@ -247,22 +247,22 @@ def read_behaviour(params: object) -> Behaviour:
     """Return what `params` ask for; raise KernelError if they are wrong."""
     params = check_names(params, _KEYS)
     if "hits" in params and "every" in params:
-        raise KernelError("hits lists them, every says how far apart they are: only one of both")
+        raise KernelError("hits and every cannot be combined; give only one of them")
     every = params.get("every", 0)
     if "every" in params and not is_between(every, 1, CAPACITY):
-        raise KernelError("every is an integer from 1 to 2**64")
+        raise KernelError("every must be an integer from 1 to 2**64")
     seconds = _read_number("seconds", params.get("seconds", SECONDS_DEFAULT), SECONDS_MIN, SECONDS_MAX)
     faults = sorted((n, how) for how in _FAULTS for n in _read_integers(params, how))
     for (n, how), (other, also) in pairwise(faults):
         if n == other:
-            raise KernelError(f"{n} cannot both {how} and {also}")
+            raise KernelError(f"integer {n} is listed in both {how} and {also}")
     slow_from, factor = _read_slow(params.get("slow"))
     return Behaviour(seconds, slow_from, factor, _read_integers(params, "hits"), every, tuple(faults))
 
 
 def _read_number(name: str, value: object, least: float, most: float) -> float:
     """Return a number that may come as text: on a command line, fractions do."""
-    wrong = KernelError(f"{name} is a number from {least:g} to {most:g}")
+    wrong = KernelError(f"{name} must be a number from {least:g} to {most:g}")
     if isinstance(value, str) and len(value) <= NUMBER_CHARACTERS_MAX:
         try:
             value = float(value)
@@ -278,9 +278,9 @@ def _read_integers(params: Mapping[str, object], name: str) -> tuple[int, ...]:
     value = params.get(name, ())
     numbers: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
     if len(numbers) > LISTED_MAX:
-        raise KernelError(f"{name} lists {len(numbers)} integers, the limit is {LISTED_MAX}")
+        raise KernelError(f"{name} lists {len(numbers)} integers; the limit is {LISTED_MAX}")
     if not all(is_between(n, 0, CAPACITY - 1) for n in numbers):
-        raise KernelError(f"{name} is an integer from 0 to 2**64 - 1, or a list of such")
+        raise KernelError(f"{name} must be an integer from 0 to 2**64 - 1, or a list of them")
     return tuple(sorted(set(numbers)))
 
 
@@ -288,16 +288,16 @@ def _read_slow(value: object) -> tuple[int, float]:
     if value is None:
         return CAPACITY, 1.0
     if not isinstance(value, Mapping) or {*value} != {"from", "factor"}:
-        raise KernelError("slow is a map of two: from (an integer) and factor (a number)")
+        raise KernelError("slow must be a map with the keys from (an integer) and factor (a number)")
     if not is_between(value["from"], 0, CAPACITY - 1):
-        raise KernelError("slow: from is an integer from 0 to 2**64 - 1")
+        raise KernelError("slow: from must be an integer from 0 to 2**64 - 1")
     return value["from"], _read_number("slow: factor", value["factor"], FACTOR_MIN, FACTOR_MAX)
 
 
 def _require_fit(start: int, stop: int) -> None:
     check_range(start, stop)
     if start < 0 or stop > CAPACITY:
-        raise KernelError("integers from 0 to 2**64 can be searched")
+        raise KernelError("a range must lie between 0 and 2**64")
 
 
 def _perform_fault(n: int, how: str, delay: Delay) -> None:
@@ -307,7 +307,7 @@ def _perform_fault(n: int, how: str, delay: Delay) -> None:
     if how == "fail":
         raise KernelError(f"integer {n} fails as asked")
     if os.environ.get(MAY_CRASH_VARIABLE) != "1":
-        raise KernelError(f"integer {n} is to crash this process, which takes {MAY_CRASH_VARIABLE}=1")
+        raise KernelError(f"integer {n} would crash this process; set {MAY_CRASH_VARIABLE}=1 to allow that")
     print(f"zlb: integer {n} crashes this process as asked", file=sys.stderr, flush=True)
     os._exit(CRASH_EXIT)
 

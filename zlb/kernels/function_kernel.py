@@ -66,7 +66,7 @@ class FunctionKernel:
         self.read(params)
         for start, stop in ranges:
             if type(start) is not int or type(stop) is not int or not 0 <= start <= stop <= INTEGERS_MAX:
-                raise KernelError(f"{self.name} searches integers from 0 to 2**63")
+                raise KernelError(f"{self.name} can only search integers from 0 to 2**63")
 
     def tests_per_hit(self, params: Mapping[str, object]) -> float:
         """Return infinity, as it is unknown. See `Kernel.tests_per_hit`."""
@@ -87,7 +87,7 @@ class FunctionKernel:
     def find_words(self, params: Mapping[str, object], words: Sequence[bytes]) -> list[tuple[int, bytes]]:
         if not self._takes_words:
             raise KernelError(
-                f"{self.name} searches integers: for words its first parameter has the type bytes"
+                f"{self.name} searches integers; to search words, annotate its first parameter as bytes"
             )
         function, values = self.function, self.read(params)
         found = [(place, value) for place, word in enumerate(words) if (value := function(word, *values))]
@@ -103,13 +103,13 @@ class FunctionKernel:
         for parameter in self._parameters:
             value, kind = params.get(parameter.name, parameter.default), self._kind(parameter)
             if value is parameter.empty:
-                raise KernelError(f"{self.name} needs its parameter {parameter.name}")
+                raise KernelError(f"{self.name} needs the parameter {parameter.name}")
             if kind is float and type(value) is int and abs(value) < INTEGERS_MAX:
                 value = float(value)
             if type(value) is not kind or (
                 isinstance(value, int) and not -INTEGERS_MAX <= value < INTEGERS_MAX
             ):
-                raise KernelError(f"parameter {parameter.name} of {self.name} is {_describe_kind(kind)}")
+                raise KernelError(f"parameter {parameter.name} of {self.name} must be {_describe_kind(kind)}")
             values.append(value)
         return tuple(values)
 
@@ -119,7 +119,7 @@ class FunctionKernel:
             return None
         number = int(value)  # type: ignore[call-overload]
         if not 0 < number < INTEGERS_MAX:
-            raise KernelError(f"{self.name} returned {str(number)[:40]}, which is not from 0 to 2**63 - 1")
+            raise KernelError(f"{self.name} returned {str(number)[:40]}; results must be from 0 to 2**63 - 1")
         return number.to_bytes(8, "big")
 
     def _kind(self, parameter: inspect.Parameter) -> type | None:

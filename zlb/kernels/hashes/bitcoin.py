@@ -70,11 +70,13 @@ class Versions(Struct, frozen=True):
 def read_versions(header: bytes, count: object) -> Versions:
     """Return `count` versions of a header that comes without its nonce. Raise KernelError if either is wrong."""
     if len(header) != NONCE_AT:
-        raise KernelError(f"versions go with block headers: a prefix of {NONCE_AT} bytes")
+        raise KernelError(
+            f"versions requires a block header: a prefix of {NONCE_AT} bytes, not {len(header)}"
+        )
     if isinstance(count, bool) or not isinstance(count, int) or not 1 <= count <= VERSIONS_MAX:
-        raise KernelError(f"versions is a power of two from 1 to {VERSIONS_MAX}")
+        raise KernelError(f"versions must be a power of two from 1 to {VERSIONS_MAX}")
     if count & (count - 1):
-        raise KernelError(f"versions is a power of two from 1 to {VERSIONS_MAX}, not {count}")
+        raise KernelError(f"versions must be a power of two from 1 to {VERSIONS_MAX}, not {count}")
     return Versions(header, count)
 
 
@@ -84,7 +86,7 @@ def header_params(header: bytes) -> dict[str, object]:
     The header's own nonce is ignored. Raises KernelError for another length or an impossible nBits.
     """
     if not isinstance(header, bytes) or len(header) != HEADER_BYTES:
-        raise KernelError(f"a block header is {HEADER_BYTES} bytes")
+        raise KernelError(f"a block header must be {HEADER_BYTES} bytes")
     return {
         "prefix": header[:NONCE_AT],
         "encoding": "u32le",
@@ -99,13 +101,13 @@ def nbits_to_target(nbits: int) -> bytes:
     Raises KernelError if that is negative, zero or more than 256 bits, as nothing can be mined then.
     """
     if isinstance(nbits, bool) or not isinstance(nbits, int) or not 0 <= nbits < 2**32:
-        raise KernelError("nBits is an integer of 32 bits")
+        raise KernelError("nBits must be an unsigned 32-bit integer")
     size, mantissa = nbits >> 24, nbits & _MANTISSA_BITS
     target = mantissa << 8 * (size - 3) if size > 3 else mantissa >> 8 * (3 - size)
     if target == 0:
-        raise KernelError(f"nBits {nbits:#010x} stands for zero")
+        raise KernelError(f"nBits {nbits:#010x} encodes a target of zero")
     if nbits & _SIGN_BIT:
-        raise KernelError(f"nBits {nbits:#010x} stands for a negative number")
+        raise KernelError(f"nBits {nbits:#010x} encodes a negative target")
     if target >= 2**256:
-        raise KernelError(f"nBits {nbits:#010x} stands for a number above 256 bits")
+        raise KernelError(f"nBits {nbits:#010x} encodes a target of more than 256 bits")
     return target.to_bytes(32, "big")

@@ -72,7 +72,9 @@ def read_environment() -> str | None:
     if not name:
         return HASHLIB if os.environ.get("NUMBA_DISABLE_JIT", "0") not in ("", "0") else None
     if name not in (*VARIANTS, HASHLIB, NUMBA):
-        raise KernelError(f"{VARIABLE} is one of {', '.join((*VARIANTS, HASHLIB, NUMBA))}, not {name[:60]!a}")
+        raise KernelError(
+            f"{VARIABLE} must be one of {', '.join((*VARIANTS, HASHLIB, NUMBA))}, not {name[:60]!a}"
+        )
     if name in VARIANTS and VARIANTS[name] not in list_supported():
         usable = ", ".join(variant.name for variant in list_supported())
         raise KernelError(f"{VARIABLE}={name} is not supported by this CPU; it supports {usable}")

@@ -83,7 +83,7 @@ ENCODINGS = MappingProxyType(
 )
 
 _PADDED = re.compile(r"(dec|hex|\[(.{1,256})\]):([0-9]{1,3})", re.DOTALL)
-_HELP = "encoding is one of dec, hex, u32le, u32be, u64le, u64be, dec:6, hex:8 or [a-z0-9]:4"
+_HELP = "encoding must be one of dec, hex, u32le, u32be, u64le, u64be, dec:6, hex:8 or [a-z0-9]:4"
 
 
 def read_encoding(text: object) -> Encoding:
@@ -99,7 +99,7 @@ def read_encoding(text: object) -> Encoding:
         raise KernelError(_HELP)
     name, characters, width = found[1], found[2], int(found[3])
     if not 1 <= width <= WIDTH_MAX:
-        raise KernelError(f"an encoding has 1 to {WIDTH_MAX} characters, not {width}")
+        raise KernelError(f"the width of an encoding must be 1 to {WIDTH_MAX}, not {width}")
     digits = ENCODINGS[name].digits if characters is None else _read_alphabet(characters)
     return Encoding(found[0], digits, width, min(INTEGERS, len(digits) ** width))
 
@@ -107,14 +107,14 @@ def read_encoding(text: object) -> Encoding:
 def _read_alphabet(characters: str) -> bytes:
     """Return the characters between the brackets, with those of ranges like a-z."""
     if not characters.isascii():
-        raise KernelError("the characters of an encoding are ASCII")
+        raise KernelError("the characters of an encoding must be ASCII")
 
     def spell_range(ends: re.Match[str]) -> str:
         if ends[1] > ends[2]:
-            raise KernelError(f"an encoding's range {ends[0]} runs backwards")
+            raise KernelError(f"the character range {ends[0]} is reversed; write {ends[2]}-{ends[1]}")
         return "".join(map(chr, range(ord(ends[1]), ord(ends[2]) + 1)))
 
     spelled = re.sub("(.)-(.)", spell_range, characters, flags=re.DOTALL)
     if len(spelled) < 2 or len(set(spelled)) < len(spelled):
-        raise KernelError("an encoding needs two characters or more, each of them once")
+        raise KernelError("an encoding needs at least two characters, without duplicates")
     return spelled.encode()

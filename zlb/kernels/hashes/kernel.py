@@ -42,7 +42,7 @@ class HashKernel(Struct, frozen=True):
         """Messages have the word between prefix and suffix, in place of an integer."""
         for name in ("encoding", "versions"):
             if name in params:
-                raise KernelError(f"{name} is for integers: words are hashed as they are")
+                raise KernelError(f"{name} applies only to integers; words are hashed unchanged")
         return self.puzzle(params).find_words(words)
 
     def puzzle(self, params: Mapping[str, object]) -> Puzzle:

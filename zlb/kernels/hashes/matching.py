@@ -102,7 +102,7 @@ def rule_for_target(match: str, target: bytes) -> Rule:
     """
     if match == "trailing":
         raise KernelError(
-            'target cannot go with match "trailing": use difficulty, or match "leading" or "bitcoin"'
+            'target cannot be combined with match "trailing": use difficulty, or match "leading" or "bitcoin"'
         )
     bits = 8 * len(target)
     return Rule(_byteorder(match), 2**bits - 1, limit=int.from_bytes(target, "big"), bits=bits)
@@ -132,7 +132,7 @@ def rule_for_part(text: str, bits: int) -> Rule:
     """
     if len(text) > bits + 8 or not (found := _PART.fullmatch(text)):
         raise KernelError(
-            'a digest is written in hex digits, with ? for any digit and ... for the others: "e7b0..."'
+            'a digest must be hex digits, with ? for any one digit and ... for the rest, as in "e7b0..."'
         )
     binary, head, rest, tail = found.groups(default="")
     digit_bits = 1 if binary else 4
@@ -142,7 +142,7 @@ def rule_for_part(text: str, bits: int) -> Rule:
         raise KernelError(f"digests have {length} {'bits' if binary else 'hex digits'}, not {given}{hint}")
     digits = head + "?" * (length - given) + tail
     if binary and re.search("[^01?]", digits):
-        raise KernelError("after bits: come the digits 0 and 1, and ? for any of them")
+        raise KernelError('a digest after "bits:" may contain only 0, 1 and ?')
     value = int(digits.replace("?", "0"), 2**digit_bits)
     mask = int(re.sub("[^?]", "1" if binary else "f", digits).replace("?", "0"), 2**digit_bits)
     return Rule("big", mask, limit=0, value=value, bits=bits)

@@ -142,7 +142,7 @@ class Puzzle(Struct, frozen=True):
             bits, what = self.capacity.bit_length() - 1, f'encoding "{self.encoding.name}"'
             end = f"2**{bits}" if self.capacity == 2**bits else str(self.capacity)
             raise KernelError(
-                f"a range leaves what {'these versions' if self.versions else what} can express: 0 to {end}"
+                f"a range must lie between 0 and {end} for {'these versions' if self.versions else what}"
             )
 
 
@@ -157,7 +157,7 @@ def read_puzzle(algorithm: Algorithm, params: object) -> Puzzle:
     versions = None
     if "versions" in params:
         if not (algorithm == Algorithm("sha256", 2, 256) and encoding.name == "u32le" and not suffix):
-            raise KernelError('versions go with block headers: sha256d, encoding "u32le", no suffix')
+            raise KernelError('versions requires a block header: sha256d, encoding "u32le" and no suffix')
         versions = read_versions(prefix, params["versions"])
     return Puzzle(algorithm, prefix, suffix, encoding, rule, versions)
 
@@ -165,38 +165,38 @@ def read_puzzle(algorithm: Algorithm, params: object) -> Puzzle:
 def _affix(params: Mapping[str, object], key: str) -> bytes:
     value = params.get(key, b"")
     if not isinstance(value, bytes):
-        raise KernelError(f"{key} is bytes, not {type(value).__name__}")
+        raise KernelError(f"{key} must be bytes, not {type(value).__name__}")
     if len(value) > AFFIX_BYTES_MAX:
-        raise KernelError(f"{key} is {len(value)} bytes long, the limit is {AFFIX_BYTES_MAX}")
+        raise KernelError(f"{key} is {len(value)} bytes long; the limit is {AFFIX_BYTES_MAX}")
     return value
 
 
 def _times(algorithm: Algorithm, times: object) -> int:
     if not is_between(times, 1, TIMES_MAX):
-        raise KernelError(f"times is an integer from 1 to {TIMES_MAX}")
+        raise KernelError(f"times must be an integer from 1 to {TIMES_MAX}")
     if algorithm.function == "hash160" and times > 1:
-        raise KernelError("times cannot go with hash160")
+        raise KernelError("times is not supported for hash160")
     return times
 
 
 def _rule(params: Mapping[str, object], bits: int) -> Rule:
     goals = [goal for goal in _GOALS if goal in params]
     if len(goals) != 1:
-        raise KernelError("exactly one of difficulty, target, at_least and digest is needed")
+        raise KernelError("give exactly one of difficulty, target, at_least and digest")
     goal, value = goals[0], params[goals[0]]
     match = params.get("match", "trailing")
     if not isinstance(match, str) or match not in MATCHES:
-        raise KernelError(f"match is one of {', '.join(MATCHES)}")
+        raise KernelError(f"match must be one of {', '.join(MATCHES)}")
     if "match" in params and goal in ("at_least", "digest"):
-        raise KernelError(f"match cannot go with {goal}")
+        raise KernelError(f"match cannot be combined with {goal}")
     if goal == "difficulty":
         if not is_between(value, 0, bits):
-            raise KernelError(f"difficulty is an integer from 0 to {bits}")
+            raise KernelError(f"difficulty must be an integer from 0 to {bits}")
         return rule_for_difficulty(match, value, bits)
     if goal == "digest" and isinstance(value, str):
         return rule_for_part(value, bits)
     if not isinstance(value, bytes) or len(value) != bits // 8:
-        raise KernelError(f"{goal} is {bits // 8} bytes, most significant first")
+        raise KernelError(f"{goal} must be {bits // 8} bytes, most significant first")
     if goal == "target":
         return rule_for_target(match, value)
     return rule_for_digest(value) if goal == "digest" else rule_for_bound(value)
