@@ -42,7 +42,7 @@ def measure(kernel: str, digest: bytes) -> float:
                 if not line.startswith("{"):
                     printed += line
                     continue
-                count, cpu_s = json.loads(line)["progress"][0], read_cpu_s(hashcat.pid)
+                count, cpu_s = int(json.loads(line)["progress"][0]), read_cpu_s(hashcat.pid)
                 if not first_count:
                     first_count, first_cpu_s = count, cpu_s
                 elif cpu_s - first_cpu_s >= CPU_S:

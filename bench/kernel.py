@@ -369,7 +369,7 @@ def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
 def find_spec(puzzle: Puzzle) -> LoopSpec:
     """Return the loop that searches a puzzle without samples. Its messages are only digits, of a fixed width."""
     function = getattr(puzzle.algorithm.load_module(), puzzle.algorithm.function.upper())
-    layout = Layout(function, [b""], puzzle.encoding, puzzle.encoding.width, b"", looks_up_schedule=True)
+    layout = Layout(function, [b""], puzzle.encoding, puzzle.encoding.width or 0, b"", may_look_up=True)
     finder = CompiledFinder(layout, 1, variant_trials.find_fastest(function), puzzle.rule.digest)
     return finder.choose_spec(puzzle.rule.word_test())
 

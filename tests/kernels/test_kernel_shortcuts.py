@@ -112,8 +112,8 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
     [
         ("md5", "[a-z]:7", 0, 0, 1),
         ("md5", "u32le", 0, 70, 2),
-        ("sha1", "u32le", 62, 0, 1),  # the second block has no columns
-        ("sha1", "[a-z]:7", 58, 0, 1),  # both blocks have some
+        ("sha1", "u32le", 62, 0, 1),  # digits in two blocks
+        ("sha1", "[a-z]:7", 121, 0, 2),  # digits up to the end of the second block
         ("sha3_256", "dec:8", 0, 140, 3),
     ],
 )
@@ -172,4 +172,5 @@ def test_searches_take_the_shortcuts(monkeypatch):
     assert not spec_of("md5", {"digest": bytes(16)}, [Pattern(1, 1)]).rejects_early
     assert not spec_of("md5", {"digest": "00..."}).rejects_early
     assert spec_of("sha1", {"difficulty": 9}).looks_up_schedule
+    assert not spec_of("sha1", {"difficulty": 9, "prefix": bytes(60)}).looks_up_schedule
     assert not spec_of("sha1", {"difficulty": 9, "encoding": "[!-~]:7"}).looks_up_schedule

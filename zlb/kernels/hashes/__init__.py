@@ -4,5 +4,5 @@ Each hash is written once, in Python, against abstract word operations (`words`)
 digest; run on `partial_evaluation`, it emits LLVM vector code for one message layout, with everything that does not
 depend on the integer hoisted out of the loop. So zlb needs no C compiler and no hand-written code per hash and CPU.
 Compiled code only proposes candidates, and hashlib confirms them. Read `search.py` first, then `search_loop.py`;
-`registry.py` says how to add a hash.
+`early_reject.py` and `bit_slices.py` are optional shortcuts, and `registry.py` says how to add a hash.
 """

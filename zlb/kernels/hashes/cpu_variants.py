@@ -61,6 +61,8 @@ VARIANTS = {
 HASHLIB, NUMBA = "hashlib", "numba"
 """Alternatives to the generated search loop. `hashlib` is slow but needs no compiler. `numba` is the loop in
 `numba_search`, for SHA-256 only."""
+LLVMLITE = "llvmlite"
+"""The name of the default: the generated loop, in the fastest variant."""
 
 
 def read_environment() -> str | None:
@@ -71,14 +73,18 @@ def read_environment() -> str | None:
     name = os.environ.get(VARIABLE)
     if not name:
         return HASHLIB if os.environ.get("NUMBA_DISABLE_JIT", "0") not in ("", "0") else None
-    if name not in (*VARIANTS, HASHLIB, NUMBA):
-        raise KernelError(
-            f"{VARIABLE} must be one of {', '.join((*VARIANTS, HASHLIB, NUMBA))}, not {name[:60]!a}"
-        )
+    require_usable(name, VARIABLE)
+    return None if name == LLVMLITE else name
+
+
+def require_usable(name: str, setting: str) -> None:
+    """Raise KernelError unless `name` is a back end, or a variant that this CPU supports. `setting` supplied it."""
+    names = (*VARIANTS, HASHLIB, NUMBA, LLVMLITE)
+    if name not in names:
+        raise KernelError(f"{setting} must be one of {', '.join(names)}, not {name[:60]!a}")
     if name in VARIANTS and VARIANTS[name] not in list_supported():
         usable = ", ".join(variant.name for variant in list_supported())
-        raise KernelError(f"{VARIABLE}={name} is not supported by this CPU; it supports {usable}")
-    return name
+        raise KernelError(f"{setting}={name} is not supported by this CPU; it supports {usable}")
 
 
 def detect_features() -> dict[str, bool]:

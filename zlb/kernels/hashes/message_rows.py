@@ -57,7 +57,7 @@ class Layout:
     """Where the digits of a number are in its message. All numbers have `digits` digits.
 
     Several `prefixes` may differ in their whole blocks only, as those of a block header's versions do. Each number is
-    then hashed with every prefix. `looks_up_schedule` allows columns for a linear schedule.
+    then hashed with every prefix. `may_look_up` allows columns for a linear schedule.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Layout:
         encoding: Encoding,
         digits: int,
         suffix: bytes,
-        looks_up_schedule: bool = False,
+        may_look_up: bool = False,
     ) -> None:
         self.function = function
         self.prefix_count = len(prefixes)
@@ -77,8 +77,15 @@ class Layout:
         message_bytes, block_bytes = prefix_bytes + digits + len(suffix), function.block_bytes
         self._low = count_low_digits(encoding, digits, prefix_bytes, block_bytes)
         short = count_low_digits(encoding, digits, prefix_bytes, block_bytes, SHORT_ROWS[-1])
-        looks_up_schedule &= function.has_linear_schedule and encoding.base**short in SHORT_ROWS
-        if looks_up_schedule:
+        # With digits in two blocks, numpy may have to hash the first for each row, so rows should be long.
+        is_in_one_block = prefix_bytes % block_bytes + digits <= block_bytes
+        self.looks_up_schedule = (
+            may_look_up
+            and function.has_linear_schedule
+            and is_in_one_block
+            and encoding.base**short in SHORT_ROWS
+        )
+        if self.looks_up_schedule:
             self._low = short
         self.span = encoding.base**self._low
         """The number of integers in a whole row."""
@@ -105,8 +112,9 @@ class Layout:
             for block in range(beyond - first)
         )
         self.columns = columns(encoding, self._low, low_at % function.word_bytes, function)
-        if looks_up_schedule:
-            self.varying, self.columns = add_schedule_columns(function, self.varying, self.columns)
+        if self.looks_up_schedule:
+            words, self.columns = make_schedule_columns(function, self.columns_at, self.columns)
+            self.varying = (words,)
 
     @cached_property
     def prepared_tail(self) -> Words:
@@ -200,20 +208,17 @@ def columns(encoding: Encoding, low: int, at: int, function: HashFunction) -> Wo
     return table
 
 
-def add_schedule_columns(
-    function: HashFunction, varying: tuple[tuple[int, ...], ...], digit_columns: Words
-) -> tuple[tuple[tuple[int, ...], ...], Words]:
-    """Return `Layout.varying` and `Layout.columns` with all words of a linear schedule that the low digits change."""
-    remaining, zeros = iter(digit_columns), np.zeros_like(digit_columns[0])
-    changed: list[dict[int, Words]] = []
-    for numbers in varying:
-        block = [next(remaining) if at in numbers else zeros for at in range(function.block_words)]
-        schedule = expand_block(function.plain, function, block)
-        changed.append({t: column for t, column in enumerate(schedule) if column.any()})
-    found = [column for block_columns in changed for column in block_columns.values()]
-    table = _make_aligned_table(len(found), SCHEDULE_COLUMN_WORDS, function)
-    table[:, : len(zeros)] = found
-    return tuple(map(tuple, changed)), table
+def make_schedule_columns(
+    function: HashFunction, words: Sequence[int], digit_columns: Words
+) -> tuple[tuple[int, ...], Words]:
+    """Return the numbers of the schedule words that the low digits in `words` change, and a column for each."""
+    block = np.zeros((function.block_words, digit_columns.shape[1]), function.dtype)
+    block[list(words)] = digit_columns
+    schedule = np.array(expand_block(function.plain, function, list(block)))
+    changed = np.flatnonzero(schedule.any(axis=1))
+    table = _make_aligned_table(len(changed), SCHEDULE_COLUMN_WORDS, function)
+    table[:, : schedule.shape[1]] = schedule[changed]
+    return tuple(changed.tolist()), table
 
 
 def _make_aligned_table(rows: int, words: int, function: HashFunction) -> Words:

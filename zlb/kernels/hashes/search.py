@@ -7,10 +7,11 @@ hit.
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -30,10 +31,12 @@ from zlb.kernels.validation import PATTERNS_MAX, check_request
 if TYPE_CHECKING:
     from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 
+log = logging.getLogger(__name__)
+
 CALL_NUMBERS = 1 << 24
 """Integers in one call of compiled code, which reads the stop flag itself. With so many, the call costs nothing."""
 CALL_ROWS = 2048
-"""The most rows in one call. If it returns early, as it does when hits are frequent, the rest were made in vain."""
+"""The most short rows in one call. If it returns early, as when hits are frequent, the rest were made in vain."""
 ENOUGH_MAX = 1 << 32
 """More candidates than a call can report."""
 FEW = 10_000
@@ -72,6 +75,12 @@ class _Findings(Struct):
         return Found(stopped_at, tuple(self.hits[: self.hits_max]), samples)
 
 
+@cache
+def warn_of_fallback(implementation: str, function: str) -> None:
+    """Warn once per process: a peer prepares a search for each job."""
+    log.warning("%s supports only SHA-256; using %s for %s", implementation, cpu_variants.LLVMLITE, function)
+
+
 class HashSearch:
     """Searches for one hash puzzle; implements `SamplingSearch`."""
 
@@ -93,6 +102,7 @@ class HashSearch:
             self._implementation in VARIANTS and VARIANTS[self._implementation].sha
         )
         if only_sha256 and self._function is not SHA256:
+            warn_of_fallback(self._implementation, self._function.name)
             self._implementation = None
         self._prefix_count = puzzle.versions.shared if puzzle.versions else 1
         message_bytes = len(puzzle.suffix) + len(puzzle.prefix) % block_bytes + block_bytes
@@ -174,7 +184,9 @@ class HashSearch:
     ) -> int:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
         layout, finder = self._get_finder(segment)
-        at, call_numbers = segment.first, min(CALL_NUMBERS // self._prefix_count, CALL_ROWS * layout.span)
+        at, call_numbers = segment.first, CALL_NUMBERS // self._prefix_count
+        if layout.looks_up_schedule:
+            call_numbers = min(call_numbers, CALL_ROWS * layout.span)
         while at < segment.end:
             if stop_flag[0]:
                 return max(integers.start, self._to_integer(segment, at))
@@ -223,17 +235,17 @@ class HashSearch:
                 known = self._finders[segment.key] = self._make_finder(segment)
             return known
 
-    def _make_layout(self, segment: Segment, looks_up_schedule: bool = False) -> Layout:
+    def _make_layout(self, segment: Segment, may_look_up: bool = False) -> Layout:
         puzzle = self._puzzle
         encoding, prefixes, digits = puzzle.encoding, [puzzle.prefix], segment.key
         if puzzle.versions is not None:
             first = segment.key * self._prefix_count
             prefixes = [puzzle.versions.prefix(first + number) for number in range(self._prefix_count)]
             digits = encoding.width or 0
-        return Layout(self._function, prefixes, encoding, digits, puzzle.suffix, looks_up_schedule)
+        return Layout(self._function, prefixes, encoding, digits, puzzle.suffix, may_look_up)
 
     def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
-        layout, times = self._make_layout(segment, looks_up_schedule=True), self._puzzle.algorithm.times
+        layout, times = self._make_layout(segment, may_look_up=True), self._puzzle.algorithm.times
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 

@@ -105,9 +105,8 @@ class LoopSpec(Struct, frozen=True):
         if self.function.sponge and self.variant.slices:
             return SLICES
         if self.looks_up_schedule and self.variant.name != "sse2":
-            return (
-                2  # no schedule fills the gaps between rounds; with SSE2 the copies cost more than that gains
-            )
+            # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies.
+            return 2
         if self.versions == 1:
             return self.function.streams or self.variant.streams
         return min(self.versions, 4 if self.variant.sha else 2)
@@ -361,18 +360,16 @@ class _LoopEmitter:
         if self.spec.looks_up_schedule:
             words = expand_block(self.e, self.spec.function, words)
         for at in self.spec.varying[number]:
-            terms = words[at], self._load_column(column, index), 0
-            # In a block, the digits fill bytes that are zero in the row: sum and xor are the same there.
-            words[at] = self.e.parity(*terms) if at >= size else self.e.add(*terms)
+            digits = self._load_column(column, index)
+            words[at] = self.e.add(words[at], digits) if at < size else self.e.parity(words[at], digits, 0)
             column += 1
         return words
 
     def _load_column(self, number: int, index: ir.Value) -> Lanes:
         b, e = self.b, self.e
         length = I64(SCHEDULE_COLUMN_WORDS) if self.spec.looks_up_schedule else self.arguments["column_words"]
-        start = locate_word(
-            b, locate_word(b, self._get_pointer("columns"), index), b.mul(length, I64(number))
-        )
+        first_column = locate_word(b, self._get_pointer("columns"), index)
+        start = locate_word(b, first_column, b.mul(length, I64(number)))
         places = [locate_word(b, start, at) for at in range(0, self.spec.step, e.lanes)]
         return Lanes(tuple(load(b, e.type, place, e.word_bytes) for place in places))
 
