@@ -10,6 +10,7 @@ import click
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
+from zlb.cli.options.simd import simd_option
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 from zlb.kernels.hashes.registry import describe_hashes
@@ -34,16 +35,19 @@ WHAT, OUTPUT = "What to measure", "Output"
     default="sha256",
     help=f"A kernel that hashes: {describe_hashes()}.",
 )
+@simd_option(WHAT)
 @shared.state_dir_option(WHAT, "Directory for compiled kernels and the measured rate that --dry-run uses.")
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object.")
-def bench(seconds: int, threads: int | None, algo: str, state_dir: Path, json: bool) -> None:
+def bench(
+    seconds: int, threads: int | None, algo: str, simd: str | None, state_dir: Path, json: bool
+) -> None:
     """Measure the hash rate of this machine."""
     from zlb.core import humanize
     from zlb.drivers.runtime import count_cores
 
     threads, aim_s = threads or count_cores(), seconds / SECOND
     with shared.log_lines(lambda line: click.echo(line, err=True), json):
-        per_s = measure(algo, threads, seconds, state_dir)
+        per_s = measure(algo, threads, seconds, state_dir, remember=simd is None)
     if json:
         fields = {"event": "bench", "kernel": algo, "threads": threads, "seconds": aim_s}
         click.echo(shared.as_json(fields | {"thread_per_s": per_s, "hashrate": per_s * threads}))
@@ -53,11 +57,11 @@ def bench(seconds: int, threads: int | None, algo: str, state_dir: Path, json: b
     click.echo(f"{algo}: {each} on each of {humanize.count(threads, 'thread')}, {together} together")
 
 
-def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path) -> float:
+def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path, remember: bool = True) -> float:
     """Return integers a second of one thread while `threads` search for about `aim_ns`.
 
-    Remember the rate if every core had a thread. Raise `click.UsageError` for a kernel that does not hash, `ZlbError`
-    (FAILED) if the measurement failed.
+    With `remember`, save the rate if every core had a thread. Raise `click.UsageError` for a kernel that does not hash,
+    `ZlbError` (FAILED) if the measurement failed.
     """
     from zlb.core.work import Failed, Measure, Measured, Outcome, Rate
     from zlb.drivers.benchmark import RateMeasurement
@@ -86,6 +90,6 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path) -> float:
         if isinstance(outcome, Failed):
             raise ZlbError(f"kernel {kernel} was not measured: {outcome.detail}", ExitCode.FAILED)
         assert isinstance(outcome, Measured)
-        if threads == count_cores():
+        if remember and threads == count_cores():
             state.save([Rate(kernel, outcome.per_s)])
     return outcome.per_s
