@@ -25,11 +25,18 @@ def chosen(monkeypatch):
 @pytest.mark.parametrize(
     ("name", "read_as"), [("numba", "numba"), ("llvmlite", None), ("hashlib", "hashlib")]
 )
-@pytest.mark.parametrize("command", ["submit -d 4 --local 1", "bench --seconds 10ms"])
-def test_the_option_overrides_the_variable_for_one_command(call, chosen, command, name, read_as):
-    assert call(*command.split(), "--simd", name).exit_code == 0
+def test_the_option_overrides_the_variable_for_one_command(call, chosen, name, read_as):
+    assert call("submit", "-d", "4", "--local", "1", "--simd", name).exit_code == 0
     assert set(chosen) == {read_as}
     assert os.environ["ZLB_SIMD"] == "generic"
+
+
+@pytest.mark.slow
+def test_bench_measures_the_chosen_back_end(call, monkeypatch, tmp_path):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "compiled"))
+    monkeypatch.setenv("ZLB_SIMD", "hashlib")
+    assert call("bench", "--algo", "md5", "--seconds", "10ms", "--simd", "generic").exit_code == 0
+    assert list(tmp_path.glob("compiled/md5-generic-*.o"))
 
 
 def test_a_peer_serves_with_the_chosen_back_end(call, chosen, monkeypatch):

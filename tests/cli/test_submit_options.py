@@ -208,7 +208,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
     ("arguments", "error"),
     [
         ("", "what is searched? Give --difficulty, --digest, --target, --at-least, --nbits or"),
-        ("-d 161 -a sha1", "difficulty is an integer from 0 to 160"),
+        ("-d 161 -a sha1", "difficulty must be an integer from 0 to 160"),
         (f"-d 9 --digest {SHA256_OF_7}", "--difficulty and --digest cannot be combined"),
         (
             f"--digest {SHA256_OF_7} -m leading",
@@ -239,7 +239,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
             "5 ranges of nonces in 65536 versions are too many spans: 81920, the limit is 65536",
         ),
         ("-d 513", "'513' is not a number from 0 to 512"),
-        ("-d 257", "difficulty is an integer from 0 to 256"),
+        ("-d 257", "difficulty must be an integer from 0 to 256"),
         ("-d -1", "'-1' is not a number from 0 to 512"),
         ("-d x", "'x' is not a number from 0 to 512"),
         (f"-d 9 --target {TARGET_1}", "--difficulty and --target cannot be combined"),
@@ -247,37 +247,37 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
             f"-d 9 --nbits 1d00ffff --target {TARGET_1}",
             "--difficulty, --target and --nbits cannot be combined",
         ),
-        (f"--target {TARGET_1} -m trailing", 'target cannot go with match "trailing"'),
+        (f"--target {TARGET_1} -m trailing", 'target cannot be combined with match "trailing"'),
         (f"--target {TARGET_1[1:]}", "an odd number of hex digits (63)"),
         ("--target 00ff", "--target: sha256 needs 64 hex digits, not 4"),
         (f"--target {TARGET_1[:-1]}g", "'g' (digit 64) is not hexadecimal"),
         ("--nbits 1d00fff", "an odd number of hex digits (7)"),
         ("--nbits 1d00", "8 hex digits (4 bytes) are needed, these are 4"),
-        ("--nbits 01800000", "--nbits: nBits 0x01800000 stands for"),
+        ("--nbits 01800000", "--nbits: nBits 0x01800000 encodes"),
         (f"--header {BLOCK_0[:-2]}", "160 hex digits (80 bytes) are needed, these are 158"),
-        (f"--header {'00' * 80}", "--header: nBits 0x00000000 stands for zero"),
+        (f"--header {'00' * 80}", "--header: nBits 0x00000000 encodes a target of zero"),
         (f"--header {BLOCK_0} --prefix x", "--prefix and --header cannot be combined"),
         (f"--header {BLOCK_0} --suffix x", "--suffix and --header cannot be combined"),
         (f"--header {BLOCK_0} -a sha256", "--header means --algo sha256d, not sha256"),
         (f"--header {BLOCK_0} -e dec", "--header means --encoding u32le, not dec"),
         (f"--header {BLOCK_0} -m trailing", "--header means --match bitcoin, not trailing"),
-        (f"--header {BLOCK_0} -r :2^33", 'what encoding "u32le" can express: 0 to 2**32'),
-        ("-d 9 -e u32be -r 2^32:+1", 'what encoding "u32be" can express: 0 to 2**32'),
+        (f"--header {BLOCK_0} -r :2^33", 'between 0 and 2**32 for encoding "u32le"'),
+        ("-d 9 -e u32be -r 2^32:+1", 'between 0 and 2**32 for encoding "u32be"'),
         (
             "-d 9 -a crc32",
             "no kernel is named 'crc32'; installed kernels: blake2b, hash160, keccak256, md5, sha1, sha256, ",
         ),
         (f"--header {GETWORK_0}", f"its words are reversed. If it is from getwork: --header {BLOCK_0}"),
-        ("-d 9 -e base64", "encoding is one of dec, hex, u32le"),
+        ("-d 9 -e base64", "encoding must be one of dec, hex, u32le"),
         ("-d 9 -m middle", "'middle' is not one of"),
         ("-d 9 --prefix 0x0", "hex:0 means bytes, text:0x0 these characters"),
         ("-d 9 --prefix hex:0", "an odd number of hex digits (1) (hex: starts hexadecimal)"),
         ("-d 9 --prefix hex:zz", "'z' (digit 1) is not hexadecimal"),
         ("--digest e7b", "to match a prefix, write e7b..."),
         ("--digest e7b0", "to match a prefix, write e7b0..."),
-        ("--digest e7b0...ff...", "a digest is written in hex digits"),
+        ("--digest e7b0...ff...", "a digest must be hex digits"),
         ("--at-least ff -m leading", "--match and --at-least cannot be combined"),
-        ("-d 9 -e dec:3 -r :1001", "0 to 1000"),
+        ("-d 9 -e dec:3 -r :1001", "between 0 and 1000"),
         ("-d 9 --prefix @/no/such/file", "file '/no/such/file': No such file or directory"),
         ("-d 9 --prefix @/dev/zero", "file '/dev/zero': longer than"),
         ("-d 9 -n 0", "at least 1"),
@@ -312,7 +312,7 @@ def test_usage_errors(submit: Call, grid: Any, arguments: str, error: str) -> No
 def test_affixes_that_cannot_travel(submit: Call, tmp_path: Path) -> None:
     (tmp_path / "big").write_bytes(bytes(64 * 1024 + 1))
     said = refused(submit("-d", "9", "--prefix", f"@{tmp_path}/big"))
-    assert said == "prefix is 65537 bytes long, the limit is 65536"
+    assert said == "prefix is 65537 bytes long; the limit is 65536"
 
 
 def test_a_prefix_from_a_file_is_taken_as_it_is(submit: Call, grid: Any, tmp_path: Path) -> None:

@@ -187,7 +187,7 @@ def test_what_cannot_be_prepared_is_answered(hall: Hall) -> None:
 
 def test_an_integer_that_may_not_crash_fails(hall: Hall, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ZLB_MAY_CRASH", raising=False)
-    said = "integer 3 is to crash this process, which takes ZLB_MAY_CRASH=1"
+    said = "integer 3 would crash this process; set ZLB_MAY_CRASH=1 to allow that"
     assert hall.answer(hall.ask("sleep", {"crash": 3})) == Failed(said)
 
 

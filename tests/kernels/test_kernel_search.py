@@ -483,7 +483,7 @@ def test_times_are_what_they_say() -> None:
 def test_other_times_are_refused(times: object) -> None:
     with pytest.raises(KernelError, match="times must be an integer from 1 to 1000"):
         SHA256.validate({"difficulty": 1, "times": times}, [])
-    with pytest.raises(KernelError, match="times cannot go with hash160"):
+    with pytest.raises(KernelError, match="times is not supported for hash160"):
         HASH160.validate({"difficulty": 1, "times": 2}, [])
 
 

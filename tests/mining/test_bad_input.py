@@ -115,7 +115,7 @@ def test_an_unusable_node_gets_one_line(scripted_node, mine, method, result, cod
         ("mine --pool 127.0.0.1:1", "needs --user"),
         ("mine --pool 127.0.0.1:1 --serve 127.0.0.1:0", "--serve needs --rpc"),
         ("mine grind 00", "160 hex digits"),
-        ("mine grind " + "00" * 80 + " --local", "stands for zero"),
+        ("mine grind " + "00" * 80 + " --local", "encodes a target of zero"),
     ],
 )
 def test_usage_errors(words: str, reason: str) -> None:

@@ -90,10 +90,10 @@ def test_a_grid_searches_with_a_function(state_dir):
 @pytest.mark.parametrize(
     ("params", "why"),
     [
-        ({}, "busy needs its parameter base"),
-        ({"base": 1.5}, "base of busy is an integer of 64 bits"),
-        ({"base": True}, "base of busy is an integer"),
-        ({"base": TOP}, "base of busy is an integer of 64 bits"),
+        ({}, "busy needs the parameter base"),
+        ({"base": 1.5}, "base of busy must be an integer of 64 bits"),
+        ({"base": True}, "base of busy must be an integer"),
+        ({"base": TOP}, "base of busy must be an integer of 64 bits"),
         ({"base": 1, "bas": 1}, "busy has no parameter 'bas': its parameters are base, scale, negate"),
     ],
 )
@@ -110,7 +110,7 @@ def test_what_cannot_be_a_kernel_is_refused():
         zlb.kernel(lambda_named("bare"))
     with pytest.raises(TypeError, match="kernel <lambda> needs parameters like"):
         zlb.kernel(lambda n, *, key=1: key)
-    with pytest.raises(KernelError, match="installed kernel called sha256"):
+    with pytest.raises(KernelError, match="sha256 is already installed"):
         register_kernel(zlb.kernel(lambda_named("sha256", "n")))
     with pytest.raises(KernelError, match="cannot be read: define it in a file"):
         zlb.kernel(lambda_named("unseen", "n")).prepare({})

@@ -83,11 +83,11 @@ def test_a_search_of_words_is_cancelled_and_limited_in_time(grid, words):
 @pytest.mark.parametrize(
     ("kernel", "given", "why"),
     [
-        (has_md5, {}, "needs its parameter digest"),
-        (has_md5, {"digest": 5}, "digest of has_md5 is text"),
+        (has_md5, {}, "needs the parameter digest"),
+        (has_md5, {"digest": 5}, "digest of has_md5 must be text"),
         (is_even, {}, "is_even searches integers"),
         ("sleep", {}, "kernel sleep searches integers"),
-        ("md5", {"digest": bytes(16), "encoding": "hex"}, "encoding is for integers"),
+        ("md5", {"digest": bytes(16), "encoding": "hex"}, "encoding applies only to integers"),
         ("md5", {"digest": bytes(16), "numbers": range(3)}, "cannot be combined with numbers"),
         ("md5", {"digest": bytes(16), "until": "last"}, "until is 'first'"),
     ],

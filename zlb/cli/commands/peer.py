@@ -18,6 +18,7 @@ from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.options.invocation import suggest
 from zlb.cli.options.payout_address import PayoutAddressType
+from zlb.cli.options.simd import simd_option
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
@@ -107,6 +108,7 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     default=NICE_DEFAULT,
     help="Nice value of the worker threads, 0 to 19.",
 )
+@simd_option("")
 @option(
     "--max-rtt",
     type=types.DurationType(),

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from zlb.search.tracked_search import TrackedSearch
 
 RANGE_FLAGS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
-JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run")
+JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run", "simd")
 """Neither group applies to a word list."""
 
 EPILOG = """\b
@@ -66,6 +66,8 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
         ctx.exit(_search_words(flags.words, flags, target))
     request, doubt = search_request.make_request(flags, target)
     request, note = search_request.limit_verification(request, flags)
+    if flags.simd is not None and request.target.endpoints:
+        ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
     for line in filter(None, (*ignored, doubt)):
         shared.complain(ctx, f"warning: {line}")
     for line in filter(None, (note, warn_of_bad_odds(request))):

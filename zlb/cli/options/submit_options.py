@@ -17,6 +17,7 @@ from zlb.cli.options.block_headers import HeaderType
 from zlb.cli.options.command import OutputOptions, option
 from zlb.cli.options.kernel_params import Given, ParamType
 from zlb.cli.options.puzzle_examples import print_examples
+from zlb.cli.options.simd import simd_option
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
@@ -220,6 +221,7 @@ class SubmitFlags:
         metavar="[N]",
         help="Search on N local threads (default: one per core). Implied without --peer, --tracker or a grid.",
     )
+    simd: str | None = shared_flag(simd_option(""))
     name: str | None = flag(metavar="TEXT", help="A name for the job.")
     detach: bool = flag(
         is_flag=True, help="With --tracker: print the job id and exit. Reattach with zlb wait."
