@@ -27,7 +27,7 @@ from zlb.calls.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.results import describe_error, pack_values
+from zlb.calls.worker.results import describe_error, notices, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
@@ -284,6 +284,7 @@ def call_with_files(common: Sequence[bytes], own: Sequence[bytes], *call: Any) -
 
     collected: list[Outputs | None] = []
     with _directory_lock, tempfile.TemporaryDirectory(prefix="zlb-", ignore_cleanup_errors=True) as path:
+        notices.restart()  # the process outlives the program that it has last warned
         directory = WorkDirectory(path)
         directory.set_common(common)
         try:

@@ -17,10 +17,11 @@ import zmq
 from msgspec.structs import astuple
 
 from zlb.calls import legacy
-from zlb.calls.blobs import Blob
+from zlb.calls.blobs import Blob, create_file_blob
 from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch, OnOutput, Returned
 from zlb.calls.function_owners import PYTHON
 from zlb.calls.watchdog import start_watchdog
+from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
@@ -99,7 +100,7 @@ class PeerRunner:
         self._has_warned = self._is_kicked = False
         self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
-        self._results: dict[NodeId, dict[int, memoryview | int]] = {}
+        self._results: dict[NodeId, dict[int, memoryview | Blob | int]] = {}
         """By peer and blob. Only the size is kept if the allocation has failed."""
         self._watched: dict[int, weakref.ref[Blob]] = {}
         self._released: deque[int] = deque()
@@ -215,7 +216,7 @@ class PeerRunner:
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
         (key, code), (head, tail, buffers) = batch.function, batch.arguments
-        blobs, setup_blobs = code + head + buffers, batch.program.blobs.values()
+        blobs, setup_blobs = code + head + buffers + batch.files, batch.program.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
@@ -225,7 +226,15 @@ class PeerRunner:
             died_on, deaths = zip(*batch.deaths, strict=True)
             percent = choose_slots_percent(deaths, is_last)
         sent = CallBatch(
-            number, key, *data, batch.memory, batch.timeout_ns, batch.cost_ns, batch.cores, percent
+            number,
+            key,
+            *data,
+            batch.memory,
+            batch.timeout_ns,
+            batch.cost_ns,
+            batch.cores,
+            percent,
+            _list_ids(batch.files),
         )
         needs = "cores=" if batch.cores else batch.needs
         return CallAttempt(
@@ -318,7 +327,7 @@ class PeerRunner:
                 batch.dropped_bytes = data
                 batch.end(INTERRUPTED_END)
             else:
-                results = data if isinstance(data, bytes) else Blob(data)
+                results = Blob(data) if isinstance(data, memoryview) else data
                 batch.end(Returned(results, *astuple(outcome)[1:]))
         else:
             batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
@@ -332,14 +341,20 @@ class PeerRunner:
         self.kick()
 
 
-def _store_piece(results: dict[int, memoryview | int], piece: BlobPiece) -> None:
-    if not piece.offset:
-        try:
+def _store_piece(results: dict[int, memoryview | Blob | int], piece: BlobPiece) -> None:
+    """Results go to memory. With output files, which may be larger than that, they go to a temporary file."""
+    try:
+        if not piece.offset and not piece.is_last and piece.data[:8] == OUTPUTS_MARK:
+            results[piece.blob] = blob = create_file_blob(piece.size)
+            blob.is_streamed = True
+        elif not piece.offset:
             results[piece.blob] = allocate(piece.size)
-        except (MemoryError, OSError, OverflowError):
-            results[piece.blob] = piece.size
-    if isinstance(memory := results[piece.blob], memoryview):
-        memory[piece.offset : piece.offset + len(piece.data)] = piece.data
+        if isinstance(target := results[piece.blob], Blob):
+            target.write(piece.offset, piece.data)
+        elif isinstance(target, memoryview):
+            target[piece.offset : piece.offset + len(piece.data)] = piece.data
+    except (MemoryError, OSError, OverflowError):
+        results[piece.blob] = piece.size
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:

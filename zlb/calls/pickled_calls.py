@@ -33,7 +33,7 @@ HEAD_STEP = 128 * 1024
 DEPTH_MAX = 4
 """Attributes and items of an argument are looked through to this depth for what cannot be pickled."""
 
-NO_FILE = ", where your files are not: pass their content as an argument"
+NO_FILE = ", where your files are not: pass them as zlb.File(path)"
 ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
 

@@ -168,7 +168,7 @@ class WorkerHandle(WorkerProcess):
         data = self.read(stream)
         return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
 
-    def remove_unreported_result(self) -> None:
+    def remove_files(self) -> None:
         """Delete its working directory, and the result that it may have been writing when it died."""
         shutil.rmtree(loop.work_path(self._scratch, self.pid), ignore_errors=True)
         if self.batches:

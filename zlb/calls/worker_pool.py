@@ -363,7 +363,7 @@ class WorkerPool:
             group.queue.extendleft(worker.take_back())
         self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
         died = Died(*worker.reap(), memory_here())
-        worker.remove_unreported_result()
+        worker.remove_files()
         while worker.batches:
             self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
         self._check_at = 0

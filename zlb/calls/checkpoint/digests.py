@@ -29,9 +29,11 @@ from zlb.calls.process_state import reduce_singleton
 from zlb.calls.shared import Shared
 
 KEY_BYTES = 24
-"""Encodings up to this length are kept as they are. Consecutive numbers then are neighbours in the file's index."""
+"""Also, encodings up to this length are not hashed."""
 FUNCTION = "the function"
 _SCALARS = frozenset((NoneType, bool, int, float, complex, str, bytes))
+_REFLECTION = frozenset(("globals", "eval", "exec"))
+"""With these, or with `sys.modules`, a function may use any part of its module without naming it."""
 _GENERATED = frozenset(("_abc_impl", "_value2member_map_", "_is_protocol"))
 """Class attributes that Python fills in as the class is used."""
 
@@ -39,13 +41,13 @@ Cache = WeakKeyDictionary[Any, bytes]
 """Digests of classes and `put` handles, which would otherwise be walked again for each row."""
 
 
-def digest_row(row: Sequence[object], cache: Cache) -> bytes:
+def digest_row(row: Sequence[object], cache: Cache, salt: bytes = b"") -> bytes:
     """Return the key of a call's arguments, with the contents of the files among them."""
     if _SCALARS.issuperset(map(type, row)):
         with suppress(ValueError):  # an integer with too many digits
-            return _shorten(ascii(row).encode())
+            return sha256(salt + ascii(row).encode()).digest()[:KEY_BYTES]
     walk = ValueWalk(cache)
-    return _shorten(walk.digest_whole(row) + walk.digest_files())
+    return sha256(salt + b"#" + walk.digest_whole(row) + walk.digest_files()).digest()[:KEY_BYTES]
 
 
 def _shorten(encoded: bytes) -> bytes:
@@ -191,6 +193,8 @@ class ValueWalk:
             for name in names:
                 if name in variables or name in vars(builtins):
                     self._add_variable(module, name, variables.get(name, "a built-in"), attributes)
+            if "modules" in attributes or not _REFLECTION.isdisjoint(names):
+                self._add_module(module, ())
             for imported in list_imports(code, variables.get("__package__")):
                 self._add_module(imported, attributes)
         elif getattr(sys.modules.get(module), function.__qualname__, None) is function:

@@ -14,13 +14,14 @@ import pickle
 import threading
 import time
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from zlb.calls.call_queue import Options
 from zlb.calls.checkpoint.digests import FUNCTION, Cache, ValueWalk, digest_row
-from zlb.calls.checkpoint.store import CallKey, ResultStore
+from zlb.calls.checkpoint.store import ResultStore, StoredRow
 from zlb.calls.deliveries import Delivery
 from zlb.calls.map_input import StoredResult
 from zlb.calls.output_files import sync_outputs
@@ -71,11 +72,11 @@ class MapCheckpoint:
         for name, value in code.items():
             walk.add(name, value)
         self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
-        self._salt = digest_row([walk.digest_files()], Cache()) if walk.files else b""
+        self._salt = sha256(walk.digest_files()).digest()
         """Files that all calls read count as arguments: results of other contents are kept, but not found."""
         self._cache = Cache()
         self._directory = DirectoryReader().read()
-        self._keys: dict[int, CallKey] = {}
+        self._keys: dict[int, bytes] = {}
         """Of the calls that have to run, by their number."""
         self._arrivals: SimpleQueue[_Arrival | None] = SimpleQueue()
         self._lock = threading.RLock()
@@ -120,37 +121,31 @@ class MapCheckpoint:
 
     def find(self, first: int, rows: Sequence[Sequence[object]]) -> list[StoredResult | None]:
         """Return the stored result of each row, or None if the call has to run."""
-        digests = [self._digest(number, row) for number, row in enumerate(rows, first)]
-        found: list[StoredResult | None] = []
-        stored = iter(self._store.find([digest for digest in digests if digest is not None]))
-        for number, digest in enumerate(digests, first):
-            result = None
-            if digest is not None:
-                key, data, outputs = next(stored)
-                if data is None or (result := self._load(data, outputs)) is None:
-                    self._keys[number] = key
-            found.append(result)
+        keys = [self._digest(number, row) for number, row in enumerate(rows, first)]
+        found = [stored and self._load(stored) for stored in self._store.take(keys)]
+        self._keys |= {first + index: key for index, key in enumerate(keys) if key and not found[index]}
         return found
 
     def _digest(self, number: int, row: Sequence[object]) -> bytes | None:
         try:
-            return self._salt + digest_row(row, self._cache)
+            return digest_row(row, self._cache, self._salt)
         except Exception as error:  # noqa: BLE001 - a missing file or a failed future also fails the call
             self._warn(f"call {number} is not stored, because its arguments cannot be compared: {error!r}")
             return None
 
-    def _load(self, data: bytes, outputs: Sequence[str]) -> StoredResult | None:
-        for name in outputs:
-            if not Path(self._directory, name).exists():
-                self._warn(f"calls whose output files are missing run again, such as that of {name}")
-                return None
+    def _load(self, stored: StoredRow) -> StoredResult | None:
         try:
-            if not self._classes:
-                return StoredResult(pickle.loads(data), len(data))
-            return StoredResult(_LocalUnpickler(data, self._classes).load(), len(data))
+            for name in stored.outputs:
+                Path(self._directory, name).stat()
+            data = stored.data
+            value = _LocalUnpickler(data, self._classes).load() if self._classes else pickle.loads(data)
         except Exception as error:  # noqa: BLE001 - a class was renamed, for example
-            self._warn(f"calls whose stored results cannot be loaded run again: {error!r}")
+            self._warn(
+                f"calls whose results cannot be loaded, or whose output files are missing, run again: {error}"
+            )
+            self._store.remove(stored.row)
             return None
+        return StoredResult(value, len(data))
 
     def _warn(self, text: str) -> None:
         if not self._has_warned:
@@ -214,7 +209,7 @@ class MapCheckpoint:
         try:
             keys = [self._keys.pop(first + index, None) for index in range(delivery.calls)]
             results = [
-                (key, self._dump(value))
+                (first + index, key, self._dump(value))
                 for index, (key, value) in enumerate(zip(keys, unpacked.values, strict=True))
                 if key and index not in unpacked.errors
             ]

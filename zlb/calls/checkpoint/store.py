@@ -2,6 +2,9 @@
 
 It has a rollback journal instead of a write-ahead log, so that it works on network file systems, and is complete
 without a second file when it is copied after a crash.
+
+Results are only appended. Keys are random, so an index in the file would make each commit rewrite a page or two for
+every result. The index is built when the file is opened instead, and takes 20 bytes of memory for each stored result.
 """
 
 from __future__ import annotations
@@ -11,9 +14,12 @@ import os
 import sqlite3
 import struct
 import threading
+from array import array
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
@@ -32,12 +38,18 @@ SCHEMA = (
     f"PRAGMA user_version = {FORMAT.version}",
     "CREATE TABLE IF NOT EXISTS code (part TEXT PRIMARY KEY, digest BLOB NOT NULL)",
     """CREATE TABLE IF NOT EXISTS results (
-        key BLOB NOT NULL, occurrence INTEGER NOT NULL, piece INTEGER NOT NULL, outputs TEXT, pickle BLOB NOT NULL,
-        PRIMARY KEY (key, occurrence, piece))""",
+        id INTEGER PRIMARY KEY,
+        tag INTEGER,     -- the first 8 bytes of the key; NULL in the further pieces of a result, which follow it
+        number INTEGER,  -- of the call in its map, which orders the results of equal arguments
+        key BLOB, pieces INTEGER, outputs TEXT, pickle BLOB NOT NULL)""",
 )
 
-CallKey = tuple[bytes, int]
-"""The digest of a call's arguments, and how many earlier calls of the map have the same."""
+
+class StoredRow(NamedTuple):
+    row: int
+    data: bytes
+    outputs: Sequence[str]
+
 
 _open_paths: set[Path] = set()
 """SQLite's locks belong to the process, and are lost when any descriptor of the file is closed. So a file that this
@@ -52,7 +64,10 @@ class ResultStore:
         self.name = f"the checkpoint {os.fspath(path)}"
         self._path = Path(path).resolve()
         self._lock = threading.RLock()
-        self._connections: list[sqlite3.Connection] = []
+        self._tags, self._rows = array("q"), array("q")
+        """The index: the tags of earlier runs' results in ascending order, and the row of each."""
+        self._taken = array("I")
+        """At the first place of each tag, how many of its results this run has used."""
         with _closed:
             if not _closed.wait_for(lambda: self._path not in _open_paths, BUSY_S):
                 raise self._refuse(
@@ -85,22 +100,21 @@ class ResultStore:
             raise self._refuse("belongs to another user, and contains pickles: copy it if you trust them")
 
     def _open(self) -> None:
-        db = self._db = self._connect(str(self._path))
+        db = self._db = sqlite3.connect(self._path, BUSY_S, check_same_thread=False)
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
         db.execute("PRAGMA fullfsync = ON")
         db.execute("BEGIN EXCLUSIVE")
         for statement in SCHEMA if not db.execute("PRAGMA user_version").fetchone()[0] else ():
             db.execute(statement)
-        self.is_empty = db.execute("SELECT 1 FROM results LIMIT 1").fetchone() is None
-        """Whether it had no results when it was opened or cleared."""
-        # A temporary database counts the keys of this run, which would fill the memory in a dict.
-        self._seen = self._connect("")
-        self._seen.execute("PRAGMA journal_mode = OFF")
-        self._seen.execute("CREATE TABLE seen (key BLOB PRIMARY KEY, repeats INTEGER) WITHOUT ROWID")
+        for tag, row in db.execute("SELECT tag, id FROM results WHERE tag NOT NULL ORDER BY tag, number, id"):
+            self._tags.append(tag)
+            self._rows.append(row)
+        self._taken = array("I", [0]) * len(self._tags)
 
-    def _connect(self, path: str) -> sqlite3.Connection:
-        self._connections.append(sqlite3.connect(path, BUSY_S, check_same_thread=False))
-        return self._connections[-1]
+    @property
+    def is_empty(self) -> bool:
+        """Whether it had no results when it was opened or cleared."""
+        return not self._tags
 
     def read_code(self) -> dict[str, bytes]:
         with self._using("read"):
@@ -110,46 +124,49 @@ class ResultStore:
         with self._using("written"):
             if not keeps_results:
                 self._db.execute("DELETE FROM results")
-                self.is_empty = True
+                del self._tags[:]
             self._db.execute("DELETE FROM code")
             self._db.executemany("INSERT INTO code VALUES (?, ?)", parts.items())
             self._db.commit()
 
-    def find(self, digests: Sequence[bytes]) -> list[tuple[CallKey, bytes | None, list[str]]]:
-        """Return for the next calls of this run their keys, and any stored result with its output files."""
-        found: list[tuple[CallKey, bytes | None, list[str]]] = []
+    def take(self, keys: Sequence[bytes | None]) -> list[StoredRow | None]:
+        """Return a result of an earlier run for each key. Each is returned once, so repeated items stay separate."""
         with self._using("read"):
-            if not self._connections:  # the map was cancelled while its input was being read
-                return [((digest, 0), None, []) for digest in digests]
-            for digest in digests:
-                key = digest, self._count(digest)
-                query = "SELECT outputs, pickle FROM results WHERE key = ? AND occurrence = ? ORDER BY piece"
-                if rows := () if self.is_empty else self._db.execute(query, key).fetchall():
-                    outputs, data = rows[0]
-                    data = b"".join(piece for _, piece in rows) if len(rows) > 1 else data
-                    found.append((key, data, json.loads(outputs) if outputs else []))
-                else:
-                    found.append((key, None, []))
-        return found
+            return [self._take(key) if key and self._tags else None for key in keys]
 
-    def _count(self, digest: bytes) -> int:
-        if self._seen.execute("INSERT OR IGNORE INTO seen VALUES (?, 0)", (digest,)).rowcount:
-            return 0
-        self._seen.execute("UPDATE seen SET repeats = repeats + 1 WHERE key = ?", (digest,))
-        return int(self._seen.execute("SELECT repeats FROM seen WHERE key = ?", (digest,)).fetchone()[0])
+    def _take(self, key: bytes) -> StoredRow | None:
+        tags, tag = self._tags, _tag(key)
+        if (first := bisect_left(tags, tag)) == len(tags):
+            return None
+        if (index := first + self._taken[first]) == len(tags) or tags[index] != tag:
+            return None
+        self._taken[first] += 1
+        row = self._rows[index]
+        query = "SELECT key, pieces, outputs, pickle FROM results WHERE id = ?"
+        whole_key, pieces, outputs, data = self._db.execute(query, (row,)).fetchone()
+        if pieces > 1:
+            query = "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?"
+            data = b"".join(piece for (piece,) in self._db.execute(query, (row, pieces)))
+        return StoredRow(row, data, json.loads(outputs) if outputs else ()) if whole_key == key else None
 
-    def add(self, results: Sequence[tuple[CallKey, bytes]], outputs: Sequence[str]) -> None:
-        names = json.dumps(outputs) if outputs else None
-        pieces = (
-            (*key, start // PIECE_BYTES, names, data[start : start + PIECE_BYTES])
-            for key, data in results
-            for start in range(0, len(data), PIECE_BYTES)
-        )
+    def remove(self, row: int) -> None:
         with self._using("written"):
-            if not self.is_empty:  # a result whose files were lost is replaced
-                query = "DELETE FROM results WHERE key = ? AND occurrence = ?"
-                self._db.executemany(query, (key for key, _ in results))
-            self._db.executemany("INSERT INTO results VALUES (?, ?, ?, ?, ?)", pieces)
+            if self._tags:
+                query = (
+                    "DELETE FROM results WHERE id >= ? AND id < ? + (SELECT pieces FROM results WHERE id = ?)"
+                )
+                self._db.execute(query, (row, row, row))
+
+    def add(self, results: Sequence[tuple[int, bytes, bytes]], outputs: Sequence[str]) -> None:
+        """Append results, each with the number and key of its call."""
+        names = json.dumps(outputs) if outputs else None
+        rows: list[tuple[object, ...]] = []
+        for number, key, data in results:
+            starts = range(0, len(data), PIECE_BYTES)
+            rows.append((_tag(key), number, key, len(starts), names, data[:PIECE_BYTES]))
+            rows += ((*[None] * 5, memoryview(data)[start : start + PIECE_BYTES]) for start in starts[1:])
+        with self._using("written"):
+            self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?)", rows)
 
     def commit(self) -> None:
         with self._using("written"):
@@ -157,10 +174,12 @@ class ResultStore:
 
     def close(self) -> None:
         """Discard what was not committed."""
-        with self._lock:
-            while self._connections:
-                with suppress(sqlite3.Error):  # then the next reader rolls back
-                    self._connections.pop().close()
+        with (
+            self._lock,
+            suppress(sqlite3.Error, AttributeError),
+        ):  # the next reader rolls back; it never opened
+            del self._tags[:]  # the input may still be being read
+            self._db.close()
         with _closed:
             _open_paths.discard(self._path)
             _closed.notify_all()
@@ -183,3 +202,7 @@ class ResultStore:
 
     def _refuse(self, why: str) -> ZlbError:
         return ZlbError(f"{self.name} {why}", ExitCode.USAGE)
+
+
+def _tag(key: bytes) -> int:
+    return int.from_bytes(key[:8], signed=True)

@@ -29,6 +29,11 @@ class Notices:
             self._topics.add(topic)
             self._pending.append((topic, text))
 
+    def restart(self) -> None:
+        """Begin to serve another submitter, of this release."""
+        self.are_understood = True
+        self._topics.clear()
+
     def take(self) -> list[tuple[str, str]]:
         taken, self._pending = self._pending, []
         return taken

@@ -1,0 +1,459 @@
+"""A map with a checkpoint computes each result once, and never returns a stale one."""
+
+import collections
+import dataclasses
+import enum
+import functools
+import os
+import resource
+import signal
+import sqlite3
+import subprocess
+import sys
+import textwrap
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import zlb
+from zlb.calls.checkpoint import map_checkpoint, store
+from zlb.calls.checkpoint.digests import Cache, ValueWalk, digest_row
+
+DEADLINE_S = 60
+slow = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(store, "BUSY_S", 0.05)
+
+
+@pytest.fixture(scope="module")
+def grid():
+    """Threads of this process: a checkpoint does not care where calls run."""
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
+        yield grid
+
+
+def run(grid, function, items, **options):
+    """Return the results, and the items that were computed."""
+    log = Path("log").absolute()
+    log.write_text("")
+
+    def call(item):
+        with log.open("a") as file:
+            print(item, file=file)
+        return function(item)
+
+    return list(grid.map(call, items, checkpoint="sweep.db", **options)), log.read_text().split()
+
+
+def scale(factor):
+    return lambda n: n * factor
+
+
+def test_a_longer_or_reordered_list_reuses_results(grid):
+    assert run(grid, abs, [-1, -2]) == ([1, 2], ["-1", "-2"])
+    assert run(grid, abs, iter([-3, -2, -4, -1])) == ([3, 2, 4, 1], ["-3", "-4"])
+    assert run(grid, abs, [-4, -3, -5], costs=[1, 2, 3]) == ([4, 3, 5], ["-5"])
+    assert sorted(run(grid, abs, [-1, -6, -2], ordered=False)[0]) == [1, 2, 6]
+
+
+def test_repeated_items_stay_separate_calls(grid):
+    first, computed = run(grid, os.urandom, [8, 8])
+    assert first[0] != first[1] and computed == ["8", "8"]
+    second, computed = run(grid, os.urandom, [8, 8, 8, 8])
+    assert second[:2] == first and len({*second}) == 4 and computed == ["8", "8"]
+
+
+def test_failures_are_not_stored(grid):
+    for expected in (["1", "0", "2"], ["0"]):
+        results, computed = run(grid, lambda n: 2 // n, [1, 0, 2], return_exceptions=True, chunksize=3)
+        assert (results[::2], type(results[1]), computed) == ([2, 1], ZeroDivisionError, expected)
+
+
+def test_results_before_an_exception_are_stored_when_it_is_raised(grid):
+    for expected in ("1", "0"):
+        with pytest.raises(ZeroDivisionError):
+            run(grid, lambda n: 2 // n, [1, 0])
+        assert Path("log").read_text().split()[0] == expected
+
+
+def test_a_result_is_stored_as_it_was_returned(grid):
+    for _ in range(2):
+        for array in grid.map(np.zeros, [100_000], checkpoint="sweep.db"):
+            assert not array.any()
+            array += 1
+
+
+def test_a_large_result_is_stored_in_pieces(grid, monkeypatch):
+    monkeypatch.setattr(store, "PIECE_BYTES", 100)
+    first, _ = run(grid, os.urandom, [1000])
+    assert run(grid, os.urandom, [1000]) == (first, [])
+
+
+def test_a_stored_result_is_an_instance_of_todays_class(grid):
+    for expected in (["1"], []):
+
+        @dataclasses.dataclass
+        class Point:
+            x: int
+
+        assert run(grid, Point, [1]) == ([Point(1)], expected)
+
+
+def test_a_change_stops_the_run_until_the_user_chooses(grid):
+    run(grid, scale(2), [1])
+    with pytest.raises(zlb.ZlbError, match=r'change to the function.*"restart".*"reuse"'):
+        run(grid, scale(3), [1])
+    assert run(grid, scale(3), [1, 2], if_changed="reuse") == ([2, 6], ["2"])
+    assert run(grid, scale(3), [1, 2]) == ([2, 6], [])
+    assert run(grid, scale(4), [1], if_changed="restart") == ([4], ["1"])
+    assert run(grid, scale(4), [1, 2], if_changed="restart") == ([4, 8], ["2"])
+
+
+def test_a_fixed_function_needs_no_choice_if_nothing_was_stored(grid):
+    run(grid, lambda n: 1 / 0, [1], return_exceptions=True)
+    assert run(grid, abs, [1]) == ([1], ["1"])
+
+
+def test_files_count_by_their_contents(grid):
+    for name in "ab":
+        Path(name).write_text(name)
+    assert run(grid, Path.read_text, map(zlb.File, "ab")) == (["a", "b"], ["a", "b"])
+    Path("a").write_text("a")
+    Path("b").write_text("B")
+    assert run(grid, Path.read_text, map(zlb.File, "ab")) == (["a", "B"], ["b"])
+
+
+def test_common_files_count_by_their_contents():
+    for content, expected in (("1", ["rate"]), ("1", []), ("2", ["rate"])):
+        Path("rate").write_text(content)
+        with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, files=["rate"]) as grid:
+            assert run(grid, Path.read_text, [Path("rate")]) == ([content], expected)
+
+
+def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, monkeypatch, caplog):
+    events, commit = [], store.ResultStore.commit
+    monkeypatch.setattr(map_checkpoint, "sync_outputs", lambda _, names: events.extend(names))
+    monkeypatch.setattr(store.ResultStore, "commit", lambda self: (events.append("commit"), commit(self)))
+    grid, paths = grid.options(outputs="*.txt"), [Path("a.txt"), Path("b.txt")]
+    run(grid, Path.touch, paths)
+    assert (events[0], events[-1], "b.txt" in events) == ("a.txt", "commit", True)
+    Path("b.txt").unlink()
+    assert run(grid, Path.touch, paths)[1] == ["b.txt"]
+    assert Path("b.txt").exists() and "output files are missing" in caplog.text
+    assert run(grid, Path.touch, paths)[1] == []
+
+
+def test_a_map_whose_results_nobody_takes_is_stored_by_the_shutdown():
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
+        grid.map(abs, range(10), checkpoint="sweep.db")
+    with closing(sqlite3.connect("sweep.db")) as db:
+        assert db.execute("SELECT count(*) FROM results").fetchone() == (10,)
+
+
+def make_database(*statements):
+    with closing(sqlite3.connect("sweep.db", isolation_level=None)) as db:
+        for statement in statements:
+            db.execute(statement)
+
+
+@pytest.mark.parametrize(
+    ("make", "message"),
+    [
+        (lambda: Path("sweep.db").write_text("notes"), "is not a checkpoint of a map"),
+        (lambda: make_database("PRAGMA journal_mode = WAL", "CREATE TABLE t (x)"), "is not a checkpoint"),
+        (lambda: make_database(store.SCHEMA[0], "PRAGMA user_version = 2"), "newer zlb"),
+    ],
+)
+def test_a_foreign_or_newer_file_is_left_intact(grid, make, message):
+    make()
+    before = Path("sweep.db").read_bytes()
+    with pytest.raises(zlb.ZlbError, match=message):
+        grid.map(abs, [1], checkpoint="sweep.db")
+    assert (Path("sweep.db").read_bytes(), os.listdir()) == (before, ["sweep.db"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to give a file to another user")
+def test_the_pickles_of_another_user_are_not_loaded(grid):
+    run(grid, abs, [1])
+    os.chown("sweep.db", 65534, -1)
+    with pytest.raises(zlb.ZlbError, match="belongs to another user"):
+        run(grid, abs, [1])
+
+
+def test_bad_options_are_refused(grid):
+    with pytest.raises(zlb.ZlbError, match="cannot be opened: No such file"):
+        grid.map(abs, [1], checkpoint="missing/sweep.db")
+    for options in ({"checkpoint": "sweep.db", "if_changed": "ignore"}, {"if_changed": "reuse"}):
+        with pytest.raises(ValueError, match="if_changed"):
+            grid.map(abs, [1], **options)
+    with pytest.raises(ValueError, match="named task"):
+        grid.map("square", [1], checkpoint="sweep.db")
+
+
+def test_a_second_map_of_the_program_is_refused_until_the_first_is_closed(grid):
+    first = grid.map(abs, iter(int, 1), checkpoint="sweep.db", buffersize=2)
+    with pytest.raises(zlb.ZlbError, match="in use by another map"):
+        grid.map(abs, [1], checkpoint="sweep.db")
+    first.close()
+    assert list(grid.map(abs, [1], checkpoint="sweep.db")) == [1]
+
+
+# -- whole programs
+
+
+def start_script(source, seed=0, **options):
+    Path("script.py").write_text(textwrap.dedent(source))
+    environment = os.environ | {"PYTHONHASHSEED": str(seed), "PYTHONDONTWRITEBYTECODE": "1"}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    return subprocess.Popen([sys.executable, "script.py"], env=environment, **pipes, **options)
+
+
+def run_script(source, seed=0, **options):
+    return start_script(source, seed, **options).communicate(timeout=DEADLINE_S)[0].strip()
+
+
+SCRIPT = """
+    import dataclasses, enum, functools, logging
+    from concurrent.futures import ThreadPoolExecutor
+    from random import random
+    import helpers, zlb
+    from tools import double
+
+    TAGS = {"red", "green", "blue", "black"}
+    WEIGHTS = {tag: len(tag) for tag in TAGS}
+    RATE = 2
+    UNUSED = 1
+    log = logging.getLogger("sweep")
+
+    class Mode(enum.Flag):
+        A, B = 1, 2
+
+    @dataclasses.dataclass
+    class Config:
+        depth: int = 3
+        def scale(self):
+            return self.depth * RATE
+
+    @functools.cache
+    def helper(tag):
+        return WEIGHTS[tag] + (tag in {"red", "blue", "grey"})
+
+    def f(tags):
+        import late
+        log.debug("%s", Mode.A | Mode.B)
+        return sum(map(helper, tags)) + Config().scale() + helpers.offset() + double(late.VALUE) + random()
+
+    with zlb.Grid(engine=ThreadPoolExecutor(1)) as grid:
+        print(*grid.map(f, [TAGS], checkpoint="sweep.db"))
+"""
+MODULES = {
+    "helpers.py": "import deeper\ndef offset():\n    return deeper.BASE",
+    "deeper.py": "BASE = 10",
+    "tools.py": "FACTOR = 2\ndef double(x):\n    return FACTOR * x\ndef unrelated():\n    return 1",
+    "late.py": "VALUE = 5",
+}
+
+
+@slow
+def test_an_unchanged_script_resumes_and_each_change_that_matters_is_named():
+    def write_modules(old="", new=""):
+        for name, source in MODULES.items():
+            Path(name).write_text(source.replace(old, new))
+
+    write_modules()
+    first = run_script(SCRIPT, seed=1)
+    assert 45 < float(first) < 46
+    write_modules("return 1", "return 2  # comment")
+    harmless = "\n    # a comment\n" + SCRIPT.replace("UNUSED = 1", "UNUSED = 2")
+    assert run_script(harmless, seed=2).splitlines()[-1] == first
+    for old, new, name in (
+        ("RATE = 2", "RATE = 3", "RATE"),
+        ("depth: int = 3", "depth: int = 4", "Config"),
+        ('"grey"', '"gray"', "helper"),
+        ("BASE = 10", "BASE = 11", "deeper.BASE, the module deeper"),
+        ("FACTOR = 2", "FACTOR = 3", "tools.FACTOR"),
+        ("VALUE = 5", "VALUE = 6", "the module late"),
+    ):
+        write_modules(old, new)
+        assert f"before a change to {name}" in run_script(SCRIPT.replace(old, new), seed=3)
+
+
+@slow
+def test_a_killed_program_has_stored_its_results_and_kept_a_second_writer_out(grid):
+    source = """
+        import os, time, zlb
+
+        def f(n):
+            while n == 3 and not os.path.exists("go"):
+                time.sleep(0.05)
+            return os.getpid()
+
+        with zlb.Grid(1) as grid:
+            for pid in grid.options(retries=0).map(f, range(4), checkpoint="sweep.db"):
+                print(pid, flush=True)
+    """
+    with start_script(source) as script:
+        pids = [script.stdout.readline().strip() for _ in range(3)]
+        deadline = time.monotonic() + DEADLINE_S
+        while not count_committed():
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        with pytest.raises(zlb.ZlbError, match="in use by another program"):
+            grid.map(abs, [1], checkpoint="sweep.db")
+        script.kill()
+    Path("go").touch()
+    resumed = run_script(source).split()
+    assert resumed[0] == pids[0] != resumed[3]
+
+
+def count_committed():
+    with closing(sqlite3.connect("file:sweep.db?immutable=1", uri=True)) as db:
+        try:
+            return db.execute("SELECT count(*) FROM results").fetchone()[0]
+        except sqlite3.DatabaseError:  # in the middle of a commit
+            return 0
+
+
+@slow
+def test_a_full_disk_ends_the_map_and_keeps_earlier_results():
+    def limit_files():
+        signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, 100_000))
+
+    source = """
+        import os, zlb
+        from concurrent.futures import ThreadPoolExecutor
+
+        print(list(zlb.Grid(engine=ThreadPoolExecutor(1)).map(os.urandom, [9] + [9000] * {}, checkpoint="sweep.db"))[0])
+    """
+    first = run_script(source.format(0))
+    assert "ZlbError: the checkpoint sweep.db cannot be written" in run_script(
+        source.format(99), preexec_fn=limit_files
+    )
+    assert run_script(source.format(99)) == first
+
+
+# -- digests
+
+
+class Colour(enum.Enum):
+    RED, BLUE = 1, 2
+
+
+@dataclasses.dataclass
+class Box:
+    content: object
+
+
+def make_cycle(value):
+    cycle = [value]
+    cycle.append(cycle)
+    return cycle
+
+
+def make_distinct_values():
+    table = np.arange(6)
+    return [
+        *(
+            None,
+            0,
+            1,
+            1.0,
+            True,
+            -0.0,
+            0.0,
+            10**5000,
+            1j,
+            "1",
+            b"1",
+            bytearray(b"1"),
+            "x" * 99,
+            "x" * 99 + "y",
+        ),
+        *(
+            (),
+            [],
+            {},
+            set(),
+            frozenset(),
+            (1,),
+            [1],
+            {1},
+            {1: 1},
+            ((1,), 2),
+            (1, (2,)),
+            ["a", "b"],
+            ["ab", ""],
+        ),
+        *({"a": 1, "b": 2}, {"a": 2, "b": 1}, collections.Counter("ab"), collections.deque([1])),
+        *(collections.OrderedDict(a=1, b=2), collections.OrderedDict(b=2, a=1), range(3), range(4)),
+        *(
+            table,
+            table + 1,
+            table.reshape(2, 3),
+            table.view(float),
+            table.astype(object),
+            table.astype("M8[D]"),
+        ),
+        *(pd.DataFrame({"a": [1], "b": ["x"]}), pd.DataFrame({"a": [1], "b": ["y"]}), np.float32(1)),
+        *(Colour.RED, Colour.BLUE, Box(1), Box(2), Box, Path("a"), make_cycle(1), make_cycle(2)),
+        *(
+            abs,
+            len,
+            np.sin,
+            os.path.join,
+            "a".join,
+            "b".join,
+            functools.partial(pow, 2),
+            functools.partial(pow, 3),
+        ),
+        *(lambda: 1, lambda: 2, lambda x=1: x, lambda x=2: x, lambda *, x=1: x, lambda *, x=2: x),
+        *map(scale, range(2)),
+        *[zlb.Shared(n) for n in range(2)],
+    ]
+
+
+def test_different_values_have_different_keys_and_equal_ones_the_same():
+    first, second = ([digest_row((value,), Cache()) for value in make_distinct_values()] for _ in range(2))
+    assert first == second
+    assert len(set(first)) == len(first)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
+        ({0, 8}, {8, 0}),
+        (collections.Counter("ab"), collections.Counter("ba")),
+        ([[1]] * 2, [[1], [1]]),
+        (np.eye(3, 2), np.asfortranarray(np.eye(3, 2))),
+    ],
+)
+def test_order_identity_and_layout_do_not_count(one, other):
+    assert digest_row((one,), Cache()) == digest_row((other,), Cache())
+
+
+def test_a_reordered_dict_of_the_function_is_reported(grid, caplog):
+    for table in ({"a": 1, "b": 2}, {"b": 2, "a": 1}):
+        assert not caplog.text
+        run(grid, table.get, "a")
+    assert "has another order" in caplog.text
+
+
+def test_an_attribute_of_an_own_module_counts_by_its_value(monkeypatch):
+    Path("sweep_settings.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(".")
+    settings, digests = __import__("sweep_settings"), set()
+    monkeypatch.setitem(sys.modules, "sweep_settings", sys.modules.pop("sweep_settings"))
+    for settings.RATE in (1, 2):
+        digests.add(ValueWalk().digest_whole(lambda: settings.RATE))
+    assert len(digests) == 2

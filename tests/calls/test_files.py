@@ -1,0 +1,293 @@
+"""Input and output files give the same directory afterwards, wherever the calls run."""
+
+import json
+import os
+import stat
+import time
+from concurrent.futures import Future, ProcessPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from io import BytesIO
+from multiprocessing import get_context
+from pathlib import Path
+
+import pytest
+
+import zlb
+from tests.support.nodes import RunningNode
+from zlb.calls import input_files, pickled_calls
+from zlb.calls.output_files import write_outputs
+from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
+from zlb.calls.worker.file_patterns import matches
+from zlb.core.limits import READ_FILE_BYTES_MAX
+
+DEADLINE_S = 60
+LARGE = READ_FILE_BYTES_MAX + 1
+slow = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    (path := tmp_path / "work").mkdir()
+    monkeypatch.chdir(path)
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+    return path
+
+
+@pytest.fixture(scope="module", params=["local", "peer", "engine"])
+def open_grid(request, state_dir):
+    with ExitStack() as stack:
+        stack.enter_context(pytest.MonkeyPatch.context()).setenv("ZLB_STATE_DIR", state_dir)
+        if request.param == "local":
+            yield partial(zlb.Grid, 2)
+        elif request.param == "engine":
+            yield partial(zlb.Grid, engine=stack.enter_context(ProcessPoolExecutor(1, get_context("spawn"))))
+        else:
+            peer = RunningNode("peer", "--listen", "tcp://127.0.0.1:*", "--nice", "0", "--slots", "2")
+            stack.callback(peer.end)
+            yield partial(zlb.Grid, peer.endpoint)
+
+
+@pytest.fixture(scope="module")
+def grid(open_grid):
+    with open_grid() as grid:
+        yield grid
+
+
+def write(name, content=b"", mode=0o644):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_bytes(content)
+    Path(name).chmod(mode)
+    return zlb.File(name)
+
+
+def list_files():
+    return sorted(path.as_posix() for path in Path().rglob("*") if not path.is_dir())
+
+
+@slow
+@pytest.mark.parametrize("size", [0, 5, LARGE])
+def test_a_file_arrives_at_its_relative_path_with_its_mode_and_time(grid, size):
+    file = write("data/a b.csv", b"x" * size, 0o750)
+    os.utime(file, ns=(10**18, 10**18))
+    path, content, status = grid.submit(
+        lambda found: (found["file"], found["file"].read_bytes(), found["file"].stat()), {"file": file}
+    ).result()
+    assert (path, content) == (Path("data/a b.csv"), b"x" * size)
+    assert (stat.S_IMODE(status.st_mode), status.st_mtime_ns) == (0o750, 10**18)
+
+
+@slow
+def test_directories_outside_paths_and_files_of_the_function_arrive(grid, tmp_path):
+    for name in ("tree/a", "tree/deep/b", tmp_path / "one/same", tmp_path / "two/same"):
+        write(name, str(name).encode())
+    Path("tree/empty").mkdir()
+    tree = zlb.File("tree")
+    listed = grid.submit(lambda: sorted(path.as_posix() for path in tree.rglob("*")))
+    assert listed.result() == ["tree/a", "tree/deep", "tree/deep/b", "tree/empty"]
+    both = zlb.File(tmp_path / "one/same"), zlb.File("../two/same")
+    texts = grid.submit(lambda *paths: [path.read_text() for path in paths], *both).result()
+    assert texts == [str(tmp_path / "one/same"), str(tmp_path / "two/same")]
+
+
+@slow
+def test_a_small_file_is_as_it_was_at_submit_and_each_call_has_its_own_copy(grid):
+    def take(path):
+        text = path.read_text()
+        path.write_text("spoilt")
+        return text
+
+    futures = [grid.submit(take, write("next", b"%d" % n)) for n in range(4)]
+    assert [future.result() for future in futures] == ["0", "1", "2", "3"]
+    assert list(grid.map(take, [zlb.File("next")] * 4, chunksize=4)) == ["3"] * 4
+    assert Path("next").read_text() == "3"
+
+
+@slow
+def test_a_large_file_that_changes_before_it_is_read_fails_its_call(grid):
+    future = grid.submit(
+        lambda path, _: path.read_bytes(), write("large", os.urandom(LARGE)), gate := Future()
+    )
+    write("large", bytes(LARGE + 1))
+    gate.set_result(None)
+    with pytest.raises(OSError, match="large has changed since"):
+        future.result(DEADLINE_S)
+
+
+@slow
+def test_only_declared_outputs_that_the_call_wrote_come_back(grid):
+    def draw(source, n):
+        Path(f"out/{n}.png").write_bytes(source.read_bytes() * n)
+        Path(f"out/{n}.png").chmod(0o4700)
+        Path("out/notes.txt").touch()
+        return n
+
+    source = write("out/source.png", os.urandom(LARGE))
+    before = Path(source).stat()
+    assert list(grid.options(outputs="out/*.png").map(draw, [source] * 2, [0, 2])) == [0, 2]
+    assert list_files() == ["out/0.png", "out/2.png", "out/source.png"]
+    assert Path("out/2.png").read_bytes() == Path(source).read_bytes() * 2
+    assert stat.S_IMODE(Path("out/2.png").stat().st_mode) == 0o700
+    assert Path(source).stat().st_ino == before.st_ino
+
+
+@slow
+def test_an_input_that_is_changed_in_place_is_an_output(grid):
+    file = write("secret", b"old", 0o600)
+    grid.options(outputs="secret").submit(
+        lambda path: (path.write_text("new"), path.chmod(0o644)), file
+    ).result()
+    assert (Path(file).read_text(), stat.S_IMODE(Path(file).stat().st_mode)) == ("new", 0o600)
+
+
+@slow
+def test_a_call_that_raises_or_returns_a_link_delivers_nothing(grid):
+    grid = grid.options(outputs="*")
+    assert isinstance(grid.submit(lambda: (Path("half").touch(), 1 / 0)).exception(), ZeroDivisionError)
+    assert "is a link" in str(grid.submit(os.symlink, "/etc", "link").exception())
+    assert list(grid.map(abs, range(4))) == [0, 1, 2, 3]  # nor does the next call of that worker
+    assert list_files() == []
+
+
+@slow
+def test_undeclared_files_are_reported_even_if_nobody_takes_the_results(open_grid, caplog):
+    with open_grid() as grid:
+        grid.map(lambda path: Path("result.txt").touch(), [write("input")])
+    assert "such as result.txt, are discarded" in caplog.text
+
+
+@slow
+def test_every_call_finds_the_common_files_as_they_are_at_its_submit(open_grid):
+    def spoil(_):
+        text = Path("conf/rate").read_text()
+        Path("conf/rate").unlink()
+        return text
+
+    write("conf/rate", b"1")
+    with open_grid(files=["conf"]) as grid:
+        assert [grid.submit(spoil, n).result() for n in range(3)] == ["1"] * 3
+        write("conf/rate", b"2")
+        assert grid.submit(spoil, 0).result() == "2"
+
+
+@slow
+def test_the_initializer_finds_the_common_files_and_what_it_writes_stays():
+    write("model", b"weights")
+    with zlb.Grid(
+        1, files="model", initializer=lambda: Path("cache").write_text(Path("model").read_text())
+    ) as grid:
+        assert [grid.submit(Path("cache").read_text).result() for _ in range(2)] == ["weights"] * 2
+    assert list_files() == ["model"]
+
+
+@slow
+def test_only_the_attempt_that_counts_delivers(tmp_path):
+    def die_once(marker):
+        Path(f"{marker.exists()}.txt").touch()
+        if not marker.exists():
+            marker.touch()
+            os._exit(1)
+
+    with zlb.Grid(1) as grid:
+        grid.options(outputs="*.txt").submit(die_once, tmp_path / "marker").result(DEADLINE_S)
+        assert list_files() == ["True.txt"]
+        assert grid.submit(os.getcwd).result() == os.getcwd()
+
+
+@slow
+def test_calls_share_a_huge_file_unless_it_is_writable(monkeypatch):
+    def append(path):
+        with path.open("ab") as file:
+            return file.write(b"!")
+
+    monkeypatch.setattr(input_files, "SHARED_FILE_BYTES_MIN", LARGE)
+    file = write("huge", bytes(LARGE))
+    with zlb.Grid(1) as grid:
+        assert grid.submit(append, zlb.File("huge", writable=True)).result() == 1
+        assert grid.submit(os.stat, file).result().st_ino == Path(file).stat().st_ino
+        with pytest.raises(PermissionError, match="writable=True"):
+            grid.submit(append, file).result()
+
+
+def test_equal_contents_are_one_blob():
+    content = os.urandom(LARGE)
+    other = content[: LARGE // 2] + bytes(8) + content[LARGE // 2 + 8 :]
+    snapshots = [
+        write(name, data).snapshot() for name, data in (("a", content), ("b", content), ("c", other))
+    ]
+    assert snapshots[0].blobs == snapshots[1].blobs != snapshots[2].blobs
+
+
+def test_small_files_of_a_directory_are_bundled():
+    for n in range(9):
+        write(f"many/{n}", bytes([n]) * (LARGE // 3))
+    snapshot = zlb.File("many").snapshot()
+    assert len(snapshot.blobs) == 3
+    for entry in snapshot.entries[1:]:
+        assert snapshot.blobs[entry.blob - 1].read(entry.offset, entry.size) == Path(entry.name).read_bytes()
+
+
+def test_bad_files_and_patterns_are_refused_at_once(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        zlb.File("missing")
+    with pytest.raises(ValueError, match="inside the working directory"):
+        zlb.Grid(1, files=[tmp_path])
+    with zlb.Grid(1) as grid:
+        for pattern in ("../x", "/etc/*", "a/../../x", "", 5):
+            with pytest.raises(ValueError, match="output"):
+                grid.options(outputs=pattern)
+        with pytest.raises(TypeError, match="cannot take"):
+            grid.put([write("a")])
+        os.mkfifo("pipe")
+        with pytest.raises(OSError, match="only regular files"):
+            grid.submit(print, zlb.File("pipe"))
+
+
+@pytest.mark.parametrize(
+    ("name", "pattern", "expected"),
+    [
+        ("out/a.png", "out/*.png", True),
+        ("out/deep/a.png", "out/*.png", False),
+        ("out/deep/a.png", "out", True),
+        ("a.png", "**/*.png", True),
+        ("x/y/a.png", "**/*.png", True),
+        ("out", "out/*", False),
+        ("a.PNG", "*.png", False),
+    ],
+)
+def test_patterns_match_as_globs_do(name, pattern, expected):
+    assert matches(name, [pattern]) is expected
+
+
+def make_container(*names):
+    manifest = json.dumps([(name, 0o644, time.time_ns()) for name in names]).encode()
+    container = BytesIO()
+    container.writelines(join_parts([b"pickle", *[b"content"] * len(names), manifest], OUTPUTS_MARK))
+    return container.getvalue()
+
+
+@pytest.mark.parametrize(
+    "name", ["../x.txt", "/tmp/x.txt", "a/../../x.txt", "link/x.txt", "a//x.txt", "run.sh"]
+)
+def test_names_from_a_peer_never_lead_outside_or_beyond_the_patterns(directory, tmp_path, name):
+    Path("link").symlink_to(tmp_path)
+    with pytest.raises((OSError, ValueError)):
+        write_outputs(make_container("good.txt", name), str(directory), ["**/*.txt"], lambda: True)
+    assert (list_files(), os.listdir(tmp_path)) == ([], ["work"])
+
+
+def test_an_output_replaces_a_link_instead_of_following_it(directory, tmp_path):
+    Path("x").symlink_to(write(tmp_path / "victim", b"safe"))
+    write_outputs(make_container("x"), str(directory), ["x"], lambda: True)
+    assert (Path("x").read_bytes(), (tmp_path / "victim").read_bytes()) == (b"content", b"safe")
+
+
+def test_a_call_cancelled_during_the_delivery_leaves_no_files(directory):
+    write_outputs(make_container("x"), str(directory), ["x"], lambda: False)
+    assert list_files() == []
+
+
+@pytest.mark.parametrize("cut", [9, 20, 70, -70])
+def test_a_damaged_container_is_refused(directory, cut):
+    with pytest.raises(ValueError, match="list of files is invalid"):
+        write_outputs(make_container("x")[:cut], str(directory), ["x"], lambda: True)
