@@ -177,7 +177,7 @@ def test_whatever_a_kernel_does_costs_its_run_only(
 def test_what_cannot_be_prepared_is_answered(hall: Hall) -> None:
     for number, detail in (
         (hall.ask("nowhere", {}), "no kernel is named 'nowhere'"),
-        (hall.ask("sleep", {"seconds": 0}), "seconds is a number"),
+        (hall.ask("sleep", {"seconds": 0}), "seconds must be a number"),
         (hall.ask("sleep", {}, 5, 4), "a range ends before it starts"),
     ):
         outcome = hall.answer(number)
