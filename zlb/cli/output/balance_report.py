@@ -25,7 +25,7 @@ COLUMNS = {
     "variance": "of the peers' loads at one time, averaged over time; a load is seconds of work that a peer holds",
     "messages": "a second and peer",
     "moves": "how often a task moved, on average",
-    "balanced": "when long queues were even first: their standard deviation below a quarter of their mean",
+    "balanced": "convergence time: the loads' deviation is below a quarter of their mean, or of a share of the burst",
     "last": "when the last result came",
 }
 """The headings of the table, and what they mean."""
