@@ -76,3 +76,25 @@ def test_the_load_report_includes_calls():
         ("busy", 3, True),
         ("idle", 0, False),
     ]
+
+
+def test_short_calls_do_not_queue_behind_a_wide_one():
+    scenario = make(50, 20 * MS, slots=4)
+    scenario.calls[0].cores, scenario.calls[0].duration_ns = 3, SECOND
+    scenario.finish()
+
+
+def test_a_named_task_does_not_queue_behind_a_search():
+    scenario = make(0, 0)
+    scenario.add_search("search", 3 * RATE)
+    scenario.add_search("named", 3 * RATE, kernel="task:square")
+    scenario.finish()
+    assert max(scenario.ended_at.values()) > 6 * SECOND
+
+
+def test_a_program_that_exits_frees_its_slots():
+    scenario = make(1, 100 * SECOND)
+    scenario.add_search("search", RATE, SECOND)
+    scenario.world.call(3 * SECOND, "s", lambda node, now: node.on_stop(now))
+    scenario.world.run(5 * SECOND)
+    assert "search" in scenario.ended_at

@@ -4,6 +4,7 @@ import pytest
 
 from tests.simulated.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
+from zlb.protocols.calls.call_times import STALE_CALLS, CallTimes
 from zlb.protocols.calls.peer import CallHost
 from zlb.protocols.calls.placement import AVOID_NS
 from zlb.wire.call_messages import Finished, NotRun, RunStatus
@@ -146,3 +147,32 @@ def test_a_program_learns_why_it_waits_and_gets_the_slot_of_a_silent_one():
     scenario.world.run(30 * SECOND)
     assert scenario.list_running("p0") == scenario.calls[:1]
     finish(scenario)
+
+
+def test_only_one_call_waits_on_a_peer_for_memory():
+    scenario = make(4, peers=1, slots=4, memory=MEMORY)
+    scenario.world.run(SECOND // 2)
+    assert scenario.pools["p0"].node.calls.unfinished == 2
+
+
+def test_a_workers_first_call_is_compared_with_first_calls():
+    def measure(*samples_ns):
+        times = CallTimes(samples_ns[0], slots=1)
+        for sample_ns in samples_ns:
+            times.add(0, sample_ns, sample_ns)
+        return times
+
+    warm = measure(SECOND, MS, MS, MS)
+    assert not measure(SECOND).is_slower_than(warm)
+    assert measure(3 * SECOND).is_slower_than(warm)
+    assert measure(SECOND, SECOND).is_slower_than(warm)
+
+
+def test_a_peer_that_was_slow_is_tried_again_later():
+    scenario = make(22, 200 * MS)
+    scenario.slowness["p1"] = 10
+    finish(scenario)
+    for pause_ns, peers in (0, {"p0"}), (STALE_CALLS * 2 * SECOND, {"p0", "p1"}):
+        scenario.world.run(scenario.world.now + pause_ns)
+        scenario.submit([Call(200 * MS, 2) for _ in range(2)])
+        assert set(finish(scenario)[-2:]) == peers

@@ -214,10 +214,10 @@ def test_a_peer_drops_its_copy_of_a_blob_that_is_no_longer_needed(end, is_fetche
         store().find(0, name) if is_fetched else store().is_fetching for store in stores if scenario.pools
     ):
         scenario.world.run(scenario.world.now + MS // 10)
-    if end == "release":
-        scenario.world.call(
-            scenario.world.now, "s", lambda node, now: node.release([2]) or node.dispatch(now)
-        )
+    if end == "release":  # only on the peers, so that fetches which have begun still complete
+        for session in scenario.world.machines["s"].node.calls.sessions.values():
+            session.release([data.id])
+        scenario.world.call(scenario.world.now, "s", CallSubmitter.dispatch)
     else:
         scenario.world.call(scenario.world.now, "s", CallSubmitter.on_stop)
     scenario.world.run(scenario.world.now + 500 * MS)
