@@ -41,7 +41,12 @@ def make_substitute(foreign: Path) -> Path:
     remedy = "using a temporary directory, so nothing is cached between runs"
     logging.getLogger("zlb").warning("warning: %s belongs to another account: %s", foreign, remedy)
     directory, pid = tempfile.mkdtemp(prefix="zlb-cache-"), os.getpid()
-    atexit.register(lambda: pid == os.getpid() and shutil.rmtree(directory, ignore_errors=True))
+
+    @atexit.register
+    def remove() -> None:
+        if pid == os.getpid():  # not in a fork
+            shutil.rmtree(directory, ignore_errors=True)
+
     return Path(directory)
 
 
