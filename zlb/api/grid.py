@@ -146,7 +146,11 @@ class Grid(Executor):
 
     @overload
     def map(  # type: ignore[overload-overlap]  # a named task is a function, too
-        self, fn: str | NamedTask, *iterables: Iterable[Any], timeout: float | None = None
+        self,
+        fn: str | NamedTask,
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        progress: bool | str = False,
     ) -> TaskJob: ...
     @overload
     def map(
@@ -161,6 +165,7 @@ class Grid(Executor):
         return_exceptions: bool = False,
         checkpoint: str | os.PathLike[str] | None = None,
         if_changed: IfChanged = "error",
+        progress: bool | str = False,
     ) -> Results[T]: ...
     def map(
         self,
@@ -174,6 +179,7 @@ class Grid(Executor):
         return_exceptions: bool = False,
         checkpoint: str | os.PathLike[str] | None = None,
         if_changed: IfChanged = "error",
+        progress: bool | str = False,
     ) -> Results[Any] | TaskJob:
         """Call `fn` for each item, as `map` does, in other processes.
 
@@ -182,6 +188,7 @@ class Grid(Executor):
         first. With `ordered=False` results come as soon as they are there. Short calls travel together,
         at least `chunksize` of them. Raises `TimeoutError` `timeout` seconds after the call of `map`.
         With `return_exceptions`, the exception of a call takes the place of its result and the map goes on.
+        `progress` draws a bar on stderr or in a notebook. If it is a text, that replaces the function's name.
 
         The file `checkpoint` stores each result as it arrives, and a later run computes only those that it lacks. If
         `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
@@ -189,6 +196,8 @@ class Grid(Executor):
         Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
         """
         self._check_process()
+        if not isinstance(progress, bool | str):
+            raise TypeError(f"progress must be True, False or a label, not {progress!r}")
         if (task := find_name(fn)) is not None:
             if checkpoint is not None or return_exceptions:
                 raise ValueError(
@@ -200,7 +209,10 @@ class Grid(Executor):
                     "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
                 )
             self._calls.check_open()
-            return start_task(self._find_target(), task, iterables, {}, self._options, timeout)
+            job = start_task(self._find_target(), task, iterables, {}, self._options, timeout)
+            if progress:
+                job.show_progress(progress if isinstance(progress, str) else task)
+            return job
         self._refuse_verify()
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
@@ -228,7 +240,7 @@ class Grid(Executor):
             if store:
                 store.discard()
             raise
-        return calls.start(timeout, chunksize, order if ordered else None, return_exceptions)
+        return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)
 
     def options(
         self,

@@ -25,6 +25,9 @@ class Delivery(NamedTuple):
     """The peer that ran them; empty for this machine."""
     is_resumed: bool = False
     """Whether they come from a checkpoint."""
+    failed: int = 0
+    last_error: str = ""
+    """These two repeat what is in packed results, for the tally."""
 
     @property
     def size(self) -> int:

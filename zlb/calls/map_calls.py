@@ -15,6 +15,7 @@ from zlb.calls.lifecycle import Call, Deaths, may_prefetch, pack_spec
 from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
 from zlb.calls.mapping import CallRows, Mapping
+from zlb.calls.tally import Tally
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
@@ -42,7 +43,9 @@ class MapCalls:
         self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
         self.directory = DirectoryReader().read()
         source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
-        self.mapping = Mapping(source, read_ahead, ordered, self._kick, self._stop)
+        self.mapping = Mapping(
+            source, Tally(self.spec.name, source.size), read_ahead, ordered, self._kick, self._stop
+        )
         self._is_queued = False
         self._calls: dict[_MapCall, None] = {}
         """Those that have left the mapping and have not ended."""
@@ -59,9 +62,14 @@ class MapCalls:
         return self._cancels_running is not None
 
     def start(
-        self, timeout: float | None, chunksize: int, order: list[int] | None, return_exceptions: bool = False
+        self,
+        timeout: float | None,
+        chunksize: int,
+        order: list[int] | None,
+        return_exceptions: bool = False,
+        progress: bool | str = False,
     ) -> Results[Any]:
-        """See `Results` for the last two."""
+        """See `Results` for `order` and `return_exceptions`, and `Grid.map` for the others."""
         self.mapping.chunksize = chunksize
         self.mapping.is_alone |= order is not None
         self.queue.begin(self)
@@ -71,6 +79,8 @@ class MapCalls:
         deadline = None if timeout is None else time.monotonic() + timeout
         results: Results[Any] = Results(self.mapping, deadline, order, return_exceptions)
         try:
+            if progress:
+                self._show_progress(progress)
             self.mapping.read(0, deadline)
         except BaseException:  # a Ctrl-C, or a `SystemExit` of the input
             results.close()
@@ -78,6 +88,13 @@ class MapCalls:
         if order is not None:  # the result that is wanted next may be that of the last call
             self.mapping.read_rest(wait=False)
         return results
+
+    def _show_progress(self, label: bool | str) -> None:
+        from zlb.calls.progress_bar import ProgressBar
+
+        tally = self.mapping.tally
+        tally.name = label if isinstance(label, str) else tally.name
+        tally.on_finished = ProgressBar(tally.read).close
 
     def can_wait(self, ahead_ns: int) -> bool:
         return may_prefetch(self.options) and not self._ready and self.mapping.may_wait(ahead_ns)
@@ -156,6 +173,7 @@ class MapCalls:
         if self._checkpoint and self.mapping.is_saving:
             self._checkpoint.finish()
         else:
+            self.mapping.finish_tally()
             self.queue.end(self)
 
     # -- for the checkpoint's thread
@@ -202,7 +220,10 @@ class _MapCall(Call):
             mapping.measure(returned.busy_ns / count)
         if count < self.count:
             mapping.put_back(CallRows(first + count, rows[count:]))
-        delivery = Delivery(count, returned.results, batch.where)
+        delivery = Delivery(count, returned.results, batch.where, False, returned.failed, returned.last_error)
+        if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
+            unpacked = delivery.unpack()
+            delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
         if isinstance(returned.results, bytes) and DISCARDED_TOPIC.encode() in returned.results:
             delivery = delivery._replace(
                 results=delivery.unpack()

@@ -91,7 +91,10 @@ class Results(Iterator[T]):
         except BaseException:
             self.close()
             raise
-        self._number += found[1].calls if found else 0
+        if found:
+            self._number += found[1].calls
+        else:
+            self._mapping.finish_tally()
         return found
 
     def close(self) -> None:

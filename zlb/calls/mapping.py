@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.deliveries import Delivery, Unpacked
 from zlb.calls.map_input import MapInput, PackedRow, Row, StoredResult
+from zlb.calls.tally import Tally, format_error
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.signals import limit_wait
@@ -59,12 +60,13 @@ class Mapping:
     def __init__(
         self,
         source: MapInput,
+        tally: Tally,
         read_ahead: int | None,
         ordered: bool,
         kick: Callable[[], None],
         stop: Callable[[], None],
     ) -> None:
-        self.size, self.ordered = source.size, ordered
+        self.size, self.ordered, self.tally = source.size, ordered, tally
         self._input, self._kick, self._stop = source, kick, stop
         self._is_bounded = read_ahead is not None
         self._read_ahead: float = read_ahead or MAP_READ_AHEAD
@@ -164,6 +166,12 @@ class Mapping:
         self.call_ns = (self.call_ns + call_ns) / 2 if self.call_ns else call_ns
 
     def deliver(self, first: int, delivery: Delivery) -> None:
+        if delivery.is_resumed:
+            self.tally.add_resumed(delivery.calls)
+        elif isinstance(delivery.results, BaseException):
+            self.tally.add(delivery.calls, delivery.where, delivery.calls, format_error(delivery.results))
+        else:
+            self.tally.add(delivery.calls, delivery.where, delivery.failed, delivery.last_error)
         with self._changed:
             self._out -= delivery.calls
             if not (self._is_closed or self._is_abandoned):
@@ -328,6 +336,10 @@ class Mapping:
             self._kick()
         return first, found
 
+    def finish_tally(self) -> None:
+        """Also called by the consumer, so that a bar is complete before the program goes on."""
+        self.tally.finish(self.is_over and not (self._end_error or self._save_error))
+
     def end_saving(self, error: BaseException | None) -> None:
         """Note that the checkpoint is closed."""
         with self._changed:
@@ -375,6 +387,7 @@ class Mapping:
             self._result_bytes = 0
             self.withdraw()
         self._stop()
+        self.finish_tally()
 
 
 def _drop_own_frames(error: Exception) -> Exception:

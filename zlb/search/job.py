@@ -9,11 +9,11 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import CancelledError
 from functools import partial
-from html import escape
-from importlib import import_module
 from typing import Any, NamedTuple
 
+from zlb.calls import notebook_bar
 from zlb.calls.call_queue import was_interrupted
+from zlb.core.call_progress import CallProgress, CallsState
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits
 from zlb.core.grid_errors import JobFailed, Unreachable
@@ -25,7 +25,6 @@ from zlb.drivers.system.signals import wait_interruptibly
 
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
 """Sees a job to its end, and calls back with its events; None if it was left before."""
-NOTEBOOK_REFRESH_S = 0.5
 
 
 class Progress(NamedTuple):
@@ -226,27 +225,23 @@ def explain(error: BaseException) -> BaseException:
     return JobFailed(str(error)) if type(error) is ZlbError else error
 
 
-def _render_html(job: Job) -> str:
-    """Return a bar, and how the job is, as HTML."""
-    done, size, hits, per_s, elapsed_s = job.progress()
-    state = job.outcome or (f"{per_s:,.0f} integers a second" if job.running() else "failed")
-    return (
-        f"<div><code>{escape(job.id)}</code> <progress max=1 value={done / max(1, size):.4f}></progress> "
-        f"{done / max(1, size):.0%} of {size:,}, {hits} hits, {elapsed_s:.1f} s, {state}</div>"
-    )
-
-
 def _show_in_notebook(job: Job) -> None:
     """Show a job in the cell that runs now, and keep that up to date until the job has ended."""
-    ipython = import_module("IPython.display")  # there in each notebook; it has no types
-    shown = ipython.display(ipython.HTML(_render_html(job)), display_id=True)
+    bar = notebook_bar.NotebookBar()
+
+    def draw() -> None:
+        done, size, hits, per_s, elapsed_s = job.progress()
+        state = job.outcome or (f"{per_s:,.0f} integers a second" if job.running() else "failed")
+        fraction = done / max(1, size)
+        bar.draw(job.id, fraction, f"{fraction:.0%} of {size:,}, {hits} hits, {elapsed_s:.1f} s, {state}")
 
     def follow() -> None:
         is_over = False
         while not is_over:
-            is_over = job.wait(NOTEBOOK_REFRESH_S)
-            shown.update(ipython.HTML(_render_html(job)))
+            is_over = job.wait(notebook_bar.REFRESH_S)
+            draw()
 
+    draw()
     threading.Thread(target=follow, name="zlb-notebook", daemon=True).start()
 
 
@@ -260,6 +255,19 @@ class TaskJob(Job):
 
     def __len__(self) -> int:
         return self.progress().size
+
+    def show_progress(self, name: str) -> None:
+        """Draw a bar until the job has ended."""
+        from zlb.calls.progress_bar import ProgressBar
+
+        def read() -> CallProgress:
+            state: CallsState = "complete" if self.outcome == "complete" else "cancelled"
+            done, size, _, per_s, elapsed_s = self.progress()
+            done = size if state == "complete" else done
+            state = "running" if self.running() else state
+            return CallProgress(name, state, size, done, 0, 0, per_s, int(elapsed_s * SECOND), 0)
+
+        self.on_end(ProgressBar(read).close)
 
     def __next__(self) -> Any:
         """Return the next result, as of an iterator."""

@@ -1,0 +1,66 @@
+"""A reading of a program's tally of calls, as bars and dashboards show it."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from zlb.core import humanize
+from zlb.core.limits import SECOND
+from zlb.core.message import Count
+
+CallsState = Literal["running", "complete", "cancelled"]
+
+
+class CallProgress(Struct, array_like=True, frozen=True, gc=False):
+    name: str
+    """The function, or the label that the program has given."""
+    state: CallsState
+    total: Count | None
+    done: Count
+    """Calls that have ended, including the next two."""
+    failed: Count
+    resumed: Count
+    """Results from a checkpoint."""
+    per_s: Annotated[float, Meta(ge=0, le=1e18)]
+    """The recent rate; after the end, the average. Resumed results do not count."""
+    elapsed_ns: Count
+    peers: Count
+    """How many have returned results."""
+    last_error: str = ""
+    """The end of the last traceback."""
+    error_peer: str = ""
+
+    @property
+    def eta_s(self) -> float | None:
+        if self.state != "running" or self.total is None or self.per_s < 1e-9:
+            return None
+        return max(self.total - self.done, 0) / self.per_s
+
+    def describe_count(self) -> str:
+        """Return `1,200/5,000 (24 %)`."""
+        if not self.total:
+            return f"{self.done:,} done"
+        return f"{self.done:,}/{self.total:,} ({min(self.done * 100 // self.total, 100)} %)"
+
+    def list_facts(self) -> list[str]:
+        """Return what there is to say besides the count, the most important first."""
+        elapsed = humanize.seconds(self.elapsed_ns / SECOND)
+        times = {"complete": f"in {elapsed}", "cancelled": f"stopped after {elapsed}"}
+        eta = "" if self.eta_s is None else f"ETA {humanize.seconds(max(self.eta_s, 0.1))}"
+        facts = [
+            f"{self.failed:,} failed" if self.failed else "",
+            times.get(self.state, eta),
+            describe_rate(self.per_s) if self.per_s else "",
+            humanize.count(self.peers, "peer") if self.peers else "",
+            f"{self.resumed:,} resumed" if self.resumed else "",
+        ]
+        return list(filter(None, facts))
+
+
+def describe_rate(per_s: float) -> str:
+    """Return calls per second, or per minute or hour if they are slow."""
+    if per_s >= 1 or not per_s:
+        return humanize.rate(per_s)
+    return f"{per_s * 60:.3g} /min" if per_s * 60 >= 1 else f"{per_s * 3600:.3g} /h"
