@@ -19,7 +19,6 @@ from zlb.membership.beacon import Beacon
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import find_grid
-from zlb.membership.member_list import change_members
 from zlb.protocols.membership.permissions import GridRole
 
 
@@ -72,9 +71,7 @@ def test_the_owner_dials_a_member_that_it_has_seen_without_naming_its_key_until_
     bus = open_bus("u", owner.state_dir, ["tcp://10.0.0.2:7201"])
     bus.close()
     assert bus.keys.hosts["10.0.0.2"] == member.curve.public
-    owner.save_revocation(
-        change_members(owner.state_dir, lambda grid: grid.revoke(int(offline.now_s), "lab"))
-    )
+    owner.save_revocation(offline.revoke("lab"))
     assert not find_grid(owner.state_dir).record.addresses
 
 
@@ -105,3 +102,17 @@ def test_a_member_without_a_peer_follows_a_beacon(offline, ports, monkeypatch):
     member.record.peers = (at(ports[1]),)
     with Beacon(at("10.0.0.99:7401"), member.record.grid, lambda endpoint: None):
         assert locate_peers(member) == (at("10.0.0.99:7401"),)
+
+
+def test_a_full_list_takes_one_new_member_per_window_but_follows_known_ones(offline):
+    owner, book = offline.owner, AddressBook()
+    owner.record.addresses = tuple(at(f"10.0.0.{key}:7401", key) for key in range(ADDRESSES_KEPT_MAX))
+    for endpoint in (at("10.0.1.1:7401", 101), at("10.0.1.2:7401", 102), at("10.0.1.3:7401", 3)):
+        book.note(0, owner, endpoint)
+    assert owner.record.addresses[:2] == (at("10.0.1.3:7401", 3), at("10.0.1.1:7401", 101))
+
+
+def test_a_member_behind_the_owners_nat_does_not_replace_the_owners_key(offline):
+    member = offline.join("lab")
+    store_address(member.record, at("10.0.0.1:7402", 7))
+    assert member.list_host_keys()["10.0.0.1"] == offline.owner.curve.public

@@ -8,7 +8,6 @@ from zlb.drivers.system.this_process import hide_argument
 from zlb.membership.grid_membership import find_grid, join_grid, leave_grid
 from zlb.membership.grid_owner import list_members
 from zlb.membership.machine_checks import check_machine
-from zlb.membership.member_list import change_members
 from zlb.membership.renewal import Renewal, renew
 from zlb.protocols.membership.certificate_authority import NOT_OURS
 from zlb.protocols.membership.permissions import GridRole
@@ -23,10 +22,6 @@ def check(timer, member):
     member = find_grid(member.state_dir)
     timer.check(member, member.read_membership().expires_s)
     timer.wait()
-
-
-def revoke(offline, name):
-    return change_members(offline.owner.state_dir, lambda owner: owner.revoke(int(offline.now_s), name))
 
 
 def test_a_new_invitation_renews_and_changes_role_and_address(offline):
@@ -143,7 +138,7 @@ def test_failed_attempts_back_off(offline):
 
 def test_expired_and_revoked_members_are_not_renewed(offline, caplog):
     expired, revoked = offline.join("old"), offline.join("bad")
-    revoke(offline, "bad")
+    offline.revoke("bad")
     offline.now_s += 100 * DAY_S
     assert "removed" in renew(revoked)
     offline.now_s += 266 * DAY_S
@@ -157,6 +152,7 @@ def test_renewing_an_earlier_certificate_does_not_bring_back_its_role(offline):
     offline.join("lab", offline.invite(GridRole.WORKER))
     offline.now_s += 100 * DAY_S
     assert not renew(earlier) and earlier.role == GridRole.WORKER
+    assert days_left(offline, earlier) == 265, "a certificate that another process has stored stays"
 
 
 def test_renewal_at_an_old_owner_asks_for_an_upgrade(offline, monkeypatch):
@@ -180,7 +176,7 @@ def test_the_doctor_renews_or_warns(offline):
 def test_a_stale_process_neither_undoes_a_revocation_nor_rejoins_a_grid_that_was_left(offline):
     member = offline.join("lab")
     offline.join("one"), offline.join("two")
-    earlier, later = revoke(offline, "one"), revoke(offline, "two")
+    earlier, later = offline.revoke("one"), offline.revoke("two")
     find_grid(member.state_dir).save_revocation(later)
     member.save_revocation(earlier)
     assert find_grid(member.state_dir).record.revocation == later

@@ -19,6 +19,10 @@ import pytest
 
 from tests.support.namespaces import network
 from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
+from tests.support.waiting import wait_until
+from zlb.core.endpoints import parse, shown
+from zlb.membership.grid_files import GridRecord
+from zlb.membership.grid_membership import find_grid
 
 pytestmark = pytest.mark.slow
 
@@ -239,3 +243,29 @@ def test_machines_that_have_moved_find_each_other_by_beacons(own_grid: Grid) -> 
     second.wait_for("listening on")
     own_grid.machines[0].start("peer", "--beacon", "--listen", "tcp://*:7555")
     second.wait_for("joined")
+
+
+def test_a_grid_survives_a_new_address_of_the_owner_through_another_member(own_grid: Grid) -> None:
+    owner, public, laptop = own_grid.machines
+
+    def read_record(machine: Machine) -> GridRecord:
+        return find_grid(machine.home / ".local/state/zlb").record
+
+    public.start("peer", "--listen", "tcp://*:7402", "--slots", "1").wait_for("joined")
+    (line,) = owner.zlb("grid", "invite", "--role", "submitter", "--json").events
+    assert laptop.zlb("grid", "join", line["invitation"], "--name", "laptop").code == 0
+    wait_until(lambda: laptop.zlb("top", "--once").code == 0 and read_record(laptop).addresses)
+
+    old = parse(read_record(public).peers[0]).host
+    new = old.rpartition(".")[0] + ".99"
+    for action, host in (("del", old), ("add", new)):
+        subprocess.run([*owner.where, "ip", "addr", action, f"{host}/24", "dev", "eth0"], check=True)
+    wait_until(lambda: new in read_record(public).peers[0])
+    wait_until(lambda: laptop.zlb("top", "--once").code == 0 and new in read_record(laptop).peers[0])
+    assert not any(f"{old}:" in peer for peer in read_record(laptop).peers)
+
+    # The owner needs no key for a member that it has seen, and no peer of its own to revoke.
+    own_grid.first.end(signal.SIGTERM)
+    assert owner.zlb("top", "--once", "--peer", shown(read_record(owner).addresses[0])).code == 0
+    assert owner.zlb("grid", "revoke", "laptop").code == 0
+    wait_until(lambda: read_record(public).revocation)

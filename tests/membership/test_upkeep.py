@@ -1,5 +1,6 @@
 """Revocations, certificates and addresses reach processes that are already running."""
 
+import os
 import random
 import re
 import time
@@ -8,7 +9,8 @@ import pytest
 
 from bench.rivals import free_ports
 from tests.support.offline_grid import DAY_S
-from tests.support.processes import ENOUGH_S, LOOK_S, Peer
+from tests.support.processes import Peer
+from tests.support.waiting import wait_until
 from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.endpoints import parse, with_key
@@ -19,17 +21,12 @@ from zlb.membership import upkeep
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid, join_grid, leave_grid
 from zlb.membership.grid_owner import invite
-from zlb.membership.member_list import change_members
 from zlb.membership.upkeep import Upkeep
 from zlb.nodes.grid_contact import GridContact
 from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.messages import Hello
 
 BOUND_NS = 5 * limits.SECOND
-
-
-def revoke(offline, name):
-    return change_members(offline.owner.state_dir, lambda owner: owner.revoke(int(offline.now_s), name))
 
 
 def follow(member):
@@ -42,7 +39,7 @@ def test_an_idle_bus_learns_of_a_revocation_in_time_to_disconnect_within_5_s(off
     bus = open_bus("files", offline.owner.state_dir, (), "tcp://127.0.0.1:*")
     try:
         bus.resume(now)
-        offline.owner.save_revocation(revoke(offline, "mallet"))
+        offline.owner.save_revocation(offline.revoke("mallet"))
         assert not bus.keys.rules.is_revoked(mallet.curve.public)
         assert bus.deadline() + CUT_NS <= now + BOUND_NS
         bus.resume(bus.deadline())
@@ -122,13 +119,6 @@ def test_the_contact_follows_its_endpoints_and_stops_without_any():
     assert Emit(Stopped()) in effects
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + ENOUGH_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(LOOK_S)
-
-
 def succeeds(action):
     try:
         action()
@@ -168,3 +158,16 @@ def test_a_file_server_on_another_machine_follows_roles_and_revocations(spawn, z
     assert find_grid(server.state_dir).record.revocation == find_grid(tmp_path / "owner").record.revocation
     with FileClient(address, state_dir=tmp_path / "owner") as client:
         assert [entry.name for entry in client.list("")] == [b"allowed"]
+
+
+def test_a_running_process_renews_when_it_is_due_unless_it_was_revoked(offline):
+    members = offline.join("lab"), offline.join("mallet")
+    running = [follow(member) for member in members]
+    members[1].save_revocation(offline.revoke("mallet"))
+    offline.now_s += 31 * DAY_S
+    for keys, member in zip(running, members, strict=True):
+        keys.refresh()
+        upkeep._SHARED[os.getpid(), member.state_dir][0].wait()
+    running[0].refresh()
+    assert running[0].rules.certificate != members[0].record.certificate
+    assert offline.asked == len(members) + 1

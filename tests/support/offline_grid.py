@@ -10,8 +10,9 @@ from zlb.core.limits import SECOND
 from zlb.membership import keyed_call, renewal
 from zlb.membership.grid_membership import GridMembership, join_grid
 from zlb.membership.grid_owner import create_grid, invite
-from zlb.membership.member_list import admit
+from zlb.membership.member_list import admit, change_members
 from zlb.protocols.membership.permissions import GridRole
+from zlb.wire.membership_messages import SignedByGrid
 from zlb.wire.messages import ErrorReply
 
 DAY_S = 86_400
@@ -22,7 +23,7 @@ class OfflineGrid:
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, is_open: bool = False) -> None:
         self.folder, self.is_up, self.asked = folder, True, 0
-        self.now_s = time.time()
+        self.now_s = float(int(time.time()))
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(keyed_call, "call_peers", self._call)
         monkeypatch.setattr(renewal, "call_peers", self._call)
@@ -33,6 +34,10 @@ class OfflineGrid:
 
     def join(self, name: str, invitation: str = "") -> GridMembership:
         return join_grid(invitation or self.invite(), self.folder / name, name)
+
+    def revoke(self, name: str) -> SignedByGrid:
+        """Return the new list of revoked keys, which no grid file has yet."""
+        return change_members(self.owner.state_dir, lambda owner: owner.revoke(int(self.now_s), name))
 
     def _call(self, curve, peers, question, *_, **__):
         self.asked += 1

@@ -82,8 +82,8 @@ def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
             raise ZlbError(why, ExitCode.USAGE)
         if keys is not None and not _is_key_known(endpoint, keys.hosts):
             why = (
-                f"the public key of {parts.host} is unknown: use the endpoint with a key, tcp://KEY@HOST:PORT, "
-                "that zlb doctor prints on that machine"
+                f"the public key of {parts.host} is unknown: write KEY@{parts.address}, "
+                "with the key that zlb doctor prints on that machine"
             )
             raise ZlbError(why, ExitCode.USAGE)
 

@@ -17,6 +17,7 @@ from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_machine_name
+from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.grid_files import (
     GRID_FILE,
     GRID_KEY_FILE,
@@ -25,7 +26,7 @@ from zlb.membership.grid_files import (
     change_record,
     read_record,
 )
-from zlb.membership.grid_membership import GridMembership, find_grid, merge_revocation
+from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import MembersRecord, change_members, find_grid_key
 from zlb.membership.signing_key import is_signed, own_key
@@ -95,14 +96,18 @@ def revoke(grid: GridMembership, name: str) -> int:
     revocation = change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name))
     if revocation is None:
         raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
-    grid.change(lambda record: merge_revocation(record, revocation), must_save=True)
+    grid.save_revocation(revocation)
     assert grid.record.certificate is not None, "the owner has one"
     probe = make_probe(grid.name_node(NodeId("revoke")), 0, 0)
     question = Credential(grid.record.certificate), Revoked(revocation), probe
     # The peer started last may listen on loopback without a key, beside the one that other machines reach.
     public = endpoints.with_key(endpoints.with_host(grid.record.listen, "127.0.0.1"), grid.curve.public)
     peers = {peer if endpoints.parse(peer).key else public for peer in grid.peers}
-    return len(call_peers(grid.curve, peers, question, (Welcome,), TELL_S))
+    told = call_peers(grid.curve, peers, question, (Welcome,), TELL_S)
+    # Without a peer here, one of another member has to spread it.
+    return len(
+        told or call_peers(grid.curve, list_remote_endpoints(grid.record), question, (Welcome,), TELL_S)
+    )
 
 
 def _list_endpoints(grid: GridMembership) -> list[str]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import random
 import threading
 import time
@@ -55,7 +56,9 @@ class Upkeep:
 
     def __init__(self, grid: GridMembership, dialled: Collection[Endpoint], open_contact: OpenBus) -> None:
         self._grid, self._open_contact = grid, open_contact
-        self._renewal, self._contact = _SHARED.setdefault(grid.state_dir, (Renewal(), _Contact()))
+        self._renewal, self._contact = _SHARED.setdefault(
+            (os.getpid(), grid.state_dir), (Renewal(), _Contact())
+        )
         dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_remote_endpoints(grid.record)))
         self._contact_at = math.inf if grid.is_owner or dials_peers else time.monotonic() + CONTACT_DELAY_S
         self._addresses = AddressBook()
@@ -129,7 +132,7 @@ class _Contact:
         """Stay linked with these peers for another `CONTACT_IDLE_S`."""
         with self._lock:
             self._wanted, self._wanted_at = wanted, time.monotonic()
-            if wanted and not (self._thread and self._thread.is_alive()):  # no thread survives a fork
+            if wanted and not (self._thread and self._thread.is_alive()):
                 self._thread = threading.Thread(
                     target=self._run, args=(open_contact,), name="contact", daemon=True
                 )
@@ -149,5 +152,5 @@ class _Contact:
         return self._wanted if time.monotonic() - self._wanted_at < CONTACT_IDLE_S else []
 
 
-_SHARED: dict[Path, tuple[Renewal, _Contact]] = {}
-"""By state directory. A process needs one of each, however many buses it has."""
+_SHARED: dict[tuple[int, Path], tuple[Renewal, _Contact]] = {}
+"""A process needs one of each per state directory. A forked child must not share its parent's threads and locks."""

@@ -1,0 +1,14 @@
+"""Waits for something that another thread or process does."""
+
+import time
+from collections.abc import Callable
+
+from tests.support.processes import ENOUGH_S, LOOK_S
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    """Return once `condition` is true. Fail the test if that takes `ENOUGH_S`."""
+    deadline = time.monotonic() + ENOUGH_S
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(LOOK_S)
