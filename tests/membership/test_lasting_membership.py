@@ -6,7 +6,7 @@ from tests.support.offline_grid import DAY_S, OfflineGrid
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.this_process import hide_argument
 from zlb.membership.grid_membership import find_grid, join_grid, leave_grid
-from zlb.membership.grid_owner import list_members
+from zlb.membership.grid_owner import create_grid, list_members
 from zlb.membership.machine_checks import check_machine
 from zlb.membership.renewal import Renewal, renew
 from zlb.protocols.membership.certificate_authority import NOT_OURS
@@ -91,6 +91,12 @@ def test_the_owner_stays_owner_if_it_uses_its_own_invitation(offline, caplog):
     assert join_grid(line, state_dir).role == GridRole.OWNER and "owns the grid" in caplog.text
     leave_grid(state_dir)
     assert join_grid(line, state_dir).role == GridRole.OWNER
+
+
+def test_the_former_owner_of_another_grid_is_an_ordinary_member(offline):
+    leave_grid(create_grid(offline.folder / "lab", "tcp://*:7401", None, "lab", False).state_dir)
+    offline.join("lab", offline.invite(GridRole.WORKER))
+    assert offline.join("lab").role == GridRole.SUBMITTER
 
 
 def test_an_invitation_in_another_encoding_can_be_hidden_and_read(offline):

@@ -188,7 +188,7 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
     if grid.record.grid != invitation.grid:
         why = "this machine is in another grid: leave that with zlb grid leave, or name another --state-dir"
         raise ZlbError(why, ExitCode.USAGE)
-    if grid.is_owner and grid.read_membership() is not None:
+    if grid.role == GridRole.OWNER:
         log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
     elif invitation.invitation.signature not in grid.record.invitations:
         grid.change(_ask_to_join(grid, invitation), must_save=True)

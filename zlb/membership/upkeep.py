@@ -60,7 +60,8 @@ class Upkeep:
             (os.getpid(), grid.state_dir), (Renewal(), _Contact())
         )
         dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_remote_endpoints(grid.record)))
-        self._contact_at = math.inf if grid.is_owner or dials_peers else time.monotonic() + CONTACT_DELAY_S
+        is_informed = dials_peers or grid.role == GridRole.OWNER  # revocations begin at the owner
+        self._contact_at = math.inf if is_informed else time.monotonic() + CONTACT_DELAY_S
         self._addresses = AddressBook()
         self._member = grid.read_membership()
         self._version: object = None
@@ -101,12 +102,12 @@ class Upkeep:
         self._hosts.update(self._grid.list_host_keys())
         if record.revocation is not None:
             self._rules.on_revoked(record.revocation)
-        if (
-            member := self._grid.read_membership()
-        ):  # else it is for a new key, which this process does not have
+        member = self._grid.read_membership()
+        if member is not None:  # else it is for a new key, which this process does not have
             self._member, self._rules.certificate = member, record.certificate
 
     def _check_renewal(self, may_wait: bool = False) -> None:
+        # The two differ after a renewal until the next reload, and if the machine has a new key.
         is_current = self._rules.certificate == self._grid.record.certificate
         if self._member is not None and is_current and not self._rules.is_revoked(self._grid.curve.public):
             self._renewal.check(self._grid, self._member.expires_s, may_wait)

@@ -524,7 +524,7 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_lost(now, node, reason == SILENT))
             case EndpointSilent(endpoint) if not self.config.trackers:
                 # else that is said of all of them
-                self._emit(Notice(f"no answer at {endpoint} yet; we go on trying"))
+                self._emit(Notice(f"no answer at {endpoint} yet; still trying"))
             case RosterKnown() if self.registration.roster is not None:
                 self._on_roster(now, self.registration.roster)
             case DataFetched(name, is_here, _, _):
