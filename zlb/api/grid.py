@@ -20,7 +20,7 @@ from zlb.calls.call_batch import NextBatch, OnOutput
 from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
 from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
-from zlb.calls.input_files import CommonFiles, read_patterns
+from zlb.calls.input_files import CommonFiles, File, read_patterns
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
 from zlb.calls.map_input import order_by_cost
@@ -458,6 +458,17 @@ class Grid(Executor):
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise RuntimeError("this grid belongs to the process that was forked; make a new one here")
+
+
+def open_grid(target: GridTarget, limit: int | None, files: Sequence[File], tries: int) -> Grid:
+    """Return the grid that a command's options name. Unlike `max_workers`, `limit` never makes it a local one."""
+    grid = Grid(max_workers=limit, state_dir=target.state_dir, engine=target.engine, files=files)
+    if target.engine is None:
+        if not (target.is_named or target.endpoints):
+            target = find_target((), target.state_dir, 0)
+        grid._target = target._replace(slots=limit or cores_here())
+    grid._options = grid._options._replace(tries=tries)
+    return grid
 
 
 def _track_program(

@@ -67,6 +67,8 @@ class Options(NamedTuple):
     verify: str | None = None
     cores: int = 0
     outputs: tuple[str, ...] = ()
+    tries: int = 1
+    """How often a call runs that raises or times out, for `zlb run`. These do not use up its `retries`."""
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""

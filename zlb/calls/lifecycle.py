@@ -90,7 +90,11 @@ def may_prefetch(options: Options) -> bool:
 
     If that peer is lost they may all have started, so they need a retry to spare. Limits apply to a whole batch.
     """
-    return options.retries > 0 and options.timeout is None and not (options.memory or options.cores)
+    return (
+        options.retries > 0
+        and options.timeout is None
+        and not (options.memory or options.cores or options.tries > 1)
+    )
 
 
 class Call(ABC):
@@ -104,6 +108,8 @@ class Call(ABC):
     """The peer of its latest attempt."""
     outputs: Sequence[str] = ()
     """The names of the files that it has delivered."""
+    _tried = 0
+    """How many of the `deaths` are exceptions or timeouts."""
     _batch: Batch | None = None
     _files: tuple[Blob, ...] = ()
     _patterns: tuple[str, ...] = ()
@@ -181,7 +187,7 @@ class Call(ABC):
             options.memory,
             options.timeout_ns,
             cost_ns,
-            options.retries - len(deaths),
+            options.retries - len(deaths) + self._tried,
             "a call with files" if self._files else "" if options.retries else "retries=0",
         )
         batch.calls, batch.cores, batch.deaths = self.count, options.cores, deaths
@@ -249,6 +255,9 @@ class Call(ABC):
     def _conclude(self, batch: Batch, end: BatchEnd, error: Exception | None = None) -> None:
         if error:
             is_repeated = False
+        elif self._tried + 1 < self._spec.options.tries and (batch.expired or _has_raised(end)):
+            self._tried, self.deaths = self._tried + 1, (*self.deaths, (batch.where, Died("an error")))
+            is_repeated = True
         elif _has_results(end, batch):
             is_repeated = end.load_failed and self.count > 1  # perhaps for one argument only
         else:
@@ -304,6 +313,10 @@ class _InputWatcher:
 
 def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
     return type(end) is Returned and not (end.interrupted or batch.expired)
+
+
+def _has_raised(end: BatchEnd) -> bool:
+    return type(end) is Returned and end.failed > 0 and not (end.interrupted or end.load_failed)
 
 
 def _find_damaged(batch: Batch) -> str:

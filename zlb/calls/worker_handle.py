@@ -21,6 +21,7 @@ from zlb.calls.worker.loop import LENGTH, REPLY
 from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.process_trees import find_descendants
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.wire.call_messages import RunSetup
@@ -53,6 +54,8 @@ class WorkerHandle(WorkerProcess):
         self.is_frozen = False
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
+        self._kill_descendants: Callable[[], None] | None = None
+        """Kills the processes that its call had when it was first told to stop."""
         self._tasks_max = setup.max_tasks_per_child or NEVER
         self._scratch = scratch
         self._program: Program | None = None
@@ -110,6 +113,17 @@ class WorkerHandle(WorkerProcess):
         if not self.batches:
             self.since, batch.started = time.monotonic_ns(), True
         self.batches.append(batch)
+
+    def interrupt(self) -> None:
+        self._kill_descendants = self._kill_descendants or find_descendants(self.pid)
+        super().interrupt()
+
+    def kill(self) -> None:
+        if self.batches and not self._kill_descendants:
+            self._kill_descendants = find_descendants(self.pid)
+        super().kill()
+        if self._kill_descendants:
+            self._kill_descendants()
 
     def flush(self) -> None:
         self._issue()

@@ -13,6 +13,7 @@ SECTIONS = {
     "Search": {
         "demo": ("demo", "Watch a search survive three crashes."),
         "submit": ("submit", "Search for a hash, locally or on a grid."),
+        "run": ("run", "Run a command for each item, locally or on a grid."),
         "mine": ("mine", "Mine Bitcoin for a node or a pool, and pay volunteers."),
         "bench": ("bench", "Measure this machine's hash rate."),
         "tasks": ("tasks", "Run a file of short tasks, balanced across peers."),
@@ -58,6 +59,7 @@ SECTIONS = {
 COMMON = {
     "demo",
     "submit",
+    "run",
     "mine",
     "peer",
     "top",

@@ -98,6 +98,18 @@ def decode_lines(
             yield ""
 
 
+def split_items(chunks: Iterable[bytes], source: str, is_exact: bool) -> Iterator[bytes]:
+    """Yield lines as they arrive, with their blanks, as file names need. With `is_exact`, split at zero bytes only."""
+    unfinished, separator = b"", b"\0" if is_exact else b"\n"
+    for chunk in chunks if is_exact else _split_blocks(chunks, source, None, LINE_BYTES_MAX):
+        *items, unfinished = (unfinished + chunk).split(separator)
+        if len(unfinished) > LINE_BYTES_MAX:
+            raise InputError(source, f"an item is longer than the limit of {LINE_BYTES_MAX:,} bytes")
+        yield from items
+    if unfinished:
+        yield unfinished
+
+
 def _split_blocks(
     chunks: Iterable[bytes], source: str, lines_max: int | None, line_bytes_max: int
 ) -> Iterator[bytes]:

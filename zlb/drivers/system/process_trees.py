@@ -5,7 +5,8 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -42,6 +43,25 @@ class ProcessTree:
         else:
             self._guard.send_signal(signal.SIGCONT)  # the group is stopped if a member has read the terminal
             self._guard.communicate()
+
+
+def find_descendants(pid: int) -> Callable[[], None]:
+    """Return a function that kills the present descendants of a process, even if their parents have ended by then.
+
+    Signalling a process group misses those that have left it, as the children of `timeout` and of shells do.
+    """
+    import psutil
+
+    found = []
+    with suppress(psutil.Error):
+        found = psutil.Process(pid).children(recursive=True)
+
+    def kill() -> None:
+        for process in found:
+            with suppress(psutil.Error):  # it has ended; psutil notices if its id is another's now
+                process.kill()
+
+    return kill
 
 
 def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:

@@ -1,0 +1,80 @@
+"""Runs one command of `zlb run` in a worker process."""
+
+from __future__ import annotations
+
+import glob
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+"""The exit codes of a shell."""
+
+
+class CommandFailed(Exception):
+    """The arguments: what went wrong, the exit code if there is one, stdout and stderr."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
+class CommandNotFound(CommandFailed, ImportError):
+    """As an `ImportError`, it makes the submitter try another peer."""
+
+
+class Command:
+    """See `CommandTemplate` for the arguments. A call returns the command's stdout and stderr."""
+
+    def __init__(self, text: str, script: str, words: Sequence[Sequence[str]], program: str) -> None:
+        self.__qualname__, self._script, self._words, self._program = text, script, words, program
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _load, (self.__qualname__, self._script, self._words, self._program)
+
+    def __call__(self, arguments: Sequence[Any]) -> tuple[bytes, bytes]:
+        return self._run(*arguments)
+
+    def _run(
+        self, values: Sequence[str], problem: str = "", returns: Sequence[str] = (), *files: object
+    ) -> tuple[bytes, bytes]:
+        """An item with a `problem` fails without running. `files` are in the working directory by now."""
+        if problem:
+            raise CommandFailed(problem, None, b"", b"")
+        try:
+            ended = subprocess.run(
+                self._list_arguments(values), stdin=subprocess.DEVNULL, capture_output=True, check=False
+            )
+        except FileNotFoundError as error:
+            raise CommandNotFound(f"{error.filename}: command not found", NOT_FOUND, b"", b"") from None
+        except OSError as error:
+            raise CommandFailed(f"cannot start it: {error.strerror}", NOT_EXECUTABLE, b"", b"") from None
+        output = ended.stdout, ended.stderr
+        if code := ended.returncode:
+            kind = CommandNotFound if code == NOT_FOUND else CommandFailed
+            why = f"exit code {code}" if code > 0 else f"killed by signal {-code} ({signal.strsignal(-code)})"
+            raise kind(why, code if code > 0 else 128 - code, *output)
+        for pattern in returns:
+            if not any(glob.iglob(pattern, recursive=True, include_hidden=True)):
+                raise CommandFailed(f"exit code 0, but it did not write {pattern}", 0, *output)
+        return output
+
+    def _list_arguments(self, values: Sequence[str]) -> list[str]:
+        """A plain command runs without a shell, which would double the cost of a short one."""
+        if not self._words:
+            return ["sh", "-c", self._script, "sh", *values]
+        left = iter(values)
+        arguments = [first + "".join(next(left) + piece for piece in rest) for first, *rest in self._words]
+        if sys.platform == "win32" and (shutil.which(arguments[0]) or "").lower().endswith((".bat", ".cmd")):
+            raise OSError(0, "cmd would read the item of a batch file as a command")
+        return arguments
+
+
+def _load(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> Command:
+    """Calls whose function does not load go to other peers, and lose no attempt."""
+    for needed in (program, "" if words else "sh"):
+        if needed and shutil.which(needed) is None:
+            raise CommandNotFound(f"{needed}: command not found", NOT_FOUND, b"", b"")
+    return Command(text, script, words, program)

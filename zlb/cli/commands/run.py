@@ -1,0 +1,206 @@
+"""`zlb run`: run a command once per item, on this machine or the grid."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from zlb.cli.options import command as shared
+from zlb.cli.options import types
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.limits import SECOND, SLOTS_MAX
+from zlb.drivers.system.signals import list_stop_signals
+
+if TYPE_CHECKING:
+    from zlb.api.grid import Grid
+    from zlb.calls.commands.items import CommandPlan
+    from zlb.calls.commands.template import Item
+
+FILES, LIMITS, RESUME, WHERE, OUTPUT = "Input and files", "Limits", "Resuming", "Where", "Output"
+TRIES_MAX = 1000
+
+EPILOG = """\b
+Placeholders:
+  {} the item    {.} without its extension    {/} without its directory
+  {//} its directory    {/.} without both     {#} its number, from 1
+  {1}, {2.} the value from the first or second list after :::
+
+\b
+Examples:
+  zlb run 'wc -l {}' ::: *.txt
+  zlb run --send {} --return {}.xz --checkpoint xz.db 'xz -k {}' ::: *.log
+  find . -name '*.wav' | zlb run --send {} --return {.}.flac 'flac {}'
+
+Exit codes: 0 all succeeded, 2 wrong option, 5 no peer answers, 6 some failed, 130 Ctrl-C.
+"""
+
+
+@shared.command("run", epilog=EPILOG, variables="ZLB_RUN")
+@click.argument("words", nargs=-1, metavar="COMMAND [::: ITEM...]...", type=click.UNPROCESSED)
+@shared.option(
+    "-0", "--null", heading=FILES, is_flag=True, help="Items on stdin end with NUL, not a newline."
+)
+@shared.option(
+    "--send",
+    heading=FILES,
+    metavar="PATH",
+    multiple=True,
+    help="A file or directory that the command reads; placeholders work. Repeatable.",
+)
+@shared.option(
+    "--return",
+    "returns",
+    heading=FILES,
+    metavar="PATTERN",
+    multiple=True,
+    help="A file that the command must write, or a glob; placeholders work. Repeatable.",
+)
+@shared.option(
+    "-j",
+    "--jobs",
+    heading=LIMITS,
+    type=types.NumberType(0, SLOTS_MAX),
+    default=0,
+    show_default="0: all slots",
+    help="Run at most N commands at once, on all machines together.",
+)
+@shared.option("--timeout", heading=LIMITS, type=types.DurationType(), help="Kill a command after this long.")
+@shared.option(
+    "--retries",
+    heading=LIMITS,
+    type=types.NumberType(1, TRIES_MAX),
+    default=1,
+    help="Try a failing command N times in all. A crash of its peer does not count.",
+)
+@shared.option(
+    "--memory",
+    heading=LIMITS,
+    type=types.CountType(),
+    metavar="BYTES",
+    help="Reserve this much for each command, such as 2Gi, and limit each of its processes to it.",
+)
+@shared.option("--cores", heading=LIMITS, type=types.NumberType(1, SLOTS_MAX), help="Slots for each command.")
+@shared.option(
+    "--checkpoint",
+    heading=RESUME,
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Store each success here. The same command then runs only the other items.",
+)
+@shared.option(
+    "--if-changed",
+    heading=RESUME,
+    type=click.Choice(["error", "restart", "reuse"]),
+    default="error",
+    help="What to do if the checkpoint is of another command.",
+)
+@shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
+@shared.peer_option(WHERE, "A peer to run on, with those that it knows; repeatable.")
+@shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
+@shared.keys_option(WHERE)
+@shared.option("-k", "--keep-order", heading=OUTPUT, is_flag=True, help="Print in the order of the items.")
+@shared.option("--tag", heading=OUTPUT, is_flag=True, help="Begin each line with its item and a tab.")
+@shared.option(
+    "--json", heading=OUTPUT, is_flag=True, help="Write one JSON object per item, with its output."
+)
+@shared.option("--dry-run", heading=OUTPUT, is_flag=True, help="Print the commands instead of running them.")
+@shared.option(
+    "-q", "--quiet", heading=OUTPUT, is_flag=True, help="Show no progress and no summary of successes."
+)
+@click.pass_context
+def run(ctx: click.Context, /, **flags: Any) -> None:
+    """Run a command once for each item, on this machine or the grid.
+
+    Items follow ':::', or are the lines of stdin. They are always text, never shell syntax. Options go before the
+    command, which runs in sh. With --send or --return it runs in a directory that has only the files sent.
+    """
+    from zlb.cli.output.run_report import RunReport
+
+    if flags["if_changed"] != "error" and flags["checkpoint"] is None:
+        raise click.UsageError("--if-changed needs --checkpoint")
+    if flags["tag"] and flags["json"]:
+        raise click.UsageError("--tag and --json cannot be combined: each object names its item")
+    plan, items = _read_plan(flags)
+    report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"])
+    if flags["dry_run"]:
+        report.show_commands(items)
+        return
+    from zlb.calls.checkpoint.map_checkpoint import CodeChanged
+    from zlb.calls.commands.running import run_commands
+
+    resuming = {"checkpoint": flags["checkpoint"], "if_changed": flags["if_changed"]}
+    try:
+        with _interrupt_on_signals(), _open_grid(ctx, plan) as grid:
+            shows_progress = not flags["quiet"]
+            for item, outcome in run_commands(
+                grid, plan, items, flags["keep_order"], shows_progress, **resuming
+            ):
+                report.add(item, outcome)
+    except CodeChanged:
+        raise ZlbError(
+            f"the checkpoint {flags['checkpoint']} is of another command, or of other files to send: "
+            "pass --if-changed restart to start afresh, or --if-changed reuse to accept its results",
+            ExitCode.USAGE,
+        ) from None
+    except KeyboardInterrupt:
+        report.finish(flags["checkpoint"], is_interrupted=True)
+        raise
+    ctx.exit(report.finish(flags["checkpoint"], is_interrupted=False))
+
+
+run.allow_interspersed_args = False  # the command's own options are not ours
+
+
+def _read_plan(flags: dict[str, Any]) -> tuple[CommandPlan, Iterable[Item]]:
+    from zlb.calls.commands.items import make_plan, read_items, split_sources
+
+    try:
+        command, sources = split_sources(flags["words"])
+        plan = make_plan(command, len(sources) or 1, flags["send"], flags["returns"])
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    if sources and flags["null"]:
+        raise click.UsageError("-0 is for items on stdin, not for those after :::")
+    if not sources and os.isatty(0):
+        raise click.UsageError("there are no items: list them after :::, or pipe them to stdin")
+    return plan, list(product(*sources)) if sources else read_items(0, flags["null"])
+
+
+def _open_grid(ctx: click.Context, plan: CommandPlan) -> Grid:
+    from zlb.api.grid import open_grid
+    from zlb.cli.options.search_request import select_target
+
+    flags = ctx.params
+    typed = {name for name in flags if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+    is_local = flags["local"] or os.environ.get("ZLB_LOCAL")
+    target = select_target(
+        shared.chosen_state_dir(),
+        types.ONE_PER_CORE if is_local else None,
+        flags["peer"],
+        flags["tracker"],
+        typed,
+    )
+    timeout = flags["timeout"] and flags["timeout"] / SECOND
+    try:
+        grid = open_grid(target, flags["jobs"] or None, plan.common_files, tries=flags["retries"])
+        return grid.options(timeout=timeout, memory=flags["memory"], cores=flags["cores"])
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+
+
+@contextmanager
+def _interrupt_on_signals() -> Iterator[None]:
+    """Let `kill` and a closed terminal stop the commands, and complete the checkpoint, as Ctrl-C does."""
+    former = {number: signal.signal(number, signal.default_int_handler) for number in list_stop_signals()}
+    try:
+        yield
+    finally:
+        for number, handler in former.items():
+            signal.signal(number, handler)
