@@ -111,7 +111,7 @@ class WindowsWorker:
             worker = psutil.Process(self.pid)
             for process in (worker, *worker.children(recursive=True)):
                 with suppress(psutil.Error):
-                    process.suspend() if is_frozen else process.resume()
+                    (process.suspend if is_frozen else process.resume)()
 
     def reap(self) -> tuple[str, int]:
         """Release an exited process. Return how it ended, and its peak memory in bytes."""
