@@ -29,6 +29,7 @@ PARTS = {
     "mining": ("--cores", "1", *NO_TIME),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
+    "overnight": ("--items", "5", "--results", "20", "--megabytes", "2", *NO_TIME),
     "remote_calls": ("zlb",),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     # two rounds, because a rival may fail only when it is started again
