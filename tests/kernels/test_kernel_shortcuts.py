@@ -8,6 +8,8 @@ with `--kernel-seed` it takes every position and every message length up to two 
 """
 
 import hashlib
+import subprocess
+import sys
 from random import Random
 
 import numpy as np
@@ -120,6 +122,28 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
 def test_shortcuts_in_several_blocks_and_iterations(kernel, encoding, prefix, suffix, times, monkeypatch):
     monkeypatch.setenv(VARIABLE, list_supported()[0].name)
     check_planted(Random(0), kernel, encoding, prefix, suffix, times)
+
+
+@pytest.mark.slow
+def test_a_known_block_header_is_found_in_each_rolled_version(monkeypatch):
+    monkeypatch.setenv(VARIABLE, "generic")
+    kernel, params = load_kernel("sha256d"), {"prefix": bytes(76), "encoding": "u32le", "versions": 4}
+    for n in range(100, 104):
+        digest = kernel.checker(params | {"difficulty": 0})(n)
+        found = kernel.prepare(params | {"digest": digest}).search(0, 200, np.zeros(1, np.uint8), 2)
+        assert found.hits == (Hit(n, digest),)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("verify", ["shares", "none"])
+def test_a_search_with_shortcuts_gets_a_valid_certificate(verify, tmp_path):
+    zlb, digest = [sys.executable, "-m", "zlb"], hashlib.sha1(b"aabzlbx").hexdigest()
+    search = f"submit -a sha1 --digest {digest} -e [a-z]:7 -r :2000000 --all --local 1 --verify {verify}"
+    files = "--certificate", tmp_path / "job.cert", "--state-dir", tmp_path
+    assert (
+        subprocess.check_output([*zlb, *search.split(), *files], text=True) == f"903861\t{digest}\taabzlbx\n"
+    )
+    subprocess.run([*zlb, "verify", tmp_path / "job.cert"], check=True)
 
 
 @pytest.mark.parametrize(
