@@ -97,7 +97,7 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
     rng = Random(f"{seed} {kernel} {variant}")
     layouts = [(prefix, 0) for prefix in range(block + 8)]
     if seed is None:
-        layouts = rng.sample(layouts, QUICK_LAYOUTS)
+        layouts = rng.sample(layouts[: block - 24], QUICK_LAYOUTS)  # of one block, where all shortcuts apply
     else:
         layouts += [(0, suffix) for suffix in range(1, 2 * block)]
         layouts += [(prefix, rng.randrange(block)) for prefix in rng.sample(range(block), 8)]
@@ -196,5 +196,5 @@ def test_searches_take_the_shortcuts(monkeypatch):
     assert not spec_of("md5", {"digest": bytes(16)}, [Pattern(1, 1)]).rejects_early
     assert not spec_of("md5", {"digest": "00..."}).rejects_early
     assert spec_of("sha1", {"difficulty": 9}).looks_up_schedule
-    assert not spec_of("sha1", {"difficulty": 9, "prefix": bytes(60)}).looks_up_schedule
+    assert not spec_of("sha1", {"difficulty": 9, "prefix": bytes(58)}).looks_up_schedule
     assert not spec_of("sha1", {"difficulty": 9, "encoding": "[!-~]:7"}).looks_up_schedule
