@@ -89,13 +89,13 @@ def test_a_task_outlasts_any_number_of_forgers():
 
 def test_peers_take_turns_when_all_are_distrusted():
     queue = make_submitter()
-    answer(queue, FORGER, FALSE)
     queue.on_load(0, HONEST, SECOND)
-    answer(queue, HONEST, FALSE)  # an older version passes results on unchecked
     answer(queue, FORGER, FALSE)
-    assert queue.list_given(HONEST) == ["t"]
+    answer(queue, HONEST, FALSE)
+    assert queue.list_given(FORGER) == ["t"]
     queue.submit(0, [make_task("next")])
-    assert queue.count_given().total() == 2
+    assert queue.count_given().total() == 2, "new tasks still go out"
+    assert "not a hit" in list_ended(answer(queue, FORGER, FALSE))[0].error
 
 
 def test_distrust_survives_reconnecting_and_good_searches_but_expires():
@@ -115,6 +115,13 @@ def test_distrust_survives_reconnecting_and_good_searches_but_expires():
 def test_a_peer_reruns_the_task_instead_of_passing_a_false_result_on():
     effects = answer(make_relay(), FORGER, FALSE)
     assert not list_sent(effects, TasksDone) and any(isinstance(one, Run) for one in effects)
+
+
+def test_a_task_that_waits_for_its_rerun_cannot_be_stolen_back():
+    queue = make_relay(policy="stealing")
+    queue.submit(0, [make_task("running")])
+    answer(queue, FORGER, FALSE)
+    assert not list_sent(queue.on_message(0, FORGER, TasksWanted(1, 0)), TasksMove)
 
 
 def test_a_resting_peer_returns_the_task_instead():

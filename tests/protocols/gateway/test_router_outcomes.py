@@ -49,9 +49,11 @@ def test_a_broken_route_ejects_nobody_and_is_soon_forgotten():
     router = Router(SERVERS[:1], 256, random.Random(1))
     backend = router.backends[BROKEN]
     router.end(0, router.begin(0, "GET", "/wp-admin"), judge_status(404))
+    router.end(0, router.begin(0, "BREW", "/"), judge_status(501))
     assert backend.count_held(0) == 0
     for _ in range(50):
         router.end(0, router.begin(0, "GET", "/bug"), judge_status(500))
+    assert 0 < backend.count_held(SECOND) < 50, "errors in a row count for ever longer"
     assert (backend.describe_state(0), backend.failed, backend.count_held(FORGET_NS)) == ("up", 50, 0)
     assert not router.classes.describe(), "errors teach no costs"
 
