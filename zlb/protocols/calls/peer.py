@@ -112,6 +112,7 @@ class _HostedRun:
     channel: CallChannel
     admission: RunAdmission
     python: str
+    key: bytes
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -141,6 +142,8 @@ class CallHost(Core):
         self.check_opening: CheckOpening = lambda request, signed: "it runs no functions"
         self.machine = b""
         """See `RunOpened.machine`."""
+        self.is_confined: Callable[[bytes], bool] = lambda key: False
+        """Runs of such a key share no blobs with other peers of this machine."""
         self._me, self._capacity, self._data, self._rng = me, capacity, data, rng
         self._numbers = itertools.count(1)
         self._runs: dict[int, _HostedRun] = {}
@@ -158,6 +161,10 @@ class CallHost(Core):
         return sum(
             len(run.waiting) + len(run.admission.ready) + len(run.started) for run in self._runs.values()
         )
+
+    def find_key(self, run: int) -> bytes:
+        """Return the key that has opened a run; empty if the run has been discarded."""
+        return self._runs[run].key if run in self._runs else b""
 
     def estimate_left_ns(self) -> int:
         """Estimate how long the slots will be busy with the batches that are here."""
@@ -281,13 +288,17 @@ class CallHost(Core):
         if run is None and not refusal:
             nonce = self._rng.randbytes(TOKEN_BYTES)
             token = derive_token(request.secret + nonce)
-            parts = CallChannel(derive_token(token)), RunAdmission(self._capacity), request.python
+            parts = (
+                CallChannel(derive_token(token)),
+                RunAdmission(self._capacity),
+                request.python,
+                request.key,
+            )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
-        self._send(
-            src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal, self.machine)
-        )
+        machine = b"" if self.is_confined(request.key) else self.machine
+        self._send(src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal, machine))
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory
