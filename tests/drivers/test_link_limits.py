@@ -16,6 +16,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import DEMOTED, REMOVED
 from zlb.core.files import Lookup
 from zlb.drivers.curve import new_curve_key
+from zlb.files.connection import FileConnection
 from zlb.protocols.membership.admission import GridRole, name_node, sign_payload
 from zlb.wire import codec
 from zlb.wire.file_messages import FileRequest
@@ -230,3 +231,12 @@ def test_a_member_that_listens_links_with_no_node_without_keys(grid) -> None:
         run_until(lambda *_: False, outsider, meanwhile=say_hello, until=lambda: notices or outsider.received)
         assert not outsider.received and "uses no keys" in notices[0][1].detail
         connect(command, outsider)  # It is our own account's.
+
+
+def test_a_file_client_without_the_key_is_told_why(grid, tmp_path) -> None:
+    server = grid.machine("otter", GridRole.OWNER, plain_listen="tcp://127.0.0.1:*")
+    with (
+        closing(FileConnection(server.listen, tmp_path)) as client,
+        pytest.raises(OSError, match="members of its grid"),
+    ):
+        client.ask(Lookup(b"a"))

@@ -179,12 +179,8 @@ class Bus:
         may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
         if may_wait and self._lanes.takes(route, frame, content):
             self._send_paced(route, message, frame, content)
-        elif (
-            not self._transmit(route, frame, content)
-            and isinstance(route, zmq.Socket)
-            and to in self._dealers
-        ):
-            self._check_mismatch(route)
+        elif not self._transmit(route, frame, content) and to in self._dealers:
+            self._drop_if_dead(Endpoint(to))
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
@@ -273,6 +269,8 @@ class Bus:
         """Perform the effect `HangUp`."""
         dealer = self._dealers.pop(Endpoint(who), None)
         if dealer is not None:
+            if why := self.guard.explain_mismatch(dealer, Endpoint(who)):
+                self._notices.append((who, ErrorReply(ErrorCode.DENIED, why)))
             self._routes.close(dealer)
             self._lanes.forget(dealer)
             if endpoints.is_relayed(who):
@@ -613,11 +611,9 @@ class Bus:
             return endpoint
         return endpoints.with_key(endpoint, self.keys.own.public)
 
-    def _check_mismatch(self, dealer: Socket) -> None:
-        """libzmq gives up for good if only one end uses keys. Say so, and let the next message dial anew."""
-        endpoint = self._dialled[dealer]
-        if why := self.guard.explain_mismatch(dealer, endpoint):
-            self._notices.append((endpoint, ErrorReply(ErrorCode.DENIED, why)))
+    def _drop_if_dead(self, endpoint: Endpoint) -> None:
+        """Close a DEALER that libzmq has given up because of keys, so that the next message dials anew."""
+        if self.guard.explain_mismatch(self._dealers[endpoint], endpoint):
             self.hang_up(endpoint)
 
     def _send_paced(self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame) -> None:

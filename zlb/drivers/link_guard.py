@@ -24,6 +24,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
@@ -250,7 +251,12 @@ class Guard:
         return key
 
     def explain_mismatch(self, dealer: Socket, endpoint: Endpoint) -> str:
-        """Return why `dealer` gets nowhere, if only one end of a local connection uses keys; else empty."""
+        """Return why `dealer` gets nowhere, if only one end of a local connection uses keys; else empty.
+
+        libzmq gives up for good then, and the DEALER takes no more messages.
+        """
+        if int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT:
+            return ""
         with suppress(ValueError):
             mechanism = find_mechanism(endpoint) if endpoints.is_local(endpoint) else ""
             if mechanism == KEYED and not self.is_keyed(dealer):
@@ -438,12 +444,7 @@ class Guard:
         if INSECURE_MARK in message.software.capabilities:  # It passes on what anyone on the network sends.
             visitor.role = LocalRole.INSECURE
         if self.keys is not None and find_machine(node) == find_machine(self._me):
-            self._count(
-                "old release",
-                "",
-                f"warning: {node} accepts connections without keys, so other accounts of this machine can use its "
-                "membership: restart it with zlb 0.3 or later",
-            )
+            _warn_old_member()
         return message
 
     def answer_question(self, route: Route, message: Message) -> Message | None:
@@ -533,6 +534,14 @@ class Guard:
         self._visitors.pop(dealer, None)
         if self._handshakes is not None:
             self._handshakes.forget(dealer)
+
+
+@cache  # once per process
+def _warn_old_member() -> None:
+    log.warning(
+        "warning: a node of this machine accepts connections without keys, so other accounts can use its membership: "
+        "restart it with zlb 0.3 or later"
+    )
 
 
 def _drop_foreign_endpoints(message: Hello | Welcome, visitor: Visitor) -> Hello | Welcome:
