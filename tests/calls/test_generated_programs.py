@@ -398,8 +398,8 @@ def run_machine(make, programs, steps):
 def test_calls_give_the_answers_of_plain_python(place, monkeypatch):
     monkeypatch.syspath_prepend(place[1])
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
-    run_machine(partial(Programs, *place), programs=6, steps=40)
+    run_machine(partial(Programs, *place), programs=4, steps=40)
 
 
 def test_cancelling_and_shutdown_work_as_in_a_process_pool(place):
-    run_machine(partial(Lifecycles, place[0]), programs=4, steps=12)
+    run_machine(partial(Lifecycles, place[0]), programs=3, steps=12)

@@ -4,8 +4,10 @@ import importlib
 import json
 import shutil
 import sys
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
 from importlib.util import spec_from_file_location
+from multiprocessing import get_context
 from pathlib import Path
 
 import pytest
@@ -211,6 +213,33 @@ def read(): return RATE, OPTIONS, NAMES, account.token
     config.OPTIONS["a"] = 1
     config.NAMES.append("b")
     assert grid.submit(config.read).result() == (2, {"a": 1}, ["b"], None)
+
+
+def test_calls_that_run_out_of_order_have_their_own_variables(home, grid):
+    write(home, {"lab_order.py": "RATE = 1\ndef read(_=None): return RATE"})
+    config = importlib.import_module("lab_order")
+    earlier = grid.map(config.read, range(3), buffersize=1)
+    config.RATE = 2
+    assert [grid.submit(config.read).result(), *earlier] == [2, 1, 1, 1]
+
+
+def test_engines_get_changed_variables_and_threads_leave_them_alone(home):
+    write(home, {"lab_engine.py": "RATE = 1\ndef read(): return RATE"})
+    config = importlib.import_module("lab_engine")
+    with ProcessPoolExecutor(1, get_context("spawn")) as processes, ThreadPoolExecutor(1) as threads:
+        for engine in (processes, threads):
+            with zlb.Grid(engine=engine) as grid:
+                for config.RATE in (2, 3, 1):
+                    assert grid.submit(config.read).result(60) == config.RATE
+
+
+def test_new_local_workers_run_the_code_that_was_imported(home):
+    write(home, {"lab_local.py": "def answer(): return 'old'"})
+    local = importlib.import_module("lab_local")
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        assert grid.submit(local.answer).result(60) == "old"
+        write(home, {"lab_local.py": "def answer(): return 'newer'"})
+        assert [grid.submit(local.answer).result(60) for _ in range(2)] == ["old"] * 2
 
 
 def test_modules_are_found_through_the_items_of_a_map(home, grid):
