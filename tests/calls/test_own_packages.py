@@ -219,7 +219,7 @@ def test_calls_that_run_out_of_order_have_their_own_variables(home, grid):
     write(home, {"lab_order.py": "RATE = 1\ndef read(_=None): return RATE"})
     config = importlib.import_module("lab_order")
     earlier = grid.map(config.read, range(3), buffersize=1)
-    config.RATE = 2
+    vars(config)["RATE"] = 2  # unlike an assignment, this cannot be seen in advance
     assert [grid.submit(config.read).result(), *earlier] == [2, 1, 1, 1]
 
 
