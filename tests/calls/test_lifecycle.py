@@ -29,7 +29,9 @@ class ManualRunner:
 
     def __init__(self):
         self.stopped, self.is_closed = [], False
-        self.queue = CallQueue(self._start, Mock(capture=lambda *_: NO_PROGRAM, setup=RunSetup()))
+        self.queue = CallQueue(
+            self._start, Mock(capture=lambda *_: NO_PROGRAM, extend=lambda *_: NO_PROGRAM, setup=RunSetup())
+        )
 
     def _start(self, feed, on_output):
         self._feed = feed

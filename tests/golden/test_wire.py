@@ -13,6 +13,7 @@ import pytest
 from msgspec import Raw, msgpack
 from msgspec.structs import astuple
 
+from zlb.core.call_progress import CallProgress, ProgramProgress, TimelineRow
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.files import (
     Attributes,
@@ -53,12 +54,17 @@ NOOP, COMMAND, CONFIGURATION = EntryKind
 
 SIGNED = g.SignedByGrid(b"\x91\x01", b"\x02" * 64)
 TOKEN = b"\x07" * 16
+MAP = CallProgress(
+    "f", "running", 9, 5, 1, 2, 0.5, 7, 1, "KeyError", "p1", 3, 8, 6, (TimelineRow("p1", (3,), (1,)),)
+)
+PROGRESS = ProgramProgress(4, "a.py", (MAP,))
 
 SAMPLES: list[Message] = [
     status.StatusRequest(True, False),
     status.NodeStatus(7, "on battery", ("c1",), (status.CallsStatus("c2", 1, 2, 3, "KeyError"),),
                       status.MiningStatus("regtest", 101, 1, 9, (status.AccountStatus("bcrt1q", 4.0, 5, 6),)),
-                      ("tcp://127.0.0.1:7101",)),
+                      ("tcp://127.0.0.1:7101",), (status.ProgramStatus("c2", "linked", 5, PROGRESS),), (2, 3),
+                      status.MachineUsage(0.5, 1, 2)),
     status.JobStatus("j", 1, "sha256", "shares", "running", "", 3, 1, 1, 2, 1, 9, (Hit(0, b"d"),),
                      (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0), b"\x80"),
     status.Forwarded("u1", "c1", b"frame", "browser-1"),
@@ -167,6 +173,7 @@ SAMPLES: list[Message] = [
     c.CallFrame(TOKEN, 0, 2, [c.BlobWanted(3), c.CallOutput(1, 2, b"o"), c.BatchEnded(1, c.Finished(b"r", 9))]),
     c.CallFrame(TOKEN, 1, 2, [c.BatchEnded(2, end) for end in (c.Died("SIGKILL"), c.NotRun("no"), c.Recalled())]),
     c.CallFrame(TOKEN, 2, 2, [c.BlobStored(3, "d/blob-1"), c.BlobNearby(3, "d/blob-1")]),
+    c.CallFrame(TOKEN, 3, 2, [c.RunProgress(PROGRESS)]),
     c.BlobPiece(TOKEN, 0, 3, 4, 0, b"data"),
     c.RunAck(TOKEN, 2, 1, (2,), (1, 3)),
     f.FileRequest("f-1", 1, 0, Lookup(b"d/\xff")),

@@ -426,7 +426,13 @@ class Grid(Executor):
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
                 return PeerRunner(
-                    target.endpoints, target.state_dir, feed, on_output, patience_s, self._worker_limit
+                    target.endpoints,
+                    target.state_dir,
+                    feed,
+                    on_output,
+                    patience_s,
+                    self._worker_limit,
+                    self._calls.tallies.report,
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.

@@ -25,6 +25,7 @@ from zlb.calls.output_files import OutputWriter
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.printed_output import show_output
 from zlb.calls.program import ProgramTracker
+from zlb.calls.tally import ProgramTallies
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.drivers.system.signals import limit_wait
 
@@ -152,7 +153,7 @@ class CallQueue:
     """Gives calls to a runner, urgent ones first, else in turns. `start` makes the runner when there is work."""
 
     def __init__(self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker) -> None:
-        self.program = program
+        self.program, self.tallies = program, ProgramTallies()
         self.functions, self.recent = FunctionCache(), RecentBlobs()
         self.durations_ns: dict[str, int] = {}
         """How long recent calls took, by the name of the function."""
@@ -166,6 +167,10 @@ class CallQueue:
         self._shut = False
         self._runner: Runner | None = None
         self._output_writer: OutputWriter | None = None
+
+    @property
+    def is_remote(self) -> bool:
+        return self._runner is not None and self._runner.is_remote
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""

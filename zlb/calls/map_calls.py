@@ -15,7 +15,6 @@ from zlb.calls.lifecycle import Call, Deaths, may_prefetch, pack_spec
 from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
 from zlb.calls.mapping import CallRows, Mapping
-from zlb.calls.tally import Tally
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
@@ -43,9 +42,8 @@ class MapCalls:
         self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
         self.directory = DirectoryReader().read()
         source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
-        self.mapping = Mapping(
-            source, Tally(self.spec.name, source.size), read_ahead, ordered, self._kick, self._stop
-        )
+        tally = queue.tallies.add_map(self.spec.name, source.size)
+        self.mapping = Mapping(source, tally, read_ahead, ordered, self._kick, self._stop)
         self._is_queued = False
         self._calls: dict[_MapCall, None] = {}
         """Those that have left the mapping and have not ended."""

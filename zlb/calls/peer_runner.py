@@ -9,6 +9,7 @@ import threading
 import time
 import weakref
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -23,6 +24,7 @@ from zlb.calls.function_owners import PYTHON
 from zlb.calls.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
+from zlb.core.call_progress import ProgramProgress
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import (
@@ -90,6 +92,7 @@ class PeerRunner:
         on_output: OnOutput,
         patience_s: float = CONNECT_S,
         batches_max: int | None = None,
+        read_progress: Callable[[], ProgramProgress | None] = lambda: None,
     ) -> None:
         self._feed, self._on_output = feed, on_output
         self._key = own_key(state_dir)
@@ -113,7 +116,7 @@ class PeerRunner:
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
         )
-        self._calls = self._node.calls
+        self._calls, self._node.progress.read = self._node.calls, read_progress
         self._calls.batches_max = batches_max or NEVER
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)

@@ -12,10 +12,14 @@ from zlb.calls.future import Future
 from zlb.calls.input_files import collect_files
 from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
+from zlb.calls.tally import Tally, format_error
 
 
 class SingleCall(Call):
     """Submits itself to `queue`. It is also a `BatchSource`."""
+
+    _tally: Tally | None = None
+    """None for local calls, whose tally nobody could see."""
 
     def __init__(
         self,
@@ -32,6 +36,8 @@ class SingleCall(Call):
             self.add_files(files, os.getcwd())
         self.future: Future[Any] = Future(self._interrupt, self.has_started)
         queue.begin(self)
+        if queue.is_remote:
+            self._tally = queue.tallies.add_call(spec.name)
         self.start()
 
     def can_wait(self, ahead_ns: int) -> bool:
@@ -69,14 +75,22 @@ class SingleCall(Call):
             values, errors = unpack_results(returned.results, batch.where)
         except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
             errors = {0: error}
-        self.future.finish(*((None, errors.popitem()[1]) if errors else (values[0], None)))
+        failure = errors.popitem()[1] if errors else None
+        if self._tally:
+            trace = "" if failure is None else returned.last_error or format_error(failure)
+            self._tally.add(1, batch.where, failure is not None, trace)
+        self.future.finish(values[0] if failure is None else None, failure)
         self._queue.end(self)
 
     def _on_failed(self, error: BaseException) -> None:
+        if self._tally:
+            self._tally.add(1, self.where, 1, format_error(error))
         self.future.finish(None, error)
         self._queue.end(self)
 
     def _on_cancelled(self) -> None:
+        if self._tally:
+            self._tally.expect(-1)
         try:
             self.future.cancel()
         finally:  # a callback may exit

@@ -7,14 +7,32 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from zlb.core import humanize
-from zlb.core.limits import SECOND
-from zlb.core.message import Count
+from zlb.core.limits import (
+    PROGRESS_JOBS_MAX,
+    SECOND,
+    TIMELINE_COLUMNS,
+    TIMELINE_PEERS_MAX,
+    TRACEBACK_BYTES_MAX,
+)
+from zlb.core.message import Count, NodeOrNone, Text
 
 CallsState = Literal["running", "complete", "cancelled"]
+Columns = Annotated[tuple[Count, ...], Meta(max_length=TIMELINE_COLUMNS)]
+
+
+class TimelineRow(Struct, array_like=True, frozen=True, gc=False):
+    """How many calls have ended on a peer in each period, and how many of them failed."""
+
+    peer: NodeOrNone
+    """Empty for all peers that have no row of their own."""
+    calls: Columns
+    failed: Columns
 
 
 class CallProgress(Struct, array_like=True, frozen=True, gc=False):
-    name: str
+    """One job: a `map`, or all calls of one function by `submit`."""
+
+    name: Text
     """The function, or the label that the program has given."""
     state: CallsState
     total: Count | None
@@ -28,9 +46,14 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     elapsed_ns: Count
     peers: Count
     """How many have returned results."""
-    last_error: str = ""
-    """The end of the last traceback."""
-    error_peer: str = ""
+    last_error: Annotated[str, Meta(max_length=TRACEBACK_BYTES_MAX)] = ""
+    """The last traceback, shortened."""
+    error_peer: NodeOrNone = ""
+    number: Count = 0
+    """Unique within its program."""
+    began_wall_ns: Count = 0
+    column_ns: Count = SECOND
+    timeline: Annotated[tuple[TimelineRow, ...], Meta(max_length=TIMELINE_PEERS_MAX + 1)] = ()
 
     @property
     def eta_s(self) -> float | None:
@@ -57,6 +80,20 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
             f"{self.resumed:,} resumed" if self.resumed else "",
         ]
         return list(filter(None, facts))
+
+
+class ProgramProgress(Struct, array_like=True, frozen=True, gc=False):
+    sequence: Count
+    """A later report has a higher one."""
+    script: Text
+    jobs: Annotated[tuple[CallProgress, ...], Meta(max_length=PROGRESS_JOBS_MAX)]
+
+
+def summarize_traceback(traceback: str) -> str:
+    """Return the exception's type and message, which follow the last frame, as one line."""
+    _, frame, rest = traceback.rpartition('\n  File "')
+    lines = rest.splitlines()
+    return " ".join([line for line in lines[1:] if not line.startswith(" ")] if frame else lines).strip()
 
 
 def describe_rate(per_s: float) -> str:

@@ -596,6 +596,18 @@ STATUS_ROWS_MAX = 64
 """Jobs, submitters, programs or accounts that a node reports to a dashboard each second."""
 STATUS_PROGRAMS_MAX = 5
 """Programs whose counts of Python calls a peer remembers, so that a short one is still seen."""
+PROGRESS_JOBS_MAX = 4
+"""Maps and submitted functions in a program's progress report. Running ones come first."""
+PROGRESS_PEERS_MAX = 3
+"""Peers that get each report. One would do; the others stand in if it dies or a dashboard cannot reach it."""
+TRACEBACK_BYTES_MAX = 1_500
+"""Of the last failure of a job: about a dozen frames. Reports repeat it, over what may be a home uplink."""
+TIMELINE_COLUMNS, TIMELINE_PEERS_MAX = 60, 8
+"""A job's timeline, about 1 KB. The number of columns must be even. Further peers share a row."""
+PROGRAMS_SHOWN_MAX = 128
+"""Programs that a dashboard remembers."""
+DEAD_PEERS_MAX, DEAD_PEER_NS = 64, 24 * 3600 * SECOND
+"""A dashboard lists this many dead peers, for long enough that it shows what happened overnight."""
 STATUS_WORKERS_MAX = 1_024
 """Workers in a JOB_STATUS, by credit: about 60 KB."""
 STATUS_HITS_MAX = 20

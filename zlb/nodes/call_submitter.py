@@ -22,6 +22,7 @@ from zlb.nodes.legacy_submitter import NO_DATA, LegacyCalls
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.channel import BlobData
+from zlb.protocols.calls.progress import ProgressSender
 from zlb.protocols.calls.submitter import CallScheduler, NextAttempt, RunSigner
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation, explain_denial
@@ -53,6 +54,7 @@ class CallSubmitter(LinkedNode):
         self.calls = CallScheduler(me, signer, self._offer, rng)
         self.calls.legacy_slots = self._legacy.slots
         self.calls.awaits_links = lambda: self.neighbours.awaits_relayed
+        self.progress = ProgressSender(lambda node: self.neighbours.supports(node, Capability.PROGRESS))
         self._feed = feed
         self._offered: dict[int, bytes] = {}
 
@@ -68,7 +70,13 @@ class CallSubmitter(LinkedNode):
     def on_tick(self, now: int) -> list[Effect]:
         effects = super().on_tick(now)
         self.calls.on_tick(now)
+        self.progress.on_tick(now, self.calls.sessions.values())
         return effects + self.dispatch(now)
+
+    def on_stop(self, now: int) -> list[Effect]:
+        """Send the last progress report before saying goodbye."""
+        self.progress.send(self.calls.sessions.values())
+        return self.calls.dispatch(now, lambda _ahead_ns: None) + super().on_stop(now)
 
     def submit(self, now: int, task: Task, data: Mapping[bytes, bytes] = NO_DATA) -> list[Effect]:
         """Give a batch to a legacy peer, after `SendToLegacy`."""

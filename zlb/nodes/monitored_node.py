@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import NeighbourUp
@@ -20,6 +22,7 @@ from zlb.core.ids import Address, NodeId
 from zlb.core.limits import DASHBOARDS_MAX, SECOND, STATUS_ROWS_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.membership.permissions import Operation
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.scheduling.job_status import describe_job
 from zlb.wire import codec
@@ -127,7 +130,11 @@ class MonitoredNode(LinkedNode):
         self._dashboards[dashboard] = _Subscriber(via, request, now)
         if via == dashboard:  # a job must not wait for it to take work
             self._remove_worker(now, dashboard)
-        self._out.append(self._address(dashboard, self._describe(now)))
+        status = self._describe(now)
+        if not self.neighbours.permits(via, Operation.CALL_FUNCTIONS):  # they may hold private data
+            calls = tuple(replace(row, last_error="") for row in status.calls)
+            status = replace(status, calls=calls, programs=())
+        self._out.append(self._address(dashboard, status))
         for coordinator in list(self._list_coordinators())[:STATUS_ROWS_MAX]:
             self._out.append(self._address(dashboard, describe_job(coordinator, now)))
 

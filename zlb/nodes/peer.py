@@ -98,7 +98,7 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
-from zlb.wire.status_messages import NodeStatus
+from zlb.wire.status_messages import MachineUsage, NodeStatus
 from zlb.wire.tracker_messages import AskKind, HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
 
@@ -176,6 +176,7 @@ class Peer(MonitoredNode):
             self.registration,
             self.tracker_client,
         )
+        self.read_usage: Callable[[], MachineUsage | None] = lambda: None
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids
         self._measuring: RunId | None = None
@@ -322,6 +323,9 @@ class Peer(MonitoredNode):
             submitters[:STATUS_ROWS_MAX],
             self.calls.list_status(),
             trackers=tuple(trackers)[:REPLICAS_MAX],
+            programs=self.calls.list_programs(now),
+            call_totals=self.calls.totals,
+            usage=self.read_usage(),
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:

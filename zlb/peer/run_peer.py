@@ -129,6 +129,7 @@ def make_peer_reactor(
     from zlb.calls.function_runs import FunctionRuns
     from zlb.calls.hosted_runs import HostedRuns
     from zlb.drivers.kernel_threads import Workers
+    from zlb.peer.usage_meter import UsageMeter
 
     assert bus.listen is not None
     owners = owners or FunctionOwners(refusal="it runs no functions of others")
@@ -150,6 +151,7 @@ def make_peer_reactor(
     workers = FunctionRuns(Workers(slots, lending), slots, owners, lending)
     node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     node.calls.check_opening = owners.check_opening
+    node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
     runs = HostedRuns(node, workers.get_pool, reactor)
     reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)

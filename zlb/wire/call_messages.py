@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
+from zlb.core.call_progress import ProgramProgress
 from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
 
@@ -189,6 +190,12 @@ class BlobNearby(CallItem, frozen=True, tag=16):
     location: Text
 
 
+class RunProgress(CallItem, frozen=True, tag=17):
+    """For dashboards. Only peers with the capability `progress` get it."""
+
+    report: ProgramProgress
+
+
 FrameItem = (
     BlobOffered
     | BlobStored
@@ -202,6 +209,7 @@ FrameItem = (
     | RunStatus
     | CallOutput
     | BatchEnded
+    | RunProgress
 )
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
 from zlb.core import limits
+from zlb.core.call_progress import ProgramProgress
 from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
 from zlb.wire.messages import WireHit
 
 BROWSER_PREFIX = "browser-"
+ProgramLink = Literal["linked", "silent", "ended"]
 
 
 class Forwarded(Message, frozen=True):
@@ -43,6 +45,23 @@ class CallsStatus(Struct, array_like=True, frozen=True, gc=False):
     last_error: Text
 
 
+class ProgramStatus(Struct, array_like=True, frozen=True, gc=False):
+    """The latest report that a peer has of a program, `age_ns` after it arrived."""
+
+    submitter: Name
+    link: ProgramLink
+    age_ns: Count
+    report: ProgramProgress
+
+
+class MachineUsage(Struct, array_like=True, frozen=True, gc=False):
+    """What all processes use of a peer's machine: a share of its CPUs, and bytes."""
+
+    cpu: Annotated[float, Meta(ge=0, le=1)]
+    memory_used: Count
+    memory_total: Count
+
+
 class AccountStatus(Struct, array_like=True, frozen=True, gc=False):
     address: Text
     hashes: Annotated[float, Meta(ge=0)]
@@ -68,6 +87,10 @@ class NodeStatus(Message, frozen=True):
     mining: MiningStatus | None = None
     trackers: Annotated[tuple[Where, ...], Meta(max_length=limits.REPLICAS_MAX)] = ()
     """Where the trackers of a peer listen."""
+    programs: Annotated[tuple[ProgramStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
+    call_totals: tuple[Count, Count] | None = None
+    """Calls that have succeeded and failed since the process started."""
+    usage: MachineUsage | None = None
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):

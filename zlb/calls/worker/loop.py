@@ -33,9 +33,10 @@ if TYPE_CHECKING:
 
 LENGTH = struct.Struct("<Q")
 """Precedes each marshalled request."""
-ERROR_BYTES_MAX = 255
-REPLY = struct.Struct("<BQQIIB")
-"""Flags, run time in ns, size of the results, calls done, calls failed, and size of the error summary that follows."""
+ERROR_BYTES_MAX = 1_500
+"""`limits.TRACEBACK_BYTES_MAX`, which workers need not import."""
+REPLY = struct.Struct("<BQQIIH")
+"""Flags, run time in ns, size of the results, calls done, calls failed, and size of the last traceback that follows."""
 INTERRUPTED, GROWN, IN_FILE, LOAD_FAILED, IMPORT_FAILED = 1, 2, 4, 8, 16
 """SIGINT cut the batch short; the process should be replaced to free memory; the results are in `result_path`; no
 call has started; a call could not import a module."""
@@ -102,7 +103,7 @@ class WorkerLoop:
         flags, results, done, errors = self._call_all(large, *batch)
         if os.getpid() != self._pid:  # a call has forked, and the copy has returned
             os._exit(0)
-        summary = _summarise(errors[max(errors)][1]) if errors else b""
+        summary = _shorten(errors[max(errors)][1]) if errors else b""
         size = len(results)
         outputs, self._outputs = None if errors else self._outputs, None
         if large is not None and (large or outputs or size >= BUFFER_BYTES_MIN):
@@ -231,15 +232,13 @@ def _store(path: str, parts: list[bytes | memoryview], outputs: Outputs | None) 
         return file.tell()
 
 
-def _summarise(traceback: str) -> bytes:
-    """Return the exception's type and message, which follow the last frame."""
-    lines = traceback.rpartition('\n  File "')[2].splitlines()
-    message = (
-        " ".join(line for line in lines[1:] if not line.startswith(" "))
-        if "\n  File " in traceback
-        else traceback
-    )
-    return message.strip().encode(errors="replace")[:ERROR_BYTES_MAX]
+def _shorten(traceback: str) -> bytes:
+    """Keep the innermost frames and the start of the message, which follows the last frame."""
+    text = traceback.strip().encode(errors="backslashreplace")
+    last_frame = max(text.rfind(b'\n  File "'), 0)
+    start = max(min(len(text) - ERROR_BYTES_MAX, last_frame - ERROR_BYTES_MAX // 3), 0)
+    start = start and text.find(b"\n", start)  # keep whole lines
+    return text[start : start + ERROR_BYTES_MAX]
 
 
 def _reopen_stream(descriptor: int, name: str) -> None:

@@ -73,6 +73,15 @@ def is_memory_short(root: str = "/") -> bool:
     return True
 
 
+def measure_machine_memory(root: str = "/") -> tuple[int, int]:
+    """Return the bytes in use and in all, of the machine or of the cgroup with the lowest limit."""
+    import psutil
+
+    memory = psutil.virtual_memory()
+    total, used = min([(memory.total, memory.total - memory.available), *_read_cgroup_memory(root)])
+    return used, total
+
+
 def measure_memory() -> int:
     """Return the bytes that this process does not share; 0 if unknown. On macOS it is the resident size."""
     if sys.platform == "linux":

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from zlb.core import limits
+from zlb.core.call_progress import summarize_traceback
 from zlb.core.capacity import Capacity, Needs, explain_misfit
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent
@@ -27,6 +28,7 @@ from zlb.core.timers import NEVER
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import BlobData, CallChannel
+from zlb.protocols.calls.progress import ProgressStore
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
     TOO_MANY_RUNS,
@@ -48,13 +50,14 @@ from zlb.wire.call_messages import (
     RunClosed,
     RunOpen,
     RunOpened,
+    RunProgress,
     RunSetup,
     RunStatus,
     SmallBlob,
     derive_token,
     describe_opening,
 )
-from zlb.wire.status_messages import CallsStatus
+from zlb.wire.status_messages import CallsStatus, ProgramLink, ProgramStatus
 
 CheckOpening = Callable[[RunOpen, bytes], str | None]
 """Given a request and the bytes that it must have signed, returns why it is refused; empty if it is not.
@@ -155,6 +158,9 @@ class CallHost(Core):
         """Names of blobs that were released while they were being fetched."""
         self._tallies: dict[NodeId, tuple[int, int, str]] = {}
         """Calls done, calls failed and the last error, for the most recent submitters."""
+        self.totals = 0, 0
+        """Calls done and failed, for all submitters."""
+        self._progress = ProgressStore()
 
     @property
     def unfinished(self) -> int:
@@ -186,6 +192,12 @@ class CallHost(Core):
             CallsStatus(node, running.get(node, 0), *self._tallies.get(node, (0, 0, "")))
             for node in submitters
         )
+
+    def list_programs(self, now: int) -> tuple[ProgramStatus, ...]:
+        links: dict[NodeId, ProgramLink] = {
+            run.submitter: "linked" if run.expires_at == NEVER else "silent" for run in self._runs.values()
+        }
+        return tuple(self._progress.list_status(now, links)[: limits.STATUS_ROWS_MAX])
 
     def check_activity(self) -> bool:
         """Return whether a batch has ended since the last check, or results are still undelivered."""
@@ -321,6 +333,8 @@ class CallHost(Core):
                     run.waiting[item.number] = run.setup, item
                 case RunSetup():
                     run.setup = item
+                case RunProgress(report):
+                    self._progress.keep(now, run.submitter, report)
                 case RecallBatches():
                     self._recall(run, item)
                 case SmallBlob() | BlobPiece():
@@ -417,25 +431,29 @@ class CallHost(Core):
         self._tally(run.submitter, ended)
         if blob is not None:
             run.channel.put_blob(blob)
-        results = outcome.results if isinstance(outcome, Finished) else None
-        run.channel.put(ended, len(results if isinstance(results, bytes) else repr(outcome)))
+        if isinstance(outcome, Finished) and isinstance(outcome.results, bytes):
+            run.channel.put(ended, len(outcome.results) + len(outcome.last_error.encode()))
+        else:
+            run.channel.put(ended, len(repr(outcome)))
 
     def _tally(self, submitter: NodeId, ended: BatchEnded) -> None:
-        done, failed, error = self._tallies.pop(submitter, (0, 0, ""))
+        done, failed, error = 0, 1, ""
         match ended.outcome:
             case _ if ended.expired:
-                failed, error = failed + 1, "timed out"
+                error = "timed out"
             case Finished(interrupted=False) as outcome:
-                done, failed, error = (
-                    done + outcome.done,
-                    failed + outcome.failed,
-                    outcome.last_error or error,
-                )
+                done, failed = outcome.done, outcome.failed
+                error = outcome.last_error and summarize_traceback(outcome.last_error)
             case Died(how):
-                failed, error = failed + 1, f"the worker died: {how}"
+                error = f"the worker died: {how}"
             case NotRun(why):
-                failed, error = failed + 1, why
-        self._tallies[submitter] = done, failed, error[: limits.TEXT_BYTES_MAX]
+                error = why
+            case _:
+                failed = 0
+        self.totals = self.totals[0] + done, self.totals[1] + failed
+        old_done, old_failed, old_error = self._tallies.pop(submitter, (0, 0, ""))
+        error = error[: limits.TEXT_BYTES_MAX] or old_error
+        self._tallies[submitter] = old_done + done, old_failed + failed, error
         if len(self._tallies) > limits.STATUS_PROGRAMS_MAX:
             del self._tallies[next(iter(self._tallies))]
 
@@ -447,6 +465,7 @@ class CallHost(Core):
         del self._runs[run.number], self._by_token[run.token]
         self._emit(DiscardRun(run.number))
         run.admission.close()
+        self._progress.forget_old(other.submitter for other in self._runs.values())
         self._release_offered(run, list(run.offered))
 
     def _transmit(self, now: int) -> list[Effect]:
