@@ -9,6 +9,7 @@ import dis
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
+from traceback import walk_stack
 from types import CodeType, FrameType
 
 from zlb.calls.worker.imports import is_installed
@@ -31,13 +32,11 @@ def find_assigned(owner: object) -> set[str]:
 
 
 def _list_own_frames() -> Iterator[FrameType]:
-    frame: FrameType | None
-    for frame in sys._current_frames().values():
-        while frame:
+    for innermost in sys._current_frames().values():
+        for frame, _ in walk_stack(innermost):
             is_zlb = str(frame.f_globals.get("__name__")).startswith("zlb.")
             if not (is_zlb or is_installed(frame.f_code.co_filename)):
                 yield frame
-            frame = frame.f_back
 
 
 @lru_cache(maxsize=64)
