@@ -16,7 +16,7 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.system import accounts
 from zlb.protocols.membership.permissions import LocalRole
-from zlb.wire.messages import Hello, JobAdvert, TaskAck
+from zlb.wire.messages import ErrorReply, Hello, JobAdvert, TaskAck, Welcome
 
 ASKED = "it runs no functions"
 """What these peers answer if they are asked."""
@@ -139,3 +139,18 @@ def test_an_insecure_node_hears_no_published_advert_of_a_named_task() -> None:
         peer.link("c", hear(Hello, peer)[0], coordinator.publish_endpoint)
         coordinator.publish(JobAdvert("c", 1, 1, "j", "task:t", 1))
         run_until(lambda *_: False, peer, coordinator, until=lambda: peer.counts["DENIED"])
+
+
+def test_another_account_cannot_take_the_name_of_a_linked_peer(monkeypatch) -> None:
+    with (
+        plain_bus() as program,
+        plain_bus("tcp://127.0.0.1:*") as ours,
+        plain_bus("tcp://127.0.0.1:*") as theirs,
+    ):
+        program.guard.checks_accounts = True
+        connect(program, ours)
+        monkeypatch.setattr(accounts, "find_listener_account", lambda *_: "65533")
+        program.send(theirs.listen, Hello(program.me, 1, theirs.listen, "", ""))
+        src, _ = hear(Hello, theirs, program)
+        theirs.send(src, Welcome(ours.me, 1, theirs.listen, "", "", ()))
+        assert "another machine or account" in hear(ErrorReply, theirs, program)[1].detail

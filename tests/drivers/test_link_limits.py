@@ -15,6 +15,7 @@ from zlb.core import endpoints, limits
 from zlb.core.errors import ErrorCode
 from zlb.core.events import DEMOTED, REMOVED
 from zlb.core.files import Lookup
+from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.files.connection import FileConnection
 from zlb.protocols.membership.admission import GridRole, name_node, sign_payload
@@ -71,13 +72,17 @@ def test_a_new_key_inherits_nothing_with_a_routing_id(grid, is_linked) -> None:
     if is_linked:
         listener.link(hello.node, src, "")
     member.close()
-    by, received = time.monotonic() + WITHIN_S, listener.received
-    while not listener.counts["DENIED"] and listener.received == received:
+    by, arrived = time.monotonic() + WITHIN_S, []
+    while not listener.counts["DENIED"]:
         assert time.monotonic() < by  # libzmq ignores the new connection until the old one is gone.
-        with grid.dial(listener, new_curve_key(), TaskAck("j", 1), routing_id=b"same"):
+        with grid.dial(listener, new_curve_key(), ErrorReply(0, ""), TaskAck("j", 1), routing_id=b"same"):
             until = time.monotonic() + 0.2
-            run_until(lambda *_: False, listener, until=lambda until=until: time.monotonic() > until)
-    assert listener.received == received
+            run_until(
+                lambda _, *arrival: arrived.append(arrival),
+                listener,
+                until=lambda until=until: time.monotonic() > until,
+            )
+    assert set(arrived) == {(src, ErrorReply(0, ""))}, "what a stranger may say, and not as the member"
 
 
 @pytest.mark.parametrize("cause", ["expiry", "expiry in an open grid", "revocation on disk", "lower role"])
@@ -218,9 +223,22 @@ def test_a_file_server_shows_its_certificate_before_it_announces_its_bulk_lane(g
     assert [type(codec.decode(client.recv())) for _ in range(2)] == [Credential, FragmentAck]
 
 
-def test_a_member_that_listens_links_with_no_node_without_keys(grid) -> None:
-    member = grid.machine("otter", GridRole.OWNER, plain_listen="tcp://127.0.0.1:*")
+def test_a_member_publishes_over_its_links_only(grid) -> None:
+    keys = grid.machine("otter", GridRole.OWNER).keys
+    with zmq.Context() as context, closing(Bus("p", context, None, "tcp://127.0.0.1:*", keys)) as bus:
+        assert bus.publish_endpoint is None
+
+
+@pytest.mark.parametrize("refusing", ["a listener", "a command, of another account"])
+def test_only_a_members_commands_link_without_keys_and_only_with_its_account(
+    grid, refusing, monkeypatch
+) -> None:
+    member = grid.machine(
+        "otter", GridRole.OWNER, plain_listen="tcp://127.0.0.1:*" if "listener" in refusing else None
+    )
     command = grid.machine("otter", GridRole.OWNER)
+    if "account" in refusing:
+        monkeypatch.setattr("zlb.drivers.system.accounts.find_listener_account", lambda *_: "65533")
     with plain_bus("tcp://127.0.0.1:*") as outsider, closing(outsider):
         notices = []
 
@@ -230,7 +248,8 @@ def test_a_member_that_listens_links_with_no_node_without_keys(grid) -> None:
 
         run_until(lambda *_: False, outsider, meanwhile=say_hello, until=lambda: notices or outsider.received)
         assert not outsider.received and "uses no keys" in notices[0][1].detail
-        connect(command, outsider)  # It is our own account's.
+        monkeypatch.undo()
+        connect(command, outsider)
 
 
 def test_a_file_client_without_the_key_is_told_why(grid, tmp_path) -> None:

@@ -49,10 +49,10 @@ class Accepted(NamedTuple):
         with suppress(OSError), _borrow(self.descriptor) as connection:
             if _describe(connection) != self:
                 return None
-            if sys.platform != "linux":
-                return 0
-            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
-            return int(BYTES_RECEIVED.unpack(info.ljust(BYTES_RECEIVED.size, b"\0"))[0])
+            if sys.platform == "linux":
+                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
+                return int(BYTES_RECEIVED.unpack(info.ljust(BYTES_RECEIVED.size, b"\0"))[0])
+            return 0
         return None
 
     def shut_down(self) -> None:

@@ -4,15 +4,17 @@ import itertools
 import random
 from dataclasses import dataclass, field
 from functools import partial
+from types import SimpleNamespace
 
 from zlb.core.config import NeighboursConfig
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
-from zlb.core.timers import NEVER
+from zlb.core.node import Core
+from zlb.core.timers import NEVER, Timers
 from zlb.core.work import StopRule
 from zlb.protocols.membership.links import Links
-from zlb.protocols.membership.permissions import LocalRole
+from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.protocols.tracker.commands import (
     Assign,
     Command,
@@ -28,9 +30,9 @@ from zlb.protocols.tracker.commands import (
 )
 from zlb.protocols.tracker.leader_duties import LeaderDuties, may_coordinate
 from zlb.protocols.tracker.registry import Registry
-from zlb.protocols.tracker.roster import make_roster
+from zlb.protocols.tracker.roster import RosterService, make_roster
 from zlb.wire.messages import Hello
-from zlb.wire.tracker_messages import Beat
+from zlb.wire.tracker_messages import Beat, Heartbeat
 
 LEASE_NS = 4 * SECOND
 AT = "tcp://127.0.0.1:7001"
@@ -349,3 +351,13 @@ def test_an_insecure_peer_coordinates_searches_only() -> None:
     assert throne.coordinators() == ["p1", ""]
     throne.commit(Assign("task", "p1", 1))  # as an older leader would
     assert [job.node for job in make_roster(throne.registry, is_permitted).jobs] == ["p1", ""]
+
+
+def test_a_follower_tells_the_leader_who_may_not_coordinate() -> None:
+    links, owner = Links(NodeId("t2"), 1, AT, "", (), NeighboursConfig(), random.Random(1)), Core()
+    links.on_hello(0, "from p1", Hello("p1", 1, "", "", ""))
+    links.role_of = lambda _: GridRole.WORKER
+    service = RosterService(owner, links, SimpleNamespace(me="t2", known_leader="t1"), Registry(), Timers())
+    service.on_heartbeat(0, NodeId("p1"), Heartbeat(1, AT, 1, 0), None)
+    service.forward_heartbeats()
+    assert owner.flush()[-1].message.beats == (Beat("p1", 1, AT, 1, may_coordinate=False),)

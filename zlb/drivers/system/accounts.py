@@ -44,11 +44,8 @@ def find_file_account(path: str) -> str:
 
 
 def _find_own() -> str:
-    """Return the user id, or on Windows the user name."""
     if sys.platform == "win32":
-        import psutil
-
-        return str(psutil.Process().username())
+        return _find_process_account(os.getpid())
     return str(os.geteuid())
 
 
@@ -101,8 +98,14 @@ def _list_sockets(port: int) -> Iterator[tuple[Host, str]]:
         if local and local.port == port and status in (psutil.CONN_LISTEN, psutil.CONN_ESTABLISHED):
             account = UNKNOWN
             with suppress(psutil.Error):
-                if pid and sys.platform == "win32":
-                    account = psutil.Process(pid).username()
-                elif pid:
-                    account = str(psutil.Process(pid).uids().effective)
+                account = _find_process_account(pid) if pid else UNKNOWN
             yield _read_host(local.ip), account
+
+
+def _find_process_account(pid: int) -> str:
+    """Return the user id of a process, or on Windows its user name. Raises `psutil.Error`."""
+    import psutil
+
+    if sys.platform == "win32":
+        return str(psutil.Process(pid).username())
+    return str(psutil.Process(pid).uids().effective)
