@@ -47,12 +47,8 @@ class Accepted(NamedTuple):
     def count_received(self) -> int | None:
         """Return the bytes received so far, or 0 if the system does not say; None if the connection is closed."""
         with suppress(OSError), _borrow(self.descriptor) as connection:
-            if _describe(connection) != self:
-                return None
-            if sys.platform == "linux":
-                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
-                return int(BYTES_RECEIVED.unpack(info.ljust(BYTES_RECEIVED.size, b"\0"))[0])
-            return 0
+            if _describe(connection) == self:
+                return _count_received(connection)
         return None
 
     def shut_down(self) -> None:
@@ -190,3 +186,13 @@ def _describe(connection: socket.socket) -> Accepted | None:
     if connection.family not in (socket.AF_INET, socket.AF_INET6):
         return None
     return Accepted(connection.fileno(), connection.getpeername()[:2], connection.getsockname()[:2])
+
+
+def _count_received(connection: socket.socket) -> int:
+    received = 0
+    if sys.platform == "linux":
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
+        (received,) = BYTES_RECEIVED.unpack(
+            info.ljust(BYTES_RECEIVED.size, b"\0")
+        )  # Old kernels return less.
+    return received
