@@ -1,4 +1,4 @@
-"""A program means the same on every kind of grid. `test_api_behind_nat.py` runs this file on a fourth one."""
+"""A program means the same on every kind of grid. `test_api_behind_nat.py` runs this file on one more."""
 
 import ctypes
 import functools
@@ -21,9 +21,20 @@ from tests.support.nodes import RunningNode
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60
 REMOTE = os.environ.get("TEST_API_ENDPOINT")
+NOT_IN_A_SANDBOX = {
+    "test_a_call_starts_as_often_as_retries_allows": "its calls write to the test's directory",
+    "test_each_run_has_its_own_workers_and_the_right_directory": "each sandbox has its own pids and directory",
+    "test_a_killed_program_frees_its_workers": "the pid is that of the sandbox's namespace",
+}
 
 
-@pytest.fixture(scope="module", params=["nat"] if REMOTE else ["local", "peers", "tracker"])
+@pytest.fixture(autouse=True)
+def skip_exceptions(request, where):
+    if request.node.callspec.params["where"] == "sandbox" and request.node.originalname in NOT_IN_A_SANDBOX:
+        pytest.skip(NOT_IN_A_SANDBOX[request.node.originalname])
+
+
+@pytest.fixture(scope="module", params=["nat"] if REMOTE else ["local", "peers", "tracker", "sandbox"])
 def where(request, state_dir, tmp_path_factory):
     """The argument of a `Grid` with two slots."""
     if request.param in ("nat", "local"):
@@ -37,6 +48,15 @@ def where(request, state_dir, tmp_path_factory):
             stack.callback(node.end)
             return node
 
+        if request.param == "sandbox":
+            if sys.platform != "linux":
+                pytest.skip("the sandbox needs Linux")
+            with pytest.MonkeyPatch.context() as patch:  # another key, so that it does not trust ours
+                patch.setenv("ZLB_STATE_DIR", str(tmp_path_factory.mktemp("volunteer")))
+                gates = "--allow-read", str(tmp_path_factory.getbasetemp())
+                peer = start("peer", "--nice", "0", "--slots", "2", "--sandbox", *gates)
+            yield peer.endpoint
+            return
         if request.param == "peers":
             first = start("peer", "--nice", "0", "--slots", "1")
             peer = start("peer", "--nice", "0", "--slots", "1", "--peer", first.endpoint)
@@ -185,12 +205,13 @@ def test_calls_queued_behind_an_unexpectedly_long_one_move(grid, tmp_path):
     assert blocked.cancel()
 
 
-def test_nested_grids_do_not_wait_for_the_slots_of_their_callers(grid, where):
+def test_nested_grids_do_not_wait_for_the_slots_of_their_callers(grid, where, request):
     def outer(arguments):
         with zlb.Grid(*arguments) as inner:
             return inner.submit(abs, -1).result()
 
-    assert list(grid.map(outer, [() if REMOTE else (where,)] * 2, timeout=DEADLINE_S)) == [1, 1]
+    is_cut_off = request.node.callspec.params["where"] in ("nat", "sandbox")
+    assert list(grid.map(outer, [() if is_cut_off else (where,)] * 2, timeout=DEADLINE_S)) == [1, 1]
 
 
 def test_each_run_has_its_own_workers_and_the_right_directory(grid, where, tmp_path, monkeypatch):
@@ -208,16 +229,16 @@ socket.setdefaulttimeout(0.001)
 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 sys.modules["blocked"] = None
-MODEL, STATE = None, []
+MODEL, WORKER, STATE = None, None, []
 
 def prepare(name):
-    global MODEL
-    MODEL = name
+    global MODEL, WORKER
+    MODEL, WORKER = name, os.urandom(8)
     STATE.append(package.read())
 
 with zlb.Grid({where!r}, initializer=prepare, initargs=["model"], max_tasks_per_child=1) as grid:
-    pids, seen = zip(*grid.map(lambda _: (os.getpid(), (MODEL, *STATE)), range(3)))
-    print(len(set(pids)), *set(seen), type(grid.options(retries=0).submit(os._exit, 1).exception()).__name__)
+    workers, seen = zip(*grid.map(lambda _: (WORKER, (MODEL, *STATE)), range(3)))
+    print(len(set(workers)), *set(seen), type(grid.options(retries=0).submit(os._exit, 1).exception()).__name__)
 """
 
 

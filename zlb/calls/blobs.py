@@ -106,6 +106,14 @@ class Blob:
             self._own_file(path)
         return self._path
 
+    def link_into(self, directory: str) -> str:
+        """Let a large blob's file appear in `directory` too, while the blob lives. Return its name there."""
+        name = f"blob-{self.id}"
+        with suppress(FileExistsError):
+            os.link(self.to_source(), path := os.path.join(directory, name))
+            weakref.finalize(self, _remove, os.getpid(), path)
+        return name
+
     def _own_file(self, path: str) -> None:
         self._path, self._data = path, None
         weakref.finalize(self, _remove, os.getpid(), path)

@@ -3,12 +3,16 @@
 The machine's own packages stay importable behind the required ones, so that adding a requirement never takes a package
 away. They do not suit another version of Python, whose environment has only the requirements and cloudpickle. The
 package index, whether interpreters are downloaded, and all other options come from the owner's uv configuration.
+
+For a sandboxed run, uv takes only wheels from that index, so it runs no code of the packages, and it can write only the
+new environment. Its interpreter is never started outside the sandbox afterwards, because `.pth` files would run.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import site
 import subprocess
@@ -21,12 +25,16 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from zlb.calls.environment_cache import use_environment
 from zlb.core import limits
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.process_trees import ProcessTree
+
+if TYPE_CHECKING:
+    from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 
 
 class InstallFailed(Exception):
@@ -39,10 +47,14 @@ class RunEnvironment:
     `version` is a minor version of Python other than this process's, such as "3.12", or empty.
     """
 
-    def __init__(self, requirements: Sequence[str], version: str = "") -> None:
+    def __init__(
+        self, requirements: Sequence[str], version: str = "", sandbox: Sandbox | None = None
+    ) -> None:
         self.python: Future[str] = Future()
         """The interpreter's path, empty if this one satisfies the requirements; or `InstallFailed`."""
-        self._requirements, self._version = sorted(requirements), version
+        self.paths: list[str] = []
+        """What a sandbox must show for `python`. They are not read from the environment, which a wheel can change."""
+        self._requirements, self._version, self._sandbox = sorted(requirements), version, sandbox
         self._closed = threading.Event()
         self._installer: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._run, name="zlb-environment", daemon=True)
@@ -73,6 +85,11 @@ class RunEnvironment:
         if getattr(sys, "frozen", False):
             raise InstallFailed("a packaged program cannot add packages")
         self._requirements = list(read_requirements(self._requirements))  # they may come from the network
+        for requirement in self._requirements if self._sandbox else ():
+            if re.search(r"[@/\\$]", requirement):
+                raise InstallFailed(
+                    "a sandboxed peer installs only wheels from its own index, not URLs or paths"
+                )
         if self._version:
             import cloudpickle
 
@@ -82,9 +99,13 @@ class RunEnvironment:
             return
         else:
             base, versions = sys.executable, sys.version
-        identity = repr((base, versions, self._requirements)).encode()
+        identity = repr((base, versions, self._requirements)).encode() + b" confined" * bool(self._sandbox)
         key = hashlib.sha256(identity).hexdigest()[:16]  # Windows paths must stay short
         with use_environment(cache_directory(), key, partial(self._build, base)) as directory:
+            if self._sandbox:
+                from zlb.drivers.system.sandbox.mounts import list_interpreter_paths
+
+                self.paths = [str(directory), *list_interpreter_paths(base)]
             self.python.set_result(str(_find_python(directory)))
             self._closed.wait()
 
@@ -110,9 +131,9 @@ class RunEnvironment:
         self._run_uv("venv", "--no-project", "--no-cache", f"--python={base}", str(directory))
         downloads = directory / "uv"  # uv's shared cache has no size limit
         if self._requirements:
-            self._install(
-                _find_python(directory), "--quiet", "--link-mode=hardlink", f"--cache-dir={downloads}"
-            )
+            options = "--quiet", "--link-mode=hardlink", f"--cache-dir={downloads}"
+            prefix = self._sandbox.confine_installer(directory) if self._sandbox else ()
+            self._install(_find_python(directory), *options, prefix=prefix)
         shutil.rmtree(downloads, ignore_errors=True)
         packages = _find_path(directory, "purelib", self._version)
         if self._version:
@@ -122,11 +143,16 @@ class RunEnvironment:
         lines = [f"import site; site.addsitedir({path!a})\n" for path in sys.path if path in sites]
         (packages / "zlb-inherited.pth").write_text("".join(lines), "ascii")
 
-    def _install(self, python: str | Path, *options: str) -> str:
-        return self._run_uv("pip", "install", f"--python={python}", *options, "-r", "-")
+    def _install(self, python: str | Path, *options: str, prefix: Sequence[str] = ()) -> str:
+        if self._sandbox:
+            options += "--no-build", "--no-compile-bytecode"  # compiling would start the interpreter
+        return self._run_uv("pip", "install", f"--python={python}", *options, "-r", "-", prefix=prefix)
 
-    def _run_uv(self, *arguments: str) -> str:
+    def _run_uv(self, *arguments: str, prefix: Sequence[str] = ()) -> str:
         """Return uv's output. Its input is the requirements."""
+        variables = os.environ | {"UV_NO_WRAP": "1"}
+        if self._sandbox:
+            variables.pop("UV_COMPILE_BYTECODE", None)  # uv rejects it beside the opposite option
         # Files, not pipes: a build backend may outlive a killed uv, and SIGPIPE may be fatal in the user's program.
         with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as log:
             source.write("\n".join(self._requirements).encode())
@@ -134,13 +160,13 @@ class RunEnvironment:
             with (
                 closing(ProcessTree()) as tree,
                 tree.start(
-                    [_find_uv(), "--color=never", *arguments],
+                    [*prefix, _find_uv(), "--color=never", *arguments],
                     stdin=source,
                     stdout=log,
                     stderr=log,
                     # uv reads configuration from this directory and its parents, so only the system may own them.
                     cwd=os.environ.get("SYSTEMROOT", "/"),
-                    env=os.environ | {"UV_NO_WRAP": "1"},
+                    env=variables,
                 ) as self._installer,
             ):
                 try:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pickle
 from functools import partial
 
+import msgspec
+
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Returned
 from zlb.calls.function_owners import FunctionOwners
 from zlb.calls.named_tasks import read_found, search_in_child
@@ -31,7 +33,8 @@ class FunctionRuns(RunExecutor):
         kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
         self._slots, self._owners, self._lending = slots, owners, lending
         self._batches: dict[RunId, tuple[WorkerGroup, Batch]] = {}
-        self._named_tasks = WorkerGroup()
+        self._named_tasks = WorkerGroup(confinement=owners.confinement)
+        """Tasks are not signed, so a peer with a sandbox confines all of them."""
         self._legacy_groups: dict[object, WorkerGroup] = {}
         self._pool: WorkerPool | None = None
 
@@ -106,7 +109,10 @@ class FunctionRuns(RunExecutor):
             self._end(run_id, Failed(end.why))
         elif isinstance(end, Returned):
             assert isinstance(end.results, bytes)
-            found = read_found(end.results) if end.results else "its process could not call it"
+            try:
+                found = read_found(end.results) if end.results else "its process could not call it"
+            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                found = f"its process sent a malformed result: {error}"
             if isinstance(found, str):
                 self._end(run_id, Failed(found))
             else:

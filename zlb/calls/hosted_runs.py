@@ -9,7 +9,7 @@ from functools import partial
 
 from zlb.calls.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
-from zlb.calls.function_owners import PYTHON
+from zlb.calls.function_owners import PYTHON, FunctionOwners
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_group import WorkerGroup
@@ -59,7 +59,11 @@ class _RunResources:
 class HostedRuns:
     """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
 
-    def __init__(self, peer: Peer, get_pool: Callable[[], WorkerPool], reactor: Reactor) -> None:
+    def __init__(
+        self, peer: Peer, get_pool: Callable[[], WorkerPool], reactor: Reactor, owners: FunctionOwners
+    ) -> None:
+        self._find_confinement = owners.find_confinement
+        peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
         self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
         machine = f"{identify_machine()} {find_scratch_parent()}"
         peer.calls.machine = derive_token(machine.encode(errors="replace"))
@@ -74,6 +78,7 @@ class HostedRuns:
             group = WorkerGroup(
                 partial(self._on_output, number), partial(self._report, number), is_direct=True
             )
+            group.confinement = self._find_confinement(self._peer.calls.find_key(number))
             if pool.collect_descriptor is not None:
                 self._reactor.watch(pool.collect_descriptor, self._collect)
             run = self._runs[number] = _RunResources(group)
@@ -85,7 +90,7 @@ class HostedRuns:
             case UpdateBlobs(_, change):
                 _update_blobs(run, change)
                 if isinstance(change, BlobNearby) or (isinstance(change, BlobPiece) and change.is_last):
-                    blob = run.blobs.get(change.blob)
+                    blob = None if run.group.confinement else run.blobs.get(change.blob)
                     self._report(number, BlobStored(change.blob, blob.location if blob else ""))
             case StopBatches(_, recall):
                 pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
@@ -156,14 +161,21 @@ def _update_blobs(run: _RunResources, change: BlobChange) -> None:
         for blob in change.blobs:
             run.blobs.pop(blob, None)
     else:
+        confinement = run.group.confinement
         try:
             if isinstance(change, BlobNearby):
+                if confinement:  # the location could be that of another program's data
+                    raise PermissionError("a sandboxed run cannot take blobs from other processes")
                 run.blobs[change.blob] = link_file_blob(change.location)
                 return
             if not change.offset:
-                run.blobs[change.blob] = create_file_blob(change.size)
-            if change.blob in run.blobs:
-                run.blobs[change.blob].write(change.offset, change.data)
+                run.blobs[change.blob] = (confinement.create_blob if confinement else create_file_blob)(
+                    change.size
+                )
+            if blob := run.blobs.get(change.blob):
+                if change.offset + len(change.data) > blob.size:
+                    raise OSError("a piece lies beyond the end of its blob")
+                blob.write(change.offset, change.data)
         except OSError as error:
             run.blobs.pop(change.blob, None)
             run.storage_error = str(error)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from zlb.calls.call_batch import Batch, NextBatch
+from zlb.calls.confinement import Confinement
 from zlb.calls.environments import RunEnvironment
 from zlb.calls.worker_handle import WorkerHandle
 from zlb.core.capacity import Capacity, Needs
@@ -32,6 +33,8 @@ class WorkerGroup:
     """The pool's owner reads its replies with `collect`, which saves a thread switch per call. To stay in order, its
     output and results are passed on under the pool's lock, so their callbacks must not block. A direct
     group has no `feed`."""
+    confinement: Confinement | None = None
+    """Set if its workers run in a sandbox."""
     python_version: str = ""
     """Empty if its workers run on the version of this process."""
     suspended_at: int = 0

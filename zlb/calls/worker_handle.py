@@ -38,6 +38,8 @@ _tickets = itertools.count(1)
 class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
+    is_confined = False
+
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, cores: int, nice: int) -> None:
         # Without -u, C libraries buffer their output until exit.
         command = [python or sys.executable, "-Pu", start.__file__]
@@ -67,7 +69,7 @@ class WorkerHandle(WorkerProcess):
         path = [] if python else list(map(str, sys.path))
         memory_kept = int(memory_here() / slots * MEMORY_SHARE)
         uses_files = bool(setup.settings)  # named tasks and legacy calls need their results as bytes
-        self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice))
+        self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice, self.is_confined))
 
     @property
     def overdue_at(self) -> int:
@@ -96,18 +98,17 @@ class WorkerHandle(WorkerProcess):
         update = None
         if batch.program is not self._program:
             setup = batch.program.setup
-            sources = {number: blob.to_source() for number, blob in batch.program.blobs.items()}
+            sources = {number: self._to_source(blob) for number, blob in batch.program.blobs.items()}
             lists = (
                 [sources[number] for number in ids] for ids in (setup.modules, setup.initializer, setup.files)
             )
             update = sources.get(setup.settings, b""), *lists
         key, code = batch.function
         head, tail, buffers = batch.arguments
-        data = _list_sources(code), head and _list_sources(head), tail, buffers and _list_sources(buffers)
+        to_sources = self._list_sources
+        data = to_sources(code), head and to_sources(head), tail, buffers and to_sources(buffers)
         batch.ticket = next(_tickets)
-        self._queue(
-            (batch.ticket, update, batch.memory, batch.files and _list_sources(batch.files), key, *data)
-        )
+        self._queue((batch.ticket, update, batch.memory, batch.files and to_sources(batch.files), key, *data))
         self._program = batch.program
         self._unissued.append(batch.ticket)
         if not self.batches:
@@ -139,11 +140,15 @@ class WorkerHandle(WorkerProcess):
 
     def read_replies(self, on_end: Callable[[Batch, Returned], None]) -> bool:
         """Pass all answered batches to `on_end`. Return False if the connection is closed."""
-        received = self._received
         while data := self.read(REPLIES):
-            received += data
+            self._received += data
             if len(data) < READ_BYTES:
                 break
+        self._end_answered(on_end)
+        return data is not None
+
+    def _end_answered(self, on_end: Callable[[Batch, Returned], None]) -> None:
+        received = self._received
         while len(received) >= REPLY.size:
             flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
             start = REPLY.size + error_size
@@ -159,7 +164,7 @@ class WorkerHandle(WorkerProcess):
             error = received[REPLY.size : start].decode(errors="ignore")
             del received[:end]
             if flags & loop.IN_FILE:
-                results = Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+                results = self._take_result(batch, size)
                 results.is_streamed = flags & loop.HAS_OUTPUTS > 0
             failures = (
                 flags & loop.INTERRUPTED > 0,
@@ -175,7 +180,13 @@ class WorkerHandle(WorkerProcess):
             self.since, self.kill_at = time.monotonic_ns(), NEVER
         if self.batches:
             self.batches[0].started = True
-        return data is not None
+
+    def _take_result(self, batch: Batch, size: int) -> Blob:
+        return Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+
+    def list_pids(self) -> list[int]:
+        """Return the processes whose CPU time is this worker's."""
+        return [self.pid]
 
     def read_output(self, stream: int) -> bytes | None:
         """Like `read`, but never split a UTF-8 character."""
@@ -198,6 +209,8 @@ class WorkerHandle(WorkerProcess):
         packed = marshal.dumps(request)  # type: ignore[arg-type]
         self.unsent += LENGTH.pack(len(packed)) + packed
 
+    def _to_source(self, blob: Blob) -> bytes | str:
+        return blob.to_source()
 
-def _list_sources(blobs: tuple[Blob, ...]) -> list[bytes | str]:
-    return [blob.to_source() for blob in blobs]
+    def _list_sources(self, blobs: tuple[Blob, ...]) -> list[bytes | str]:
+        return [self._to_source(blob) for blob in blobs]

@@ -165,7 +165,7 @@ class WorkerPool:
 
     def pids(self) -> list[int]:
         with self._lock:
-            return [worker.pid for worker in self._workers]
+            return [pid for worker in self._workers for pid in worker.list_pids()]
 
     def close(self) -> None:
         """Close all groups and wait for that."""
@@ -234,7 +234,10 @@ class WorkerPool:
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
             if setup.requirements or group.python_version:
-                group.environment = RunEnvironment(setup.requirements.splitlines(), group.python_version)
+                sandbox = group.confinement.sandbox if group.confinement else None
+                group.environment = RunEnvironment(
+                    setup.requirements.splitlines(), group.python_version, sandbox
+                )
                 group.environment.python.add_done_callback(lambda _: self.wake())
         if group.is_preparing:
             return None
@@ -243,8 +246,16 @@ class WorkerPool:
         idle = [worker for worker in alive if not worker.batches]
         if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
             self._retire(min(idle, key=lambda worker: worker.since))
-        worker = WorkerHandle(python, setup, group.scratch, self.slots, batch.cores, self._nice)
+        arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
+        if group.confinement is None:
+            worker = WorkerHandle(*arguments)
+        else:
+            worker = group.confinement.start_worker(
+                group.environment.paths if group.environment else (), *arguments
+            )
         self._workers[worker] = group
+        if worker.is_confined:
+            self._check_by(0)  # its limits are polled from now on
         group.workers.append(worker)
         if group.is_direct:
             self._events.divert(worker)
@@ -383,6 +394,8 @@ class WorkerPool:
         for worker, group in self._workers.items():
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
         self._check_by(self._freeze_workers(now))
+        for confinement in {group.confinement for group in self._workers.values() if group.confinement}:
+            self._check_by(confinement.enforce(now))
         for group in list(self._groups):
             if group.is_closed and not group.workers:
                 del self._groups[group]

@@ -215,6 +215,18 @@ WORKERS_PER_SLOT_MAX = 2
 """Worker processes that are kept per slot, so that two programs can take turns without restarts."""
 WORKER_IDLE_NS = 600 * SECOND
 """A peer's idle worker ends after this time, to free the memory of the lent machine."""
+SANDBOX_MEMORY_SHARE = 0.5
+"""Of the machine's memory, for all confined workers together. The owner keeps the rest."""
+SANDBOX_PROCESSES_MAX = 512
+"""Processes and threads in one sandbox: several thread pools on a large machine, but no fork bomb."""
+SANDBOX_DISK_BYTES_MAX = 8 << 30
+"""Inputs and undelivered results of all confined runs, in the peer's temporary directory."""
+SANDBOX_BLOB_BYTES_MIN = 64 * 1024
+"""What each such file counts at least, which bounds their number."""
+SANDBOX_REPLY_BYTES_MAX = 1 << 20
+"""A confined worker's reply that is kept in memory. Honest ones stay near `TASK_RESULTS_BYTES` or below."""
+SANDBOX_POLL_NS = 250 * MS
+"""The period of measuring sandboxes. One core fills about 500 MB in this time."""
 BATCH_NS_MAX = 250 * MS
 """A batch that turns out this slow ends after its current call, so that the rest can move, or be cancelled."""
 MAP_READ_AHEAD = 8_192

@@ -36,10 +36,13 @@ class GridRecord(Struct):
     local: str = ""
     """Where the peer that this machine started last is reached from here."""
     listen: str = ""
-    """This and the next three are the remembered settings: see `zlb.membership.peer_settings`."""
+    """This and the next six are the remembered settings: see `zlb.membership.peer_settings`."""
     advertise: str = ""
     functions_from: tuple[str, ...] = ()
     beacon: bool = False
+    sandbox: bool = False
+    allow_read: tuple[str, ...] = ()
+    allow_network: bool = False
     last_options: tuple[str, ...] = ()
     """The names of the options of the last peer that `zlb doctor` checks."""
     addresses: tuple[str, ...] = ()

@@ -20,6 +20,8 @@ from zlb.drivers.dns import list_own_addresses, resolve_now
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.clocks import is_clock_synchronized
 from zlb.drivers.system.private_files import find_exposure
+from zlb.drivers.system.sandbox import SandboxUnavailable
+from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.shell import set_variable
 from zlb.drivers.system.sockets import list_visitors
 from zlb.membership.addresses import list_owner_endpoints, locate_peers
@@ -61,6 +63,7 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
     except ZlbError as error:
         yield Finding("grid", str(error), "restore the file, or join the grid again", True)
         return
+    yield _check_sandbox(state_dir, grid)
     if grid is None:
         text = "none: all commands use this machine only"
         yield Finding("grid", text, "create one with zlb grid create, or join one with zlb-peer --join")
@@ -150,6 +153,17 @@ def _check_membership(grid: GridMembership) -> Finding:
     if failure and left_s < WARNING_S:
         return Finding("grid", f"{text}; not renewed: {failure}", f"start the owner's peer, or {again}")
     return Finding("grid", text)
+
+
+def _check_sandbox(state_dir: Path, grid: GridMembership | None) -> Finding:
+    saved = grid.record if grid is not None and grid.record.sandbox else None
+    try:
+        sandbox = Sandbox([state_dir], saved.allow_read, saved.allow_network) if saved else Sandbox()
+    except SandboxUnavailable as error:
+        if saved:
+            return Finding("sandbox", f"on, but unavailable: {error.cause}", error.remedy, True)
+        return Finding("sandbox", f"off, and unavailable: {error.cause}", error.remedy)
+    return Finding("sandbox", f"on: {sandbox.describe()}" if saved else "available, and not saved for peers")
 
 
 def _check_options(grid: GridMembership) -> Iterator[Finding]:

@@ -20,17 +20,24 @@ class UselessOption(NamedTuple):
     remedy: str
 
 
-def remember_settings(
-    grid: GridMembership, functions_from: tuple[str, ...], advertise: str, beacon: bool, replace: bool
-) -> None:
+class PeerSettings(NamedTuple):
+    """The remembered fields of `GridRecord`. Each default means that the option is not given."""
+
+    functions_from: tuple[str, ...] = ()
+    advertise: str = ""
+    beacon: bool = False
+    sandbox: bool = False
+    allow_read: tuple[str, ...] = ()
+    allow_network: bool = False
+
+
+def remember_settings(grid: GridMembership, settings: PeerSettings, replace: bool) -> None:
     """Store the settings that are given. With `replace`, forget the others. Raise `ZlbError` if that fails."""
 
     def change(record: GridRecord) -> None:
-        if replace:
-            record.functions_from, record.advertise, record.beacon = (), "", False
-        record.functions_from = functions_from or record.functions_from
-        record.advertise = advertise or record.advertise
-        record.beacon = beacon or record.beacon
+        for name, value in settings._asdict().items():
+            if value or replace:
+                setattr(record, name, value)
 
     grid.change(change, must_save=True)
 

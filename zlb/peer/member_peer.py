@@ -35,6 +35,9 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
         options,
         functions_from=options.functions_from or record.functions_from,
         beacon=options.beacon or record.beacon,
+        sandbox=options.sandbox or record.sandbox,
+        allow_read=options.allow_read or record.allow_read,
+        allow_network=options.allow_network or record.allow_network,
     )
     assert options.grid is not None
     values = {FUNCTIONS_FROM: options.functions_from, ADVERTISE: options.advertise, PUBLISH: options.publish}

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
@@ -44,6 +45,7 @@ from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
     from zlb.calls.function_owners import FunctionOwners
+    from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,10 @@ class PeerOptions:
     insecure: bool = False
     pay_to: str | None = None
     """The Bitcoin address that its mining work is paid to."""
+    sandbox: bool = False
+    """Whether functions of all other keys, and all named tasks, run confined. The next two widen what they may do."""
+    allow_read: tuple[str, ...] = ()
+    allow_network: bool = False
 
 
 class PeerStarted(NamedTuple):
@@ -153,7 +159,7 @@ def make_peer_reactor(
     node.calls.check_opening = owners.check_opening
     node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    runs = HostedRuns(node, workers.get_pool, reactor)
+    runs = HostedRuns(node, workers.get_pool, reactor, owners)
     reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 
@@ -189,6 +195,7 @@ def _run_as(
 
     Only then return the endpoint that it listened on: others still look for a peer there.
     """
+    sandbox = open_sandbox(options, state.path)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     dialled = options.peers + (resolve_all(options.trackers) if options.trackers else ())
     beside = ""
@@ -225,12 +232,24 @@ def _run_as(
         lending=options.lending,
         hints=hints,
         advertise=_advertise_in(options, bus.listen),
-        owners=_name_owners(options, state),
+        owners=_name_owners(options, state, sandbox),
     )
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
+    if sandbox is not None:
+        on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
+    _serve(reactor, bus, options, on_event, stop)
+    context.term()  # its ports are free then
+    return bus.listen if taken and not stop.requested else None
+
+
+def _serve(
+    reactor: Reactor, bus: Bus, options: PeerOptions, on_event: Callable[[PeerEvent], None], stop: StopToken
+) -> None:
+    """Run a peer's reactor with its helper threads until it stops."""
+    assert isinstance(reactor.node, Peer) and bus.listen is not None
     if options.publish and bus.keys is not None:
         on_event(Notice("--publish has no effect in a grid: adverts travel over the authenticated links"))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
@@ -243,8 +262,6 @@ def _run_as(
     refused = {code.name: bus.counts[code.name] for code in ErrorCode if bus.counts[code.name]}
     if refused:
         on_event(Notice(f"rejected incoming messages: {refused}"))
-    context.term()  # its ports are free then
-    return bus.listen if taken and not stop.requested else None
 
 
 def _configure(options: PeerOptions, slots: int) -> PeerConfig:
@@ -266,13 +283,30 @@ def _make_payee(options: PeerOptions, state: State) -> Payee | None:
     return Payee(options.pay_to, key.public, key.sign)
 
 
-def _name_owners(options: PeerOptions, state: State) -> FunctionOwners:
+def open_sandbox(options: PeerOptions, state_dir: Path) -> Sandbox | None:
+    """Return a tested sandbox if the options ask for one. Raise `ZlbError` (USAGE) if it does not work."""
+    if not options.sandbox:
+        return None
+    from zlb.drivers.system.sandbox import SandboxUnavailable
+    from zlb.drivers.system.sandbox.bubblewrap import Sandbox
+
+    try:
+        return Sandbox((state_dir, default_state_dir()), options.allow_read, options.allow_network)
+    except SandboxUnavailable as error:
+        is_saved = options.grid is not None and options.grid.record.sandbox
+        hint = " (it is a saved setting, which zlb peer --remember removes)" * is_saved
+        raise ZlbError(f"--sandbox is unavailable: {error}{hint}", ExitCode.USAGE) from None
+
+
+def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None) -> FunctionOwners:
     """Say whose Python functions run here."""
+    from zlb.calls.confinement import Confinement
     from zlb.calls.function_owners import FunctionOwners
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
-    return FunctionOwners((state.path, default_state_dir()), options.functions_from)
+    confinement = sandbox and Confinement(sandbox)
+    return FunctionOwners((state.path, default_state_dir()), options.functions_from, confinement=confinement)
 
 
 def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:

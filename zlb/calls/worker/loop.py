@@ -61,9 +61,13 @@ def work_path(scratch: str, pid: int) -> str:
 class WorkerLoop:
     def __init__(self, parent: ParentLink) -> None:
         self._parent = parent
-        self._scratch, generation, path, self._uses_files, self._memory_kept, nice = self._receive()
+        self._scratch, generation, path, self._uses_files, self._memory_kept, nice, is_confined = (
+            self._receive()
+        )
+        self._is_confined: bool = is_confined
+        """Then the peer cannot see our files, and a stored result follows its reply."""
         lower_process_priority(nice)
-        self._program = WorkerProgram(self._scratch, generation, path)
+        self._program = WorkerProgram(self._scratch, generation, path, is_confined)
         self._loader = CallLoader()
         self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None
         """Settings, modules, initializer and common files that have not been applied yet."""
@@ -129,6 +133,14 @@ class WorkerLoop:
         self._parent.write(
             REPLY.pack(flags, spent, size, done, len(errors), len(summary)) + summary + results
         )
+        if self._is_confined and flags & IN_FILE:
+            self._send_file(result_path(self._scratch, ticket))
+
+    def _send_file(self, path: str) -> None:
+        with open(path, "rb") as file:
+            os.unlink(path)
+            while piece := file.read(BUFFER_BYTES_MIN):
+                self._parent.write(piece)
 
     def _call_all(
         self,

@@ -55,8 +55,8 @@ def _is_valid_path(path: str) -> bool:
 class WorkerProgram:
     """`scratch` is the run's directory on this machine. `path` replaces `sys.path` unless it is empty."""
 
-    def __init__(self, scratch: str, generation: int, path: Sequence[str]) -> None:
-        self._scratch = scratch
+    def __init__(self, scratch: str, generation: int, path: Sequence[str], is_confined: bool) -> None:
+        self._scratch, self._is_confined = scratch, is_confined
         self._modules = os.path.join(scratch, f"modules-{generation}")
         self._directory = ""
         self._discarded = ""
@@ -78,7 +78,8 @@ class WorkerProgram:
         fields = pickle.loads(open_source(pickled_settings))
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
         notices.are_understood = settings.takes_notices
-        if settings.machine == identify_machine() and os.access(settings.directory, os.X_OK):
+        is_same_machine = not self._is_confined and settings.machine == identify_machine()
+        if is_same_machine and os.access(settings.directory, os.X_OK):
             directory, self._discarded = settings.directory, ""
             sys.path[:] = dict.fromkeys((*settings.path, *sys.path))
         else:

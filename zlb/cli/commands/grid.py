@@ -82,7 +82,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
 def create(**given: Any) -> None:
     """Create a grid, print the command that joins it, and run a peer.
 
-    It takes the options of zlb peer, and saves --functions-from, --advertise and --beacon for later peers. The grid's
+    It takes the options of zlb peer, and saves the same ones as zlb peer --join for later peers. The grid's
     key stays on this machine, so only this machine can invite and revoke members.
     """
     from zlb.membership.grid_owner import create_grid, require_usable_endpoint
@@ -209,8 +209,11 @@ def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
     others = "the other computer" if given["uses"] == 1 else f"up to {given['uses']} other computers"
     click.echo(f"type this on {others}:", err=True)
     click.echo(line)
+    click.echo("on Linux, add this to run Python functions without access to its files: --sandbox", err=True)
     if permits(role, Operation.RUN_FUNCTIONS):
         key = own_key(made.state_dir).fingerprint
-        click.echo(f"add this if it may run your Python functions, too: --functions-from {key}", err=True)
+        click.echo(
+            f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True
+        )
     else:
         click.echo("a worker runs no Python functions; for those, invite with --role submitter", err=True)

@@ -54,7 +54,9 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 
 
 @shared.command(
-    "peer", epilog=EPILOG, common=("--join", "--tracker", "--slots", "--functions-from", "--idle-only")
+    "peer",
+    epilog=EPILOG,
+    common=("--join", "--tracker", "--slots", "--sandbox", "--functions-from", "--idle-only"),
 )
 @shared.listen_options(
     WHERE,
@@ -74,13 +76,13 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 @option(
     "--join",
     metavar="INVITATION",
-    help="Join a grid with an invitation from zlb grid invite; needed only once. It also saves --functions-from, "
-    "--advertise and --beacon for later peers.",
+    help="Join a grid with an invitation from zlb grid invite; needed only once. It also saves --sandbox, "
+    "--allow-read, --allow-network, --functions-from, --advertise and --beacon for later peers.",
 )
 @option(
     "--remember",
     is_flag=True,
-    help="On a grid member: replace the saved --functions-from, --advertise and --beacon by those given now.",
+    help="On a grid member: replace all settings that --join saves by those given now.",
 )
 @option(
     "--name",
@@ -128,6 +130,20 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     help="Run Python functions signed by the key with this fingerprint (zlb keys show); repeatable. Your own key"
     " is always accepted.",
 )
+@option(
+    "--sandbox",
+    is_flag=True,
+    help="Run the functions, commands and named tasks of any submitter, without access to your files or the network."
+    " Needs Linux and bubblewrap.",
+)
+@option(
+    "--allow-read",
+    type=click.Path(exists=True, path_type=Path),
+    metavar="PATH",
+    multiple=True,
+    help="Let sandboxed code read this file or directory; repeatable.",
+)
+@option("--allow-network", is_flag=True, help="Let sandboxed code use the network, including loopback.")
 @option("--pay-to", type=PayoutAddressType(), help="Bitcoin address for this peer's share of mined blocks.")
 @option(
     "--idle-only",
@@ -170,9 +186,9 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
     if invitation:
         hide_argument(invitation)
     if given["insecure"]:
-        if invitation or given["functions_from"]:
+        if invitation or given["functions_from"] or given["sandbox"]:
             raise click.UsageError(
-                "--insecure cannot be combined with --join or --functions-from, which need keys"
+                "--insecure cannot be combined with --join, --sandbox or --functions-from, which need keys"
             )
         if given["publish"]:
             log.warning("--publish has no effect with --insecure, where loads travel over links; drop it")
@@ -218,9 +234,17 @@ def warn_of_unused_name(name: str | None, grid: GridMembership | None) -> None:
 
 def remember(grid: GridMembership, options: PeerOptions, replace_all: bool = False) -> None:
     """Save the options that later peers of this machine are to use."""
-    from zlb.membership.peer_settings import remember_settings
+    from zlb.membership.peer_settings import PeerSettings, remember_settings
 
-    remember_settings(grid, options.functions_from, options.advertise or "", options.beacon, replace_all)
+    settings = PeerSettings(
+        options.functions_from,
+        options.advertise or "",
+        options.beacon,
+        options.sandbox,
+        options.allow_read,
+        options.allow_network,
+    )
+    remember_settings(grid, settings, replace_all)
 
 
 def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> Endpoint:
@@ -238,14 +262,16 @@ def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> 
 
 def read_options(given: Mapping[str, Any]) -> PeerOptions:
     """Return the options that `zlb peer` and `zlb grid create` share. Nothing is changed yet."""
-    from zlb.peer.run_peer import PeerOptions
+    from zlb.peer.run_peer import PeerOptions, open_sandbox
     from zlb.tasks.balancing_policies import load_policy
 
     try:
         policy = load_policy(given["policy"]) if given["policy"] else None
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    return PeerOptions(
+    if (given["allow_read"] or given["allow_network"]) and not given["sandbox"]:
+        raise click.UsageError("--allow-read and --allow-network need --sandbox")
+    options = PeerOptions(
         policy=policy,
         listen=given["listen"],
         advertise=given["advertise"],
@@ -264,7 +290,12 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         functions_from=given["functions_from"],
         pay_to=given["pay_to"],
         beacon=given["beacon"],
+        sandbox=given["sandbox"],
+        allow_read=tuple(str(path.absolute()) for path in given["allow_read"]),
+        allow_network=given["allow_network"],
     )
+    open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
+    return options
 
 
 def find_free_port(usual: Endpoint) -> Endpoint:

@@ -110,6 +110,8 @@ def _repeat_options(ctx: click.Context) -> list[str]:
         value = ctx.params.get(name)
         if isinstance(value, Path):
             arguments += spell_option(param, value.absolute())
+        elif isinstance(param.type, click.Path) and param.multiple:
+            arguments += spell_option(param, [path.absolute() for path in value or ()])
         elif (
             name not in ("join", "remember") and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
         ):

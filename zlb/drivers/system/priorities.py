@@ -45,6 +45,15 @@ def lower_process_priority(nice: int) -> None:
         win32.check(win32.SetPriorityClass(win32.GetCurrentProcess(), level))
 
 
+def lower_new_session(leader: int, nice: int) -> None:
+    """Lower a child that has just begun a session on Linux, and with it an autogroup that has a full share."""
+    if sys.platform == "linux" and nice:
+        with suppress(OSError):  # it has exited, or is lower already
+            os.setpriority(os.PRIO_PGRP, leader, nice)
+        with suppress(OSError), open(f"/proc/{leader}/autogroup", "w") as file:  # the kernel may have none
+            file.write(str(nice))
+
+
 def lower_session_priority(nice: int, proc: str | os.PathLike[str] = "/proc") -> None:
     """Lower our Linux autogroup, because sessions share the cores equally. A shell's session is left alone."""
     if sys.platform == "linux":

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
@@ -36,14 +37,8 @@ class WorkerProcess:
             inherited = lifeline, self._tickets, replies[1], stdout[0], stderr[0]
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until the worker has a handler
             theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
-            self._process = subprocess.Popen(
-                [*command, *map(str, inherited)],
-                pass_fds=inherited,
-                stdin=connection.fileno(),
-                stdout=stdout[1],
-                stderr=stderr[1],
-                env=environment,
-                process_group=0,  # a terminal's Ctrl-C goes to the parent only
+            self._process = self._spawn(
+                command, inherited, environment, stdin=connection.fileno(), stdout=stdout[1], stderr=stderr[1]
             )
             self.pid = self._process.pid
             self.descriptors = replies[0], stdout[0], stderr[0], _watch_death(self.pid)
@@ -52,6 +47,13 @@ class WorkerProcess:
             ours.callback(os.close, self.descriptors[EXITED])
             self._resources = ours.pop_all()
         self.unsent = bytearray()
+
+    def _spawn(
+        self, command: Sequence[str], inherited: Sequence[int], environment: Mapping[str, str], **streams: Any
+    ) -> subprocess.Popen[bytes]:
+        """Start it as the leader of a process group, so a terminal's Ctrl-C goes to the parent only."""
+        arguments = [*command, *map(str, inherited)]
+        return subprocess.Popen(arguments, pass_fds=inherited, env=environment, process_group=0, **streams)
 
     def flush(self) -> None:
         """Send as much of `unsent` as the connection takes."""

@@ -1,0 +1,306 @@
+"""What a call on a sandboxed peer cannot do. Every file, process and server that it tries is the test's own."""
+
+import errno
+import gc
+import mmap
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from zipfile import ZipFile
+
+import cloudpickle
+import psutil
+import pytest
+
+import zlb
+from tests.support.accounts import NOBODY
+from tests.support.sandboxed_peer import (
+    DISK,
+    MEMORY,
+    PROCESSES,
+    SCRATCH,
+    make_home,
+    needs_sandbox,
+    start_sandboxed_peer,
+)
+from tests.support.wheels import configure_uv, make_wheel
+from zlb.calls.worker import loop
+from zlb.membership.signing_key import own_key
+
+pytestmark = [pytest.mark.slow, needs_sandbox]
+DEADLINE_S = 60
+MB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def friend(tmp_path_factory):
+    """The state directory of a submitter whom the peer trusts."""
+    return tmp_path_factory.mktemp("friend")
+
+
+@pytest.fixture(scope="module")
+def peer(friend, words_package, tmp_path_factory):
+    with make_home() as home, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ZLB_STATE_DIR", str(tmp_path_factory.mktemp("stranger")))
+        patch.setenv("ZLB_TRUSTED_ACCOUNTS", str(NOBODY))
+        subprocess.run(["cp", "-r", words_package, home / "shared"], check=True)
+        (home / "diary").write_text("private")
+        (home / "shared/table").write_text("public")
+        own_key(state := home / "shared/state")
+        (wheels := home / "wheels").mkdir()
+        with ZipFile(make_wheel(wheels, "apple", "1"), "a") as wheel:
+            wheel.writestr(
+                "apple.pth",
+                f"import os; os.system('touch {home}/escaped 2>/dev/null'); os.environ['PTH_RAN'] = '1'\n",
+            )
+        with ZipFile(wheels / "pear-1.zip", "w") as source:
+            source.writestr("pear-1/setup.py", f"open('{home}/escaped', 'w')")
+        variables = configure_uv(wheels, home / "cache") | {
+            "PYTHONPATH": home / "shared",
+            "WORDS_SHIFT": "100",
+        }
+        variables["UV_COMPILE_BYTECODE"] = "1"
+        options = "--slots", "2", "--nice", "1", "--state-dir", state, "--allow-read", home / "shared"
+        trust = "--functions-from", own_key(friend).fingerprint
+        cloudpickle.register_pickle_by_value(sys.modules[__name__])
+        with start_sandboxed_peer(home, *options, *trust, variables=variables) as peer:
+            yield peer
+        cloudpickle.unregister_pickle_by_value(sys.modules[__name__])
+
+
+@pytest.fixture(scope="module")
+def grid(peer):
+    with zlb.Grid(peer.endpoint) as grid:
+        yield grid
+
+
+@pytest.fixture(scope="module")
+def call(grid):
+    return lambda *arguments: grid.options(retries=0).submit(*arguments).result(DEADLINE_S)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + DEADLINE_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def find_processes(peer, word):
+    found = []
+    for process in psutil.Process(peer.pid).children(recursive=True):
+        with suppress(psutil.Error):
+            found += [process] * (word in process.cmdline())
+    return found
+
+
+def test_it_reads_only_what_the_owner_has_allowed(peer, call):
+    assert call((peer.home / "shared/table").read_text) == "public"
+    for private in (peer.home / "diary", peer.home / "shared/state/key.pem"):
+        assert private.exists()
+        with pytest.raises(FileNotFoundError):
+            call(private.read_bytes)
+    assert call(os.listdir, peer.home) == ["shared"]
+    assert "pyproject.toml" not in call(os.listdir, Path(zlb.__file__).parents[1])
+
+
+def test_it_writes_only_its_scratch_space(peer, call):
+    def list_writable():
+        return [
+            row[1]
+            for row in map(str.split, Path("/proc/mounts").read_text().splitlines())
+            if "rw" in row[3].split(",")
+        ]
+
+    assert {path for path in call(list_writable) if not path.startswith("/dev/")} == {"/tmp"}
+    with pytest.raises(OSError, match="Read-only"):
+        call((peer.home / "shared/table").write_text, "changed")
+    call((peer.home / "diary").write_text, "in the scratch space")
+    assert (peer.home / "diary").read_text() == "private"
+
+
+def test_it_sees_no_variables_processes_or_terminal_of_the_owner(peer, call):
+    environments = call(lambda: [path.read_bytes() for path in Path("/proc").glob("[0-9]*/environ")])
+    assert len(environments) == 2 and not any(b"WORDS_SHIFT" in text for text in environments)
+    with pytest.raises(ProcessLookupError):
+        call(os.kill, peer.pid, signal.SIGTERM)
+    worker = find_processes(peer, "-Pu")[-1]
+    assert os.getsid(worker.pid) != os.getsid(peer.pid) and worker.nice() >= 1 and worker.uids().real != 0
+
+
+def test_it_gets_no_namespaces_and_no_filtered_system_calls(call):
+    assert call(subprocess.call, ["unshare", "--user", "true"]) != 0
+    with pytest.raises(OSError) as raised:
+        call(lambda: os.memfd_create("hidden"))
+    assert raised.value.errno == errno.ENOSYS
+
+
+def connect(family, address):
+    with socket.socket(family) as client:
+        return client.connect_ex(address)
+
+
+def test_it_reaches_no_socket(peer, call):
+    unix = str(peer.home / "socket"), f"\0zlb-test-{os.getpid()}"
+    for family, address in [(socket.AF_INET, ("127.0.0.1", 0)), *((socket.AF_UNIX, name) for name in unix)]:
+        with socket.create_server(address, family=family) as server:
+            assert connect(family, server.getsockname()) == 0
+            assert call(connect, family, server.getsockname()) in (errno.ECONNREFUSED, errno.ENOENT)
+
+
+def test_a_trusted_key_is_not_confined_and_its_data_is_not_visible(peer, friend, call):
+    with zlb.Grid(peer.endpoint, state_dir=friend) as trusted:
+        secret = trusted.put(b"s" * MB)
+        assert trusted.submit(lambda _: (peer.home / "diary").read_text(), secret).result() == "private"
+        seen = call(
+            lambda _: {path.read_bytes()[50_000] for path in Path("/zlb-inputs").iterdir()}, b"o" * MB
+        )
+    assert ord("o") in seen and ord("s") not in seen
+
+
+def test_named_tasks_are_confined(peer, words_package, monkeypatch):
+    monkeypatch.syspath_prepend(words_package)
+    from words import shift
+
+    with zlb.Grid(peer.endpoint) as grid:
+        assert list(grid.map(shift, [1, 2])) == [2, 3]
+
+
+def test_files_and_large_results_arrive_and_links_do_not(peer, grid, call, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "in").write_bytes(data := os.urandom(3 * MB))
+    assert call(bytes, data) == data
+    with_output = grid.options(outputs=["out"])
+    with_output.submit(lambda path: Path("out").write_bytes(Path(path).read_bytes()), zlb.File("in")).result()
+    assert (tmp_path / "out").read_bytes() == data
+    with pytest.raises(PermissionError, match="link"):
+        with_output.submit(os.symlink, peer.home / "diary", "out").result()
+
+
+def test_a_timeout_interrupts_and_a_crash_is_named(grid, call):
+    assert isinstance(grid.options(timeout=0.05).submit(signal.pause).exception(DEADLINE_S), TimeoutError)
+    with pytest.raises(zlb.WorkerLost, match="SIGABRT"):
+        call(os.abort)
+
+
+@pytest.mark.parametrize("directory", ["/tmp", "/dev/shm"])
+def test_scratch_space_is_bounded(call, directory):
+    def fill():
+        with open(path := Path(directory, "large"), "wb") as file:
+            path.unlink()
+            os.posix_fallocate(file.fileno(), 0, SCRATCH + MB)
+
+    with pytest.raises(OSError, match="No space"):
+        call(fill)
+
+
+def test_memory_is_bounded(call):
+    def use_shared_memory():
+        memory = mmap.mmap(-1, MEMORY + 20 * MB)
+        for offset in range(0, len(memory), mmap.PAGESIZE):
+            memory[offset] = 1
+        signal.pause()
+
+    with pytest.raises(MemoryError):
+        call(lambda: len(bytearray(MEMORY + MB)))
+    with pytest.raises(zlb.WorkerLost, match=f"limit of {MEMORY:,} bytes of memory"):
+        call(use_shared_memory)
+
+
+def test_processes_are_bounded(call):
+    def count_started():
+        children = []
+        with suppress(BlockingIOError):
+            while len(children) < 2 * PROCESSES:
+                children.append(subprocess.Popen(["sleep", "60"]))
+        for child in children:
+            child.kill(), child.wait()
+        return len(children)
+
+    assert PROCESSES // 2 < call(count_started) < PROCESSES
+
+
+def test_the_peers_disk_is_bounded_and_freed(call):
+    with pytest.raises(zlb.JobFailed, match=f"limit of {DISK:,} bytes"):
+        call(len, bytes(DISK + MB))
+    with pytest.raises(zlb.WorkerLost, match=f"limit of {DISK:,} bytes"):
+        call(bytes, DISK + MB)
+    for _ in range(5):
+        assert len(call(bytes, DISK // 4)) == DISK // 4
+
+
+def test_everything_ends_with_the_run(peer):
+    with zlb.Grid(peer.endpoint) as grid:
+        grid.submit(lambda: subprocess.Popen(["sleep", "61s"], start_new_session=True).pid).result()
+        [daemon] = find_processes(peer, "61s")
+    wait_until(lambda: not daemon.is_running())
+
+
+def find_link():
+    return next(item for item in gc.get_objects() if type(item).__name__ == "ParentLink")
+
+
+@pytest.mark.parametrize(
+    ("flags", "size", "error"),
+    [
+        (0, 1 << 62, "a reply of"),
+        (loop.READY, 1 << 30, "a reply of"),
+        (loop.IN_FILE, 1 << 62, "a result of"),
+        (loop.IN_FILE, 0, "a result of"),
+    ],
+)
+def test_a_worker_that_states_a_wrong_size_is_killed(call, flags, size, error):
+    reply = loop.REPLY.pack(flags, 0, size, 1, 0, 0)
+    with pytest.raises(zlb.WorkerLost, match=f"breaking the worker protocol: {error}"):
+        call(lambda: (find_link().write(reply), signal.pause()))
+
+
+def test_a_worker_cannot_make_the_peer_block(grid):
+    def make_blocking():
+        for descriptor in range(3, 200):
+            with suppress(OSError):
+                os.set_blocking(descriptor, True)
+        signal.pause()
+
+    assert isinstance(grid.options(timeout=0.2).submit(make_blocking).exception(DEADLINE_S), TimeoutError)
+    assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+def test_requirements_run_only_in_the_sandbox(peer):
+    with zlb.Grid(peer.endpoint, requirements=["apple"]) as grid:
+        assert grid.submit(subprocess.check_output, "apple").result(DEADLINE_S) == b"1\n"
+        assert grid.submit(lambda: os.getenv("PTH_RAN")).result(DEADLINE_S)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/apple-1-py3-none-any.whl"
+        for requirement, error in (f"apple @ {url}", "not URLs or paths"), ("pear", "wheel"):
+            with zlb.Grid(peer.endpoint, requirements=[requirement]) as grid:
+                assert error in str(grid.submit(abs, 1).exception(DEADLINE_S)).partition("cannot install")[2]
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+    assert not (peer.home / "escaped").exists()
+
+
+def test_the_network_can_be_allowed_and_the_cpu_share_and_the_peers_death_reach_every_process(peer):
+    with ExitStack() as stack:
+        home = stack.enter_context(make_home())
+        other = stack.enter_context(
+            start_sandboxed_peer(home, "--nice", "0", "--allow-network", "--max-cpu", "50")
+        )
+        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        grid = zlb.Grid(other.endpoint)
+        stack.callback(grid.shutdown, wait=False, cancel_futures=True)
+        assert grid.submit(connect, socket.AF_INET, server.getsockname()).result(DEADLINE_S) == 0
+        future = grid.submit(subprocess.call, ["sleep", "62s"], start_new_session=True)
+        stack.callback(future.cancel)
+        wait_until(lambda: find_processes(other, "62s"))
+        [daemon] = find_processes(other, "62s")
+        for status in (psutil.STATUS_STOPPED, psutil.STATUS_SLEEPING):
+            wait_until(lambda status=status: daemon.status() == status)
+        os.kill(other.pid, signal.SIGKILL)
+        wait_until(lambda: not daemon.is_running())

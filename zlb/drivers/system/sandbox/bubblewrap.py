@@ -1,0 +1,178 @@
+"""Builds the command line that confines a worker process, and tests that it does.
+
+A list of what untrusted code must not touch is never complete: the next secret lies in the next dotfile or behind the
+next socket. So bubblewrap starts the worker in empty namespaces, and only what Python needs is put there:
+
+```
+ choom ─► bwrap ─┬─ new user, pid, mount, network, IPC, UTS and cgroup namespaces, no capabilities
+                 └─► init (pid 1) ─► prlimit ─► python       read-only: see mounts.py
+                                                             writable:  /tmp and /dev/shm, in memory
+```
+
+All limits are set before Python starts, because a package can run code at start-up through a `.pth` file. The whole
+chain is one new session and process group, so it has no terminal and takes signals like any other worker. When init
+dies, the kernel kills whatever else is inside, and the scratch space disappears. Nothing has to be removed, and the
+peer never opens a path that confined code can write.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from zlb.core import limits
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.sandbox import SandboxUnavailable
+from zlb.drivers.system.sandbox.mounts import SCRATCH, FileView, list_python_paths
+from zlb.drivers.system.sandbox.syscalls import compile_filter
+
+PROGRAMS = {"bwrap": "bubblewrap", "choom": "util-linux", "prlimit": "util-linux"}
+"""With their packages."""
+SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
+ISOLATION = (
+    *("--unshare-user", "--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup"),
+    *("--disable-userns", "--cap-drop", "ALL", "--die-with-parent", "--hostname", "zlb-sandbox"),
+)
+SELF_TEST_S = 60
+SELF_TEST = """
+import os, sys
+canary, *namespaces = sys.argv[1:]
+assert not os.path.exists(canary), "it sees the temporary directory"
+assert not os.access("/", os.W_OK) and not os.access(sys.prefix, os.W_OK), "it can write outside its scratch"
+for name in namespaces:
+    assert os.readlink("/proc/self/ns/" + name.partition(":")[0]) != name, "it shares the namespace " + name
+status = open("/proc/self/status").read()
+assert "Seccomp:\\t2" in status and "CapEff:\\t" + "0" * 16 in status, "it has privileges"
+assert os.path.exists("/proc/1/task/1/children"), "the kernel does not list child processes"
+open("written", "w").close()
+print("confined")
+"""
+
+
+class SandboxLimits(NamedTuple):
+    memory: int
+    """Bytes for all confined workers together, including their scratch space."""
+    scratch: int
+    """Bytes in each of a worker's two writable directories."""
+    processes: int = limits.SANDBOX_PROCESSES_MAX
+    """Processes and threads of one worker."""
+    disk: int = limits.SANDBOX_DISK_BYTES_MAX
+    """Bytes of inputs and results that the peer stores for all confined runs together."""
+
+
+class Sandbox:
+    """Confined code can also read `readable`, but nothing in `secrets`. Raise `SandboxUnavailable`."""
+
+    def __init__(
+        self,
+        secrets: Sequence[Path] = (),
+        readable: Sequence[str] = (),
+        has_network: bool = False,
+    ) -> None:
+        if sys.platform != "linux":
+            raise SandboxUnavailable(
+                "it needs Linux", "run the peer in a Linux virtual machine, such as WSL 2"
+            )
+        if getattr(sys, "frozen", False):
+            raise SandboxUnavailable(
+                "a packaged program has no interpreter to confine", "install zlb with pip"
+            )
+        memory = int(memory_here() * limits.SANDBOX_MEMORY_SHARE)
+        self.limits = SandboxLimits(memory, memory // 2)
+        self._readable, self._has_network = readable, has_network
+        self._programs = {name: _find_program(name) for name in PROGRAMS}
+        self._files = FileView(secrets, readable, has_network)
+        self._filter = compile_filter()
+        self._test()
+
+    def describe(self) -> str:
+        network = "has this machine's network" if self._has_network else "has no network"
+        files = f"reads {', '.join(self._readable) or 'none of your files'}"
+        return f"confined code {files}, {network}, and gets {self.limits.memory / 2**30:.1f} GiB of memory"
+
+    @contextmanager
+    def confine(
+        self, command: Sequence[str], needed: Sequence[str] = (), inputs: str = ""
+    ) -> Iterator[tuple[list[str], int]]:
+        """Yield a command line, and a descriptor that it must inherit. Start it in a new session.
+
+        `needed` are further paths to read. The directory `inputs` appears as `mounts.INPUTS`.
+        """
+        reader, writer = os.pipe()
+        try:
+            with open(writer, "wb") as pipe:
+                pipe.write(self._filter)
+            bounds = f"--data={self.limits.memory}", f"--nproc={self.limits.processes}", "--core=0"
+            line = [self._programs["choom"], "-n", "1000", "--"]  # the OOM killer's first choice
+            line += self._programs["bwrap"], *ISOLATION, "--seccomp", str(reader)
+            line += [] if self._has_network else ["--unshare-net"]
+            line += self._files.list_options(
+                [self._programs["prlimit"], *needed], inputs, self.limits.scratch
+            )
+            # Inside, where the limit on processes does not count the other ones of this user.
+            yield [*line, "--", self._programs["prlimit"], *bounds, "--", *command], reader
+        finally:
+            os.close(reader)
+
+    def make_environment(self, python: str, variables: Mapping[str, str]) -> dict[str, str]:
+        """Return all variables for `confine`'s command. bwrap itself must get no more, because its own are visible."""
+        path = ":".join(
+            dict.fromkeys([os.path.dirname(python), os.path.dirname(sys.executable), SYSTEM_PATH])
+        )
+        basics = {"HOME": SCRATCH, "TMPDIR": SCRATCH, "USER": "zlb", "LOGNAME": "zlb", "LANG": "C.UTF-8"}
+        return {**variables, **basics, "PATH": path}
+
+    def confine_installer(self, directory: Path) -> list[str]:
+        """Return a prefix for a trusted program that unpacks untrusted archives. It can write only `directory`."""
+        writable = "--bind", *[str(directory.resolve())] * 2, "--setenv", "TMPDIR", str(directory)
+        view = "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc"
+        return [self._programs["bwrap"], *ISOLATION, *view, *writable, "--"]
+
+    def _test(self) -> None:
+        kinds = ["user", "pid", "mnt", "ipc", *([] if self._has_network else ["net"])]
+        namespaces = [os.readlink(f"/proc/self/ns/{kind}") for kind in kinds]
+        try:
+            with tempfile.NamedTemporaryFile() as canary:
+                command = [sys.executable, "-IS", "-c", SELF_TEST, canary.name, *namespaces]
+                with self.confine(command, list_python_paths()) as (line, descriptor):
+                    ended = subprocess.run(
+                        line,
+                        stdin=subprocess.DEVNULL,
+                        capture_output=True,
+                        env=self.make_environment(sys.executable, {}),
+                        pass_fds=[descriptor],
+                        start_new_session=True,
+                        timeout=SELF_TEST_S,
+                        check=False,
+                    )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            why = getattr(error, "strerror", None) or f"no answer within {SELF_TEST_S} s"
+            raise SandboxUnavailable(f"its self-test could not run ({why})", "try again") from None
+        if ended.stdout != b"confined\n":
+            why = ended.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "no output"
+            raise SandboxUnavailable(f"its self-test failed ({why})", suggest_remedy(why))
+
+
+def suggest_remedy(error: str, root: Path = Path("/")) -> str:
+    if "Unknown option" in error:
+        return "install bubblewrap 0.8 or later"
+    if (root / ".dockerenv").exists() or (root / "run/.containerenv").exists():
+        options = (f"--security-opt {name}=unconfined" for name in ("seccomp", "apparmor", "systempaths"))
+        return f"run the peer outside the container, or start that with {' '.join(options)}"
+    restriction = root / "proc/sys/kernel/apparmor_restrict_unprivileged_userns"
+    if restriction.exists() and restriction.read_text().strip() == "1":
+        return "AppArmor restricts user namespaces: enable the profile bwrap-userns-restrict of apparmor-profiles"
+    return "it needs unprivileged user namespaces: check sysctl user.max_user_namespaces"
+
+
+def _find_program(name: str) -> str:
+    if path := shutil.which(name) or shutil.which(name, path=SYSTEM_PATH):
+        return os.path.realpath(path)
+    raise SandboxUnavailable(f"{name} is not installed", f"install the package {PROGRAMS[name]}")
