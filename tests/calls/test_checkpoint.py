@@ -150,6 +150,7 @@ def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, 
     assert run(grid, Path.touch, paths)[1] == ["b.txt"]
     assert Path("b.txt").exists() and "output files are missing" in caplog.text
     assert run(grid, Path.touch, paths)[1] == []
+    assert count_committed() == 2
 
 
 def test_a_map_whose_results_nobody_takes_is_stored_by_the_shutdown():
@@ -447,6 +448,18 @@ def test_a_reordered_dict_of_the_function_is_reported(grid, caplog):
         assert not caplog.text
         run(grid, table.get, "a")
     assert "has another order" in caplog.text
+
+
+def test_a_function_that_looks_names_up_counts_with_its_whole_module(monkeypatch):
+    monkeypatch.syspath_prepend(".")
+    digests = set()
+    for value in (1, 22):
+        Path("dispatch.py").write_text(
+            f"def call(name): return globals()[name]()\ndef step(): return {value}"
+        )
+        digests.add(ValueWalk().digest_whole(__import__("dispatch").call))
+        del sys.modules["dispatch"]
+    assert len(digests) == 2
 
 
 def test_an_attribute_of_an_own_module_counts_by_its_value(monkeypatch):

@@ -209,6 +209,30 @@ def test_calls_share_a_huge_file_unless_it_is_writable(monkeypatch):
             grid.submit(append, file).result()
 
 
+def test_a_large_file_that_changes_while_it_is_sent_is_marked():
+    (blob,) = write("large", b"1" * LARGE).snapshot().blobs
+    assert (blob.read(0, 1), blob.is_damaged) == (b"1", False)
+    write("large", b"2" * (LARGE + 1))
+    assert (blob.read(1, 1), blob.is_damaged) == (b"\0", True)
+
+
+def test_a_write_that_leaves_the_times_unchanged_is_noticed(monkeypatch):
+    monkeypatch.setattr(input_files, "_sign", lambda status: ())
+    first = write("a", b"1").snapshot()
+    assert write("a", b"2").snapshot().digest != first.digest
+
+
+@slow
+def test_a_calls_own_version_of_a_common_file_does_not_stay():
+    old = write("rate", b"1")
+    with zlb.Grid(1, files=["rate"]) as grid:
+        Path("sub").mkdir()
+        os.chdir("sub")
+        assert grid.submit(Path.read_text, write("rate", b"2")).result() == "2"
+        os.chdir("..")
+        assert grid.submit(Path(old).read_text).result() == "1"
+
+
 def test_equal_contents_are_one_blob():
     content = os.urandom(LARGE)
     other = content[: LARGE // 2] + bytes(8) + content[LARGE // 2 + 8 :]

@@ -109,6 +109,17 @@ def test_a_call_is_retried_with_its_history_until_it_has_no_retries(runner, how)
 
 
 @both
+def test_a_call_that_is_killed_for_its_timeout_is_not_retried(runner, how):
+    result = runner.start(how, 1, timeout=1)
+    batch = runner.take()
+    batch.expired = True
+    batch.end(DIED)
+    assert runner.take() is None
+    with pytest.raises(TimeoutError, match="longer than 1 s"):
+        result()
+
+
+@both
 def test_a_shutdown_lets_a_started_call_finish(runner, how):
     result = runner.start(how, 7)
     batch = runner.take()
@@ -205,7 +216,7 @@ def test_the_rest_of_a_batch_that_ends_early_is_sent_again_without_an_attempt(ru
     results = runner.map([[1], [2], [3]], chunksize=3)
     answer(runner.take(), count=1)
     while batch := runner.take():
-        assert not batch.deaths
+        assert (batch.deaths, batch.calls) == ((), 1)
         answer(batch)
     assert list(results) == [[1], [2], [3]]
 
@@ -267,6 +278,15 @@ def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(runner, 
     answer(runner.take())
     assert runner.take() is None
     next(results)
+    assert runner.take()
+
+
+def test_calls_that_were_put_back_start_although_later_results_fill_the_memory(runner, monkeypatch):
+    monkeypatch.setattr(mapping, "memory_here", lambda: 800)
+    runner.map(["x" * 200] * 4, chunksize=2)
+    first, second = runner.take(), runner.take()
+    answer(second)
+    answer(first, count=1)
     assert runner.take()
 
 
