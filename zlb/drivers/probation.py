@@ -195,4 +195,4 @@ def _count_received(connection: socket.socket) -> int:
         (received,) = BYTES_RECEIVED.unpack(
             info.ljust(BYTES_RECEIVED.size, b"\0")
         )  # Old kernels return less.
-    return received
+    return int(received)
