@@ -1,4 +1,4 @@
-"""What do keys cost? Links with CURVE (encrypted, authenticated) against links on loopback, which need none.
+"""What do keys cost? Links with CURVE (encrypted, authenticated) against links outside a grid, which have none.
 
 * messages: as in bus.py, small typed messages between two processes, with keys and without, in turn, and the CPU time
   that the dialler needs for each that it gets;
