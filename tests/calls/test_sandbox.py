@@ -64,7 +64,10 @@ def peer(friend, words_package, tmp_path_factory):
             "PYTHONPATH": home / "shared",
             "WORDS_SHIFT": "100",
         }
-        variables["UV_COMPILE_BYTECODE"] = "1"
+        variables |= {"UV_COMPILE_BYTECODE": "1"}
+        (home / "cache/uv.toml").write_text(
+            (home / "cache/uv.toml").read_text().replace("offline = true", "")
+        )
         options = "--slots", "2", "--nice", "1", "--state-dir", state, "--allow-read", home / "shared"
         trust = "--functions-from", own_key(friend).fingerprint
         cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -182,6 +185,13 @@ def test_files_and_large_results_arrive_and_links_do_not(peer, grid, call, tmp_p
         with_output.submit(os.symlink, peer.home / "diary", "out").result()
 
 
+def test_commands_are_confined(peer, tmp_path):
+    command = [sys.executable, "-m", "zlb", "run", "--peer", peer.endpoint, "cat", "{}"]
+    items = f"{peer.home}/shared/table\n{peer.home}/diary\n"
+    ended = subprocess.run(command, input=items, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert ended.stdout.strip() == "public" and "No such file" in ended.stderr
+
+
 def test_a_timeout_interrupts_and_a_crash_is_named(grid, call):
     assert isinstance(grid.options(timeout=0.05).submit(signal.pause).exception(DEADLINE_S), TimeoutError)
     with pytest.raises(zlb.WorkerLost, match="SIGABRT"):
@@ -277,7 +287,8 @@ def test_requirements_run_only_in_the_sandbox(peer):
         assert grid.submit(lambda: os.getenv("PTH_RAN")).result(DEADLINE_S)
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"http://127.0.0.1:{server.getsockname()[1]}/apple-1-py3-none-any.whl"
-        for requirement, error in (f"apple @ {url}", "not URLs or paths"), ("pear", "wheel"):
+        make_wheel(peer.home / "wheels", "plum", "1", f"apple @ {url}")
+        for requirement, error in (f"apple @ {url}", "not URLs or paths"), ("pear", "wheel"), ("plum", "URL"):
             with zlb.Grid(peer.endpoint, requirements=[requirement]) as grid:
                 assert error in str(grid.submit(abs, 1).exception(DEADLINE_S)).partition("cannot install")[2]
         server.setblocking(False)

@@ -3,9 +3,11 @@
 import pytest
 from click.testing import CliRunner
 
+from tests.support.sandboxed_peer import needs_sandbox
 from zlb.cli.commands.peer import choose_listen
 from zlb.cli.main import zlb
 from zlb.core.events import NeighbourLost, NeighbourUp
+from zlb.drivers.system.sandbox import bubblewrap
 from zlb.membership import grid_owner
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.machine_checks import check_machine
@@ -60,6 +62,39 @@ def test_a_peer_started_without_options_as_by_zlb_web_uses_them(offline, start, 
     grid = find_grid(tmp_path / "lab")
     options = apply_settings(run_peer.PeerOptions(choose_listen(grid), grid=grid))
     assert (options.functions_from, options.beacon, options.listen[:8]) == ((KEY,), True, "tcp://*:")
+
+
+@needs_sandbox
+def test_the_sandbox_is_off_until_chosen_then_remembered_and_fails_closed(
+    offline, start, tmp_path, monkeypatch
+):
+    def diagnose():
+        return next(finding for finding in check_machine(tmp_path / "lab") if finding.topic == "sandbox")
+
+    line = offline.invite()
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data").mkdir()
+    with monkeypatch.context() as broken:
+        broken.setitem(bubblewrap.PROGRAMS, "no-bwrap", "bubblewrap")
+        refused = start("peer", "--join", line, "--sandbox")
+        assert (refused.exit_code, len(refused.stderr.splitlines()), find_grid(tmp_path / "lab")) == (
+            2,
+            1,
+            None,
+        )
+        assert "install the package bubblewrap" in refused.stderr and not diagnose().is_problem
+    assert not start("peer", "--join", line).options.sandbox
+    assert (
+        start("peer", "--allow-network").exit_code == start("peer", "--sandbox", "--insecure").exit_code == 2
+    )
+    start("peer", "--join", line, "--sandbox", "--allow-read", "data", "--allow-network")
+    later = start("peer").options
+    assert (later.sandbox, later.allow_read, later.allow_network) == (True, (str(tmp_path / "data"),), True)
+    assert later.listen.startswith("tcp://*:") and diagnose().text.startswith("on: ")
+    (tmp_path / "data").rmdir()
+    assert diagnose().is_problem
+    start("peer", "--remember")
+    assert not start("peer").options.sandbox
 
 
 def test_create_takes_and_remembers_the_options_of_a_peer(start, tmp_path):

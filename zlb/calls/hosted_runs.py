@@ -172,10 +172,10 @@ def _update_blobs(run: _RunResources, change: BlobChange) -> None:
                 run.blobs[change.blob] = (confinement.create_blob if confinement else create_file_blob)(
                     change.size
                 )
-            if blob := run.blobs.get(change.blob):
-                if change.offset + len(change.data) > blob.size:
+            if target := run.blobs.get(change.blob):
+                if change.offset + len(change.data) > target.size:
                     raise OSError("a piece lies beyond the end of its blob")
-                blob.write(change.offset, change.data)
+                target.write(change.offset, change.data)
         except OSError as error:
             run.blobs.pop(change.blob, None)
             run.storage_error = str(error)

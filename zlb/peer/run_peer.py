@@ -305,7 +305,7 @@ def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None) ->
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
-    confinement = sandbox and Confinement(sandbox)
+    confinement = None if sandbox is None else Confinement(sandbox)
     return FunctionOwners((state.path, default_state_dir()), options.functions_from, confinement=confinement)
 
 

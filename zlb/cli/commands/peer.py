@@ -203,7 +203,9 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
     options = replace(options, grid=grid)
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
-    listen = choose_listen(grid, wants_visitors=bool(options.functions_from or options.advertise))
+    listen = choose_listen(
+        grid, wants_visitors=bool(options.functions_from or options.sandbox or options.advertise)
+    )
     if listen != types.DEFAULT_PEER and not (grid or options.peers or options.trackers):
         # another peer of this machine: both are to find each other
         return replace(options, listen=listen, peers=(Endpoint(types.DEFAULT_PEER),))
@@ -255,7 +257,7 @@ def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> 
     if grid is not None and grid.record.listen:
         return Endpoint(grid.record.listen)
     is_public = grid is not None and bool(
-        wants_visitors or grid.record.functions_from or grid.record.advertise
+        wants_visitors or grid.record.functions_from or grid.record.sandbox or grid.record.advertise
     )
     return find_free_port(Endpoint(types.DEFAULT_OPEN_PEER if is_public else types.DEFAULT_PEER))
 

@@ -47,7 +47,7 @@ class FileView:
 
     def __init__(self, secrets: Sequence[Path], readable: Sequence[str], has_network: bool) -> None:
         self._secrets = [path.resolve() for path in secrets]
-        self._private = [*self._secrets, Path.home().resolve(), Path(tempfile.gettempdir()).resolve()]
+        self._private = [*self._secrets, _find_home(), Path(tempfile.gettempdir()).resolve()]
         self._system = [path for pattern in (*SYSTEM, *NETWORK * has_network) for path in glob(pattern)]
         self._readable = [os.path.abspath(path) for path in readable]
         for path in self._readable:
@@ -100,7 +100,7 @@ def list_python_paths() -> list[str]:
 
 def list_interpreter_paths(python: str) -> list[str]:
     """Return the installation of an interpreter, and of each link on the way to it."""
-    paths = []
+    paths: list[str] = []
     for _ in range(LINKS_MAX):
         paths += python, *_list_parts(Path(python).parents[1])
         if not os.path.islink(python):
@@ -111,10 +111,14 @@ def list_interpreter_paths(python: str) -> list[str]:
 
 def _list_parts(prefix: Path) -> Iterator[str]:
     if prefix.resolve() in (
-        Path.home().resolve(),
-        Path.home().resolve() / ".local",
+        _find_home(),
+        _find_home() / ".local",
     ):  # shared with other software
         yield from map(str, (*prefix.glob("lib*/*python3*"), prefix / "pyvenv.cfg"))
     elif (prefix / "pyvenv.cfg").exists() or any(prefix.glob("lib*/python3*")):
         data = ("share", "ssl") if (prefix / "conda-meta").exists() else ()
         yield from (str(prefix / name) for name in ("bin", "lib", "lib64", "pyvenv.cfg", *data))
+
+
+def _find_home() -> Path:
+    return Path(os.path.expanduser("~")).resolve()  # Path.home raises for an account without one
