@@ -1,6 +1,7 @@
 """The peer's side of the sandbox, without a network: whom it confines, and what it accepts from them."""
 
 import pickle
+import random
 import subprocess
 import sys
 import time
@@ -21,9 +22,10 @@ from zlb.calls.pickled_calls import PackedArguments, pack_function
 from zlb.calls.worker import loop
 from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_pool import WorkerPool
+from zlb.core.capacity import Capacity
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.membership.signing_key import own_key
-from zlb.protocols.calls.peer import UpdateBlobs
+from zlb.protocols.calls.peer import CallHost, UpdateBlobs
 from zlb.wire.call_messages import BlobNearby, BlobPiece, Died, RunOpen
 
 pytestmark = needs_sandbox
@@ -63,6 +65,15 @@ def test_a_confined_run_gets_no_blobs_of_others_and_cannot_write_beyond_its_own(
     assert list(runs._runs[1].blobs) == [3]
     reactor.call.call_args.args[0](0)
     assert [stored.location for _, stored, _ in peer.on_call_reports.call_args.args[1]] == ["", "", ""]
+
+
+def test_a_confined_run_is_not_told_that_peers_share_a_machine():
+    host = CallHost("peer", Capacity(1), Mock(), random.Random(0))
+    host.check_opening, host.is_confined, host.machine = lambda *_: "", b"stranger".__eq__, b"machine"
+    for key, machine in (b"friend", b"machine"), (b"stranger", b""):
+        [sent] = host.on_message(0, key.decode(), RunOpen(key, key, PYTHON, b""))
+        assert sent.message.machine == machine
+    assert [host.find_key(run) for run in (1, 2, 3)] == [b"friend", b"stranger", b""]
 
 
 def run_in_pool(confinement, function):

@@ -30,6 +30,7 @@ from tests.support.sandboxed_peer import (
 )
 from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.worker import loop
+from zlb.drivers.system.workers.child import identify_machine
 from zlb.membership.signing_key import own_key
 
 pytestmark = [pytest.mark.slow, needs_sandbox]
@@ -279,6 +280,26 @@ def test_a_worker_cannot_make_the_peer_block(grid):
 
     assert isinstance(grid.options(timeout=0.2).submit(make_blocking).exception(DEADLINE_S), TimeoutError)
     assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+def test_a_worker_that_forges_tickets_is_lost_like_any_other(call):
+    def forge():
+        with open(f"/proc/self/fd/{find_link()._tickets}", "wb", buffering=0) as tickets:
+            tickets.write(bytes(800))
+        os._exit(1)
+
+    call(abs, 1)
+    with pytest.raises(zlb.WorkerLost, match="exit status 1"):
+        call(forge)
+
+
+def test_a_submitter_cannot_claim_to_be_on_the_workers_machine(peer, monkeypatch):
+    monkeypatch.chdir("/usr")
+    with zlb.Grid(peer.endpoint) as grid:
+        machine = grid.submit(identify_machine).result(DEADLINE_S)
+        monkeypatch.setattr("zlb.calls.program.identify_machine", lambda: machine)
+        monkeypatch.chdir("/usr/lib")
+        assert grid.submit(lambda: (identify_machine(), os.getcwd())).result() == (machine, "/tmp/zlb/work")
 
 
 def test_requirements_run_only_in_the_sandbox(peer):

@@ -70,6 +70,8 @@ class ConfinedWorker(WorkerHandle):
         """The large result that is arriving. Meanwhile its reply waits in `_received`."""
         self._result_offset = 0
         self._unchecked = bytearray()
+        self._reply_writer = -1
+        """Kept open, because the end of the replies would get bwrap killed before it reports how the worker ended."""
         super().__init__(python, setup, f"{SCRATCH}/zlb", slots, cores, nice)
         lower_new_session(self.pid, nice)
 
@@ -83,7 +85,6 @@ class ConfinedWorker(WorkerHandle):
     def _spawn(
         self, command: Sequence[str], inherited: Sequence[int], environment: Mapping[str, str], **streams: Any
     ) -> subprocess.Popen[bytes]:
-        assert sys.platform == "linux"
         sandbox = self._confinement.sandbox
         with ExitStack() as stack:
             own = [_reopen(stack, descriptor) for descriptor in inherited]
@@ -92,7 +93,6 @@ class ConfinedWorker(WorkerHandle):
                     [*command, *map(str, own)], [*list_python_paths(), *self._needed], self._inputs
                 )
             )
-            os.set_blocking(self._new_tickets, False)
             variables = {name: environment[name] for name in WORKER_VARIABLES}
             process = subprocess.Popen(
                 line,
@@ -101,9 +101,10 @@ class ConfinedWorker(WorkerHandle):
                 start_new_session=True,
                 **streams,
             )
-            # The end of the replies would get bwrap killed before it has reported how the worker ended.
+        if sys.platform == "linux":
+            os.set_blocking(self._new_tickets, False)
             self._reply_writer = os.dup(next(filter(os.get_blocking, inherited)))
-            return process
+        return process
 
     def list_pids(self) -> list[int]:
         return usage.list_processes(self.pid)[0]
@@ -122,11 +123,11 @@ class ConfinedWorker(WorkerHandle):
         return used
 
     def freeze(self, is_frozen: bool) -> None:
-        assert sys.platform == "linux"
         super().freeze(is_frozen)
-        for pid in self.list_pids()[LAUNCHERS:]:  # some may have left the process group
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
+        if sys.platform == "linux":
+            for pid in self.list_pids()[LAUNCHERS:]:  # some may have left the process group
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
 
     def reap(self) -> tuple[str, int]:
         self._confinement.forget(self)
@@ -215,9 +216,7 @@ class ConfinedWorker(WorkerHandle):
 
 def _reopen(stack: ExitStack, descriptor: int) -> int:
     """Open a pipe again. Copies of a descriptor share their flags, so the worker could make our reads block."""
-    if os.get_blocking(descriptor):  # a writing end, which only the worker keeps
-        return descriptor
-    assert sys.platform == "linux"
-    reopened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK)
-    stack.callback(os.close, reopened)
-    return reopened
+    if sys.platform == "linux" and not os.get_blocking(descriptor):  # a reading end
+        descriptor = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK)
+        stack.callback(os.close, descriptor)
+    return descriptor

@@ -76,14 +76,7 @@ class Sandbox:
         readable: Sequence[str] = (),
         has_network: bool = False,
     ) -> None:
-        if sys.platform != "linux":
-            raise SandboxUnavailable(
-                "it needs Linux", "run the peer in a Linux virtual machine, such as WSL 2"
-            )
-        if getattr(sys, "frozen", False):
-            raise SandboxUnavailable(
-                "a packaged program has no interpreter to confine", "install zlb with pip"
-            )
+        _check_system()
         memory = int(memory_here() * limits.SANDBOX_MEMORY_SHARE)
         self.limits = SandboxLimits(memory, memory // 2)
         self._readable, self._has_network = readable, has_network
@@ -170,6 +163,13 @@ def suggest_remedy(error: str, root: Path = Path("/")) -> str:
     if restriction.exists() and restriction.read_text().strip() == "1":
         return "AppArmor restricts user namespaces: enable the profile bwrap-userns-restrict of apparmor-profiles"
     return "it needs unprivileged user namespaces: check sysctl user.max_user_namespaces"
+
+
+def _check_system() -> None:
+    if sys.platform != "linux":
+        raise SandboxUnavailable("it needs Linux", "run the peer in a Linux virtual machine, such as WSL 2")
+    if getattr(sys, "frozen", False):
+        raise SandboxUnavailable("a packaged program has no interpreter to confine", "install zlb with pip")
 
 
 def _find_program(name: str) -> str:

@@ -12,6 +12,7 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Iterator, Sequence
+from functools import cache
 from glob import glob
 from pathlib import Path
 
@@ -55,13 +56,14 @@ class FileView:
 
     def list_options(self, needed: Sequence[str], inputs: str, scratch_bytes: int) -> list[str]:
         """Return bwrap's options."""
-        wanted = [path for path in (*self._system, *needed) if Path(path).resolve() not in self._private]
-        mounts = {Path(path): True for path in (*wanted, *self._readable) if os.path.exists(path)}
-        for mount in list(mounts):
-            real = mount.resolve()
-            for private in self._private:
-                if private != real and private.is_relative_to(real) and private.is_dir():
-                    mounts.setdefault(mount / private.relative_to(real), False)
+        mounts: dict[Path, bool] = {}  # whether it is shown, or covered
+        for name in filter(os.path.exists, dict.fromkeys((*self._system, *needed, *self._readable))):
+            real = Path(name).resolve()
+            if real not in self._private or name in self._readable:
+                mounts[Path(name)] = True
+                for private in self._private:
+                    if str(private).startswith(f"{real}/") and private.is_dir():
+                        mounts.setdefault(name / private.relative_to(real), False)
         options = ["--proc", "/proc", "--dev", "/dev", "--chdir", SCRATCH]
         for writable in (SCRATCH, "/dev/shm"):
             options += "--size", str(scratch_bytes), "--tmpfs", writable
@@ -90,6 +92,7 @@ class FileView:
             )
 
 
+@cache
 def list_python_paths() -> list[str]:
     """Return what this interpreter needs to run zlb and the installed packages."""
     sites = [path for path in sys.path if path in (*site.getsitepackages(), site.getusersitepackages())]
