@@ -14,14 +14,16 @@ import operator
 import os
 import pickle
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import EnumType
+from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
 
 from zlb.calls.assignments import find_assigned
 from zlb.calls.imported_source import Definitions, read_imported
+from zlb.calls.object_graph import ObjectGraph
 from zlb.calls.own_modules import IMPORT_LINE, identify_import, list_own_imported
 from zlb.calls.package_files import zip_files
 from zlb.calls.pickled_calls import pack_value, warn_once
@@ -68,7 +70,7 @@ class _Namespace:
         if (
             len(values) == len(self.variables)
             and all(map(operator.is_, values.values(), self.variables.values()))
-            and all(self._take_fingerprint(name) == known for name, known in fingerprints.items())
+            and all(map(self._has_fingerprint, fingerprints, fingerprints.values()))
         ):
             return False
         self._remember()
@@ -83,6 +85,15 @@ class _Namespace:
         }
         self.changed |= changed
         return bool(changed)
+
+    def add_to(self, graph: ObjectGraph) -> list[Callable[[], bool]]:
+        """Return a test for each value that the graph cannot watch, of whether it is unchanged."""
+        graph.add_namespace(self.variables)
+        rest = [name for name in self._fingerprints if not graph.add_value(self._values[name])]
+        return [partial(self._has_fingerprint, name, self._fingerprints[name]) for name in rest]
+
+    def _has_fingerprint(self, name: str, known: object) -> bool:
+        return self._take_fingerprint(name) == known
 
     def _remember(self) -> None:
         self._values = dict(self.variables)
@@ -160,6 +171,8 @@ class ModuleWatcher:
         self.modules: dict[str, _Module] = {}
         self._versions: list[int] = []
         self._captured: ModuleChanges = {}, ()
+        self._checks: list[Callable[[], bool]] = []
+        """If there are any and all pass, `_captured` still holds. This is the usual case, and has to be fast."""
         self._unwatched: list[bytes] = []
         """The top-level names of the other modules, as of the latest `watch`."""
 
@@ -170,7 +183,7 @@ class ModuleWatcher:
             for name in _find_named(pending.pop(), self.modules):
                 if name not in _modules or _modules[name].origin is not identify_import(name):
                     _modules[name] = _Module(name)
-                self.modules[name] = _modules[name]
+                self.modules[name], self._checks = _modules[name], []
                 pending.append(self.modules[name].imports)
         groups = list_own_imported().items()
         self._unwatched = [
@@ -198,7 +211,9 @@ class ModuleWatcher:
 
     def capture(self) -> ModuleChanges:
         """Return the changes as they are now."""
-        if self.modules and (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
+        if not self.modules or (self._checks and all(map(operator.call, self._checks))):
+            return self._captured
+        if (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
             changes = tuple(filter(None, (_pack(*group) for group in self._group_changes())))
             # Functions and classes that travel by value bring the script's globals, which are not watched.
             self._versions = [] if any(b"cloudpickle" in packed for _, packed in changes) else versions
@@ -209,7 +224,15 @@ class ModuleWatcher:
                 name: any(map(module.imports.__contains__, names)) for name, module in self.modules.items()
             }
             self._captured = users, changes
+        self._checks = self._list_checks() if self._versions else []
         return self._captured
+
+    def _list_checks(self) -> list[Callable[[], bool]]:
+        graph = ObjectGraph()
+        namespaces = (namespace for module in self.modules.values() for namespace in module.namespaces)
+        others = [check for namespace in namespaces for check in namespace.add_to(graph)]
+        graph.remember()
+        return [graph.is_unchanged, *others]
 
     def _group_changes(self) -> Iterable[tuple[object, list[Variable]]]:
         """Yield each changed value with its variables, including those that `from ... import` has bound to it."""

@@ -146,6 +146,11 @@ class _Function(_Loaded):
     def check_data(self, bytes_max: int) -> None:
         if self.is_stale or not self.snapshot.is_modified(sys.maxsize if self.checks_always else bytes_max):
             return
+        if not self.checks_always and self.snapshot.has_random_generator():
+            notices.add(
+                "every call draws the same numbers from a random generator among its function's globals, because it "
+                "starts with their state at submit. Pass each call its own seed."
+            )
         self.checks_always = True
         if self.snapshot.has_skipped_checks:
             notices.add(

@@ -126,6 +126,10 @@ class Snapshot:
         self.has_skipped_checks = False
         return False
 
+    def has_random_generator(self) -> bool:
+        modules = (str(getattr(code, "__module__", "")) for code in self._pickler.list_code(self._data))
+        return any(module.startswith(("random", "numpy.random")) for module in modules)
+
     def is_part_of(self, result: object) -> bool:
         """Return whether a result contains some of the mutable data, which a later call could still modify."""
         if not self._data or type(result) in IMMUTABLE or self._pickler.size > BATCH_CHECK_BYTES_MAX:
