@@ -4,6 +4,7 @@ import io
 import json
 import os
 import signal
+import termios
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -14,13 +15,16 @@ import pytest
 from click.testing import Result
 from rich.console import Console
 
+from tests.support.processes import ENOUGH_S
+from tests.support.programs import TRACEBACK, list_jobs, make_status, observe, on_terminal, read_until
 from zlb.cli.commands import top
-from zlb.cli.commands.top import draw
+from zlb.cli.output.top_view import as_lines, draw
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.membership import watch_grid
+from zlb.nodes.dashboard import DeadPeer, Observation
 from zlb.nodes.observer import PeerWatched
 
 Call = Callable[..., Result]
@@ -34,17 +38,14 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
     found = [BUSY, IDLE]
 
     class Watch:
-        def list_peers(self) -> list[PeerWatched]:
-            return found
-
-        def list_hidden(self) -> list[NodeId]:
-            return [NodeId(f"calm-finch.{'a' * 16}.p-123456")]
+        def observe(self) -> Observation:
+            return observe(found, hidden=[NodeId(f"calm-finch.{'a' * 16}.p-123456")])
 
         def wait_for_peers(self, _stop: object) -> bool:
             return bool(found)
 
     @contextmanager
-    def watch(_peers: object, state_dir) -> Iterator[Watch]:
+    def watch(_peers: object, state_dir, polls) -> Iterator[Watch]:
         yield Watch()
 
     monkeypatch.setattr(watch_grid, "watch_grid", watch)
@@ -54,8 +55,8 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
 def test_once_it_is_a_table(call: Call, there: list[PeerWatched]) -> None:
     first, _, busy, idle, hidden = call("top", "--once").stdout.splitlines()
     assert hidden == "peers that only dial out: calm-finch"
-    assert first == "2 peers, 3 slots, 3 M/s; 1 busy"
-    assert busy.split() == ["p-1", "2", "2", "M/s", "3.00", "s", "30", "tcp://127.0.0.1:7001"]
+    assert first == "2 peers, 3 slots, capacity 3 M/s; 1 busy"
+    assert busy.split() == ["p-1", "2", "2", "M/s", "3.00", "s", "30", "-", "-", "tcp://127.0.0.1:7001"]
     assert "idle" in idle
 
 
@@ -87,7 +88,7 @@ def test_peers_are_shown_while_the_trackers_fail(
     assert running.stdout.count("2 peers") == 4 and running.stderr.count("cannot list jobs") == 2
 
     out = io.StringIO()
-    Console(file=out).print(draw(there, failure, 20))
+    Console(file=out).print(draw(observe(there), failure, 80, 20))
     assert "p-1" in out.getvalue() and "no majority" in out.getvalue()
 
 
@@ -107,7 +108,7 @@ def test_without_any_peer_it_says_how_to_start_one(call: Call, there: list[PeerW
 def test_what_does_not_fit_on_the_screen_is_counted() -> None:
     out = io.StringIO()
     peers = [PeerWatched(NodeId(f"p-{n}"), "", Load(n * SECOND, 1.0, n, 1)) for n in range(50)]
-    Console(file=out, width=90, height=20).print(draw(peers, [], 20))
+    Console(file=out, width=90, height=20).print(draw(observe(peers), [], 90, 20))
     lines = out.getvalue().splitlines()
     assert len(lines) <= 20 and "p-49" in lines[3]
     assert lines[-1] == f"… and {50 - (len(lines) - 4)} less busy ones"
@@ -116,9 +117,35 @@ def test_what_does_not_fit_on_the_screen_is_counted() -> None:
 def test_on_a_narrow_terminal_bars_give_way_and_figures_stay() -> None:
     out = io.StringIO()
     peer = PeerWatched(NodeId(f"brave-otter.{'a' * 16}.p-123456"), "", Load(3 * SECOND, 1e6, 30, 2))
-    Console(file=out, width=64).print(draw([peer], [], 20))
+    Console(file=out, width=64).print(draw(observe([peer]), [], 64, 20))
     *_, row = out.getvalue().splitlines()
-    assert row.split()[:4] == ["brave-otter", "2", "2", "M/s"] and row.split()[-3:] == ["3.00", "s", "30"]
+    assert row.split()[:4] == ["brave-otter", "2", "2", "M/s"] and row.split()[-5:-2] == ["3.00", "s", "30"]
+
+
+@pytest.mark.parametrize(("width", "height"), [(80, 24), (40, 12), (200, 60)])
+@pytest.mark.parametrize("programs", [1, 9])
+def test_programs_fit_the_screen_and_their_names_stay_text(width, height, programs) -> None:
+    name = "[bold]f\x1b]0;x\x07"
+    statuses = [make_status(f"g-{n}", name=name, last_error=TRACEBACK + "\x1b[2J") for n in range(programs)]
+    seen = observe([BUSY, IDLE], programs=list_jobs(*statuses), dead={"p-3": DeadPeer("", 0)})
+    out = io.StringIO()
+    Console(file=out, width=width).print(draw(seen, [], width, height))
+    assert len(out.getvalue().splitlines()) <= height
+    for text in (out.getvalue(), "\n".join(as_lines(seen, []))):
+        assert "a.py: [bold]f" in text and "40/100" in text and "p-3" in text and "\x1b" not in text
+    assert height < 20 or programs > 1 or ("read_label" in out.getvalue() and "█" in out.getvalue())
+
+
+@pytest.mark.slow
+def test_q_quits_and_restores_the_terminal(peer, environment) -> None:
+    endpoint = peer().endpoint
+    with on_terminal(["-m", "zlb.cli.main", "top", "--peer", endpoint], environment) as (process, terminal):
+        read_until(terminal, "GiB")
+        assert not termios.tcgetattr(terminal)[3] & termios.ICANON
+        os.write(terminal, b"q")
+        read_until(terminal, "\x1b[?1049l")
+        assert termios.tcgetattr(terminal)[3] & termios.ICANON
+        assert process.wait(ENOUGH_S) == 0
 
 
 def test_ctrl_z_gives_the_terminal_back(
@@ -130,13 +157,10 @@ def test_ctrl_z_gives_the_terminal_back(
     monkeypatch.setattr(signal, "raise_signal", lambda _stop: written.append(capsys.readouterr().out))
 
     class Watch:
-        def list_peers(self) -> list[PeerWatched]:
+        def observe(self) -> Observation:
             is_over.set()
             os.kill(os.getpid(), signal.SIGTSTP)
-            return []
-
-        def list_hidden(self) -> list[NodeId]:
-            return []
+            return observe([])
 
     former = signal.getsignal(signal.SIGTSTP)
     try:

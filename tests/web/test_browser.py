@@ -17,6 +17,7 @@ from bench.browsers import CHROMIUM, LAN_NAME, open_chromium
 from bench.rivals import free_ports
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer
+from zlb import Grid
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.registry import HASHES
 from zlb.kernels.hashes.webassembly import WasmSearch
@@ -109,6 +110,27 @@ def test_the_form_finds_828028_and_names_stay_text(server, visit):
     assert "token" not in page.url
 
 
+def test_a_program_is_a_job_and_its_texts_stay_text(grid, visit, environment):
+    def fail_once(number):
+        if number == 7:
+            raise KeyError(HOSTILE)
+
+    native, server = grid
+    page = visit(server.url)
+    with Grid(native.endpoint, state_dir=environment["ZLB_STATE_DIR"]) as executor:
+        list(executor.map(fail_once, range(1200), return_exceptions=True, progress=f"sweep {HOSTILE}"))
+    card = page.locator(".job", has_text=f"sweep {HOSTILE}")
+    expect(card.locator(".state")).to_have_text("complete")
+    card.evaluate("card => card.open = true")
+    expect(card.locator(".facts")).to_contain_text("Done1,200 of 1,200Failed1")
+    expect(card.locator(".failure pre")).to_contain_text(
+        f"in fail_once raise KeyError(HOSTILE) KeyError: '{HOSTILE}'"
+    )
+    expect(card.locator(".lane")).to_have_text(f"{native.node} 1.20 k")
+    expect(page.locator("#peers")).to_contain_text("GiB")
+    assert page.locator("img[src=x]").count() == 0
+
+
 def test_pause_resume_and_cancel(server, visit):
     job = server.submit(**ENDLESS)
     page = visit(server.url)
@@ -120,14 +142,14 @@ def test_pause_resume_and_cancel(server, visit):
         expect(card.locator(".state")).to_have_text(status)
 
 
-def test_a_killed_peer_goes_and_a_stopped_server_is_noticed(spawn, peer, visit):
+def test_a_killed_peer_turns_red_and_a_stopped_server_is_noticed(spawn, peer, visit):
     victim = peer()
     server = WebServer(spawn, "--peer", victim.endpoint)
     page = visit(server.url)
     expect(page.locator("#peers")).to_contain_text(f"{victim.node}idle · no job")
     victim.end(signal.SIGKILL)
-    expect(page.get_by_text("No peers to show")).to_be_visible()
-    expect(page.locator("#events")).to_contain_text(f"{victim.node} left")
+    expect(page.locator("#peers .dead")).to_have_text("dead · stopped answering")
+    expect(page.locator("#events")).to_contain_text(f"{victim.node} stopped answering")
     assert server.request("/healthz").status == 503
     assert server.process.end(signal.SIGTERM) == 0
     expect(page.locator("#connection")).to_have_text("Disconnected")

@@ -12,9 +12,12 @@ from zlb.wire import values
 
 def test_an_idle_grid_sends_only_heartbeats_whatever_its_size():
     jobs = [{"job": "old", "status": "paused"}] + [{"job": str(n), "status": "found"} for n in range(1000)]
+    jobs = [job | {"calls": None} for job in jobs]
     feed, messages = LiveFeed(), []
     for second in range(3):
         peers = [{"node": str(n), "member_s": second, "load_history": [0.0] * second} for n in range(100)]
+        noise = {"cpu": 0.02 * second, "memory_used": 10**9 + second, "memory_total": 10**10}
+        peers = [peer | noise for peer in peers]
         sent = feed.view
         feed.update(GridSnapshot(peers=peers, jobs=jobs), {})
         messages.append(feed.encode_since(sent))
@@ -23,6 +26,9 @@ def test_an_idle_grid_sends_only_heartbeats_whatever_its_size():
     first = json.loads(messages[0])
     assert [job["job"] for job in first["jobs"]] == [*map(str, range(1000 - ENDED_DRAWN, 1000)), "old"]
     assert first["older_jobs"] == 1000 - ENDED_DRAWN
+    sent = feed.view
+    feed.update(GridSnapshot(peers=[peers[0] | {"cpu": 0.06}, *peers[1:]], jobs=jobs), {})
+    assert json.loads(feed.encode_since(sent)) == {"peers": {"0": {"cpu": 0.06}}}, "small changes add up"
 
 
 @pytest.mark.parametrize(

@@ -142,6 +142,11 @@ def test_python_calls_and_their_failures_are_counted(grid, environment, monkeypa
         assert len(list(executor.map(abs, range(100)))) == 100
         assert executor.submit(json.loads, "").exception()
     assert "JSONDecodeError: Expecting" in server.wait_for("calls", done=100, failed=1)["last_error"]
+    mapped = server.wait_for("jobs", kernel="python", status="complete", done="100", size="100")
+    assert (mapped["calls"]["function"], mapped["calls"]["failed"], mapped["eta_s"]) == ("abs", 0, None)
+    submitted = server.wait_for("jobs", kernel="python", status="failed", done="1")["calls"]
+    assert submitted["function"] == "loads" and "in raw_decode" in submitted["traceback"]
+    assert 'zlb_grid_calls_total{outcome="failed"} 1.0' in server.request("/metrics").text
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")

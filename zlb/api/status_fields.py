@@ -5,11 +5,14 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from zlb.core import humanize
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
     from zlb.nodes.observer import PeerWatched
+    from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.queries import JobLine, PeerLine
+    from zlb.wire.status_messages import MachineUsage
 
 
 def peer_fields(peer: PeerWatched) -> dict[str, Any]:
@@ -26,6 +29,14 @@ def peer_fields(peer: PeerWatched) -> dict[str, Any]:
         "tasks_s": load.tasks_ns / SECOND,
         "queue": load.queue,
         "coordinates": peer.coordinates,
+    }
+
+
+def usage_fields(usage: MachineUsage | None) -> dict[str, Any]:
+    return {
+        "cpu": usage and round(usage.cpu, 3),
+        "memory_used": usage and usage.memory_used,
+        "memory_total": usage and usage.memory_total,
     }
 
 
@@ -58,6 +69,27 @@ def job_fields(line: JobLine) -> dict[str, Any]:
         "elapsed_s": line.elapsed_ns / SECOND,
         "submitted": format_submitted(line) if line.submitted_wall_ns else None,
     }
+
+
+def program_fields(job: ProgramJob) -> dict[str, Any]:
+    line, script, progress = job
+    calls = {
+        "script": script,
+        "function": progress.name,
+        "total": progress.total,
+        "failed": progress.failed,
+        "resumed": progress.resumed,
+        "peers": progress.peers,
+        "traceback": progress.last_error,
+        "error_peer": humanize.shorten(progress.error_peer) or None,
+        "column_s": progress.column_ns / SECOND,
+        "timeline": [
+            {"node": row.peer, "name": humanize.shorten(row.peer), "calls": row.calls, "failed": row.failed}
+            for row in progress.timeline
+        ],
+    }
+    eta_s = progress.eta_s if line.status == "running" else None
+    return job_fields(line) | {"speed": progress.per_s, "eta_s": eta_s, "calls": calls}
 
 
 def format_submitted(line: JobLine) -> str:

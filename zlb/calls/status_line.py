@@ -32,6 +32,8 @@ class StatusLine:
         """None while there is no line."""
         self._text, self._width = "", 0
         self._is_drawn = self._is_mid_line = False
+        self._wrappers: dict[int, _SharedStream] = {}
+        """Never freed: `print` only borrows `sys.stdout`, and crashes if another thread frees that meanwhile."""
 
     def show(self, terminal: TextIO, text: str, width: int) -> None:
         """`text` may contain styles, and must cover exactly `width` columns."""
@@ -39,8 +41,8 @@ class StatusLine:
             if self._terminal is None:
                 self._terminal, self._is_mid_line = terminal, False
                 for name in ("stdout", "stderr"):
-                    if is_terminal(file := getattr(sys, name)):
-                        setattr(sys, name, _SharedStream(file))
+                    if is_terminal(file := getattr(sys, name)) and not isinstance(file, _SharedStream):
+                        setattr(sys, name, self._wrappers.setdefault(id(file), _SharedStream(file)))
             self._text, self._width = text, width
             self._draw()
 

@@ -29,8 +29,8 @@ from zlb.core.limits import (
 )
 
 RATE_WINDOW_NS = 10 * SECOND
-RATE_SAMPLES = 30
-"""The rate covers the window or this many changes, whichever is longer, so that it also suits calls that take hours."""
+RATE_CALLS = 30
+"""The rate covers the window or this many calls, whichever is longer, so it also suits calls that take hours."""
 IDLE_TALLIES_MAX = 64
 """Ended tallies are kept for a while, because `submit` may continue one."""
 
@@ -163,7 +163,11 @@ class Tally:
         samples = self._samples
         if computed != samples[-1][1]:
             samples.append((now, computed))
-        while len(samples) > RATE_SAMPLES and now - samples[1][0] > RATE_WINDOW_NS:
+        while (
+            len(samples) > 1
+            and computed - samples[1][1] >= RATE_CALLS
+            and now - samples[1][0] > RATE_WINDOW_NS
+        ):
             samples.popleft()
         since, before = samples[0]
         return (computed - before) * SECOND / max(now - since, MS)

@@ -7,16 +7,22 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from zlb.core.effects import Effect
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
+from zlb.nodes.dashboard import DashboardNode, Observation
 from zlb.nodes.observer import Observer, PeerWatched
+from zlb.protocols.membership.permissions import LocalRole, Operation, permits
+
+if TYPE_CHECKING:
+    from zlb.drivers.bus import Bus
 
 T = TypeVar("T")
 CONNECT_S = 3.0
@@ -25,12 +31,27 @@ COMPLETE_S = 0.7
 """Peers tell their load twice a second: if nobody new has come for so long, all are there."""
 
 
-class GridWatch:
-    """Asks an observer, which lives in a thread of its own."""
+def may_coordinate(bus: Bus, node: NodeId) -> bool:
+    """Return whether a neighbour, or the owner of the bus, may forward messages to other members."""
+    role, keys = bus.guard.role_of(node), bus.keys
+    if keys is not None and keys.rules.certificate and (node == bus.me or role is LocalRole.SELF):
+        # Other members go by this machine's certificate.
+        keys.rules.on_credential(keys.own.public, keys.rules.certificate)
+        role = keys.rules.find_role(keys.own.public, int(time.time()))
+    elif node == bus.me:
+        return keys is None
+    return permits(role, Operation.LEND)
 
-    def __init__(self, peers: tuple[Endpoint, ...], state_dir: Path) -> None:
+
+class GridWatch:
+    """Asks an observer, which lives in a thread of its own. With `polls`, it also asks peers for their status."""
+
+    def __init__(self, peers: tuple[Endpoint, ...], state_dir: Path, polls: bool) -> None:
         bus = open_bus(draw_node_id("u"), state_dir, peers, insecure=True)
-        self._observer = Observer(bus.me, time.time_ns(), peers, random.Random())
+        common = bus.me, time.time_ns(), peers, random.Random()
+        self._observer = (
+            DashboardNode(*common, partial(may_coordinate, bus), {}) if polls else Observer(*common)
+        )
         self._reactor = Reactor(self._observer, bus, lambda _event: None)
         self._thread = ReactorThread(self._reactor, "observer")
 
@@ -38,9 +59,10 @@ class GridWatch:
         """Return what each peer said last."""
         return self._ask(self._observer.list_peers)
 
-    def list_hidden(self) -> list[NodeId]:
-        """Return the peers that work for others here, and that this machine cannot dial."""
-        return self._ask(self._observer.list_hidden)
+    def observe(self) -> Observation:
+        """Return all that is known. It needs `polls`."""
+        assert isinstance(self._observer, DashboardNode)
+        return self._ask(self._observer.observe)
 
     def wait_for_peers(self, stop: threading.Event) -> bool:
         """Wait for the load of all peers that can be found, or until `stop` is set. Return whether there are any."""
@@ -71,9 +93,9 @@ class GridWatch:
 
 
 @contextmanager
-def watch_grid(peers: tuple[Endpoint, ...], state_dir: Path) -> Iterator[GridWatch]:
+def watch_grid(peers: tuple[Endpoint, ...], state_dir: Path, polls: bool = False) -> Iterator[GridWatch]:
     """Watch the peers at these endpoints, and those that they know, until the end of the `with` block."""
-    watch = GridWatch(peers, state_dir)
+    watch = GridWatch(peers, state_dir, polls)
     try:
         yield watch
     finally:

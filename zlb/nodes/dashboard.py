@@ -1,4 +1,4 @@
-"""The node of `zlb web`: an observer that also polls for status, and hosts the workers of browser volunteers."""
+"""The node of `zlb web` and `zlb top`: an observer that polls for status, and hosts browser volunteers."""
 
 from __future__ import annotations
 
@@ -6,26 +6,39 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import asdict
+
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core.config import Method
 from zlb.core.effects import Effect
 from zlb.core.errors import RemoteProtocolError
-from zlb.core.events import Event, NeighbourLost, NeighbourUp
+from zlb.core.events import SILENT, Event, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId, RunId
-from zlb.core.limits import NEIGHBOURS_MAX, OPEN_JOBS_MAX, SECOND
+from zlb.core.limits import (
+    DEAD_PEER_NS,
+    DEAD_PEERS_MAX,
+    NEIGHBOURS_MAX,
+    OPEN_JOBS_MAX,
+    PRIORITY_DEFAULT,
+    SECOND,
+)
 from zlb.core.message import Message
 from zlb.core.work import Outcome
 from zlb.nodes.browser_workers import BrowserWorkers
 from zlb.nodes.observer import Observer, PeerWatched
+from zlb.nodes.program_board import ProgramBoard, ProgramJob
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.mining.volunteer import Payee
+from zlb.protocols.tracker.commands import Status
+from zlb.protocols.tracker.queries import JobLine
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, JobAdvert
-from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
+from zlb.wire.status_messages import Forwarded, JobStatus, MachineUsage, NodeStatus, StatusRequest
 
 POLL, POLL_NS = "poll", SECOND
 STALE_NS = 5 * SECOND
+MENTIONED_NS = 60 * SECOND
 MINING = "mining"
 """Stands for all mining jobs in `offers`, as their ids change with each block template."""
 
@@ -41,6 +54,29 @@ class ReportedJob(NamedTuple):
     at: int
     coordinator: NodeId
 
+    def to_line(self, submitted_wall_ns: int) -> JobLine:
+        """Describe the job as a tracker would."""
+        shared = {
+            name: value for name, value in asdict(self.status).items() if name in JobLine.__struct_fields__
+        }
+        shared["status"] = (
+            Status(self.status.status) if self.status.status in list(Status) else Status.RUNNING
+        )
+        return JobLine(
+            name="",
+            priority=PRIORITY_DEFAULT,
+            coordinator=self.coordinator,
+            submitted_wall_ns=submitted_wall_ns,
+            **shared,
+        )
+
+
+class DeadPeer(NamedTuple):
+    """A peer that has fallen silent without saying goodbye."""
+
+    endpoint: str
+    at: int
+
 
 class Observation(NamedTuple):
     """A copy of the node's knowledge that another thread may read."""
@@ -54,6 +90,13 @@ class Observation(NamedTuple):
     offered: dict[str, bool]
     """Whether each job that browsers could run is offered to them."""
     trackers: tuple[Endpoint, ...]
+    programs: list[ProgramJob]
+    dead: dict[NodeId, DeadPeer]
+    may_poll: bool
+    """Whether the role of this machine lets it ask for status."""
+
+    def find_usage(self, node: NodeId) -> MachineUsage | None:
+        return self.nodes[node].status.usage if node in self.nodes else None
 
 
 class DashboardNode(Observer):
@@ -81,6 +124,12 @@ class DashboardNode(Observer):
         """The peers that report their status, and whether each may forward."""
         self._nodes: dict[NodeId, ReportedNode] = {}
         self._reported_jobs: dict[str, ReportedJob] = {}
+        self._programs = ProgramBoard()
+        self._endpoints: dict[NodeId, str] = {}
+        """Where neighbours listen. `neighbours` has forgotten that when it reports a loss."""
+        self._dead: dict[NodeId, DeadPeer] = {}
+        self._gone_at: dict[NodeId, int] = {}
+        """When links to peers were lost. Others go on mentioning such a peer for a while."""
 
     def observe(self, now: int) -> Observation:
         peers, nodes = self.list_peers(now), dict(self._nodes)
@@ -93,7 +142,30 @@ class DashboardNode(Observer):
         jobs = dict(self._reported_jobs)
         offered = {job: self._is_offered(job, jobs[job].coordinator) for job in jobs if self._can_lend(job)}
         trackers = tuple(sorted(self._trackers.values()))
-        return Observation(now, peers, self.list_hidden(now), releases, nodes, jobs, offered, trackers)
+        current = (
+            row for node, report in nodes.items() if self._is_trusted(node) for row in report.status.programs
+        )
+        programs = self._programs.list_jobs(now, current)
+        hidden = [node for node in self.list_hidden(now) if node not in self._gone_at]
+        endpoints = {peer.endpoint for peer in peers} - {""}
+        self._dead = {
+            node: dead
+            for node, dead in list(self._dead.items())[-DEAD_PEERS_MAX:]
+            if node not in releases and dead.endpoint not in endpoints and now - dead.at < DEAD_PEER_NS
+        }
+        return Observation(
+            now,
+            peers,
+            hidden,
+            releases,
+            nodes,
+            jobs,
+            offered,
+            trackers,
+            programs,
+            dict(self._dead),
+            self._may_coordinate(self.neighbours.me),
+        )
 
     def on_start(self, now: int) -> list[Effect]:
         self.timers.set(POLL, now + POLL_NS)
@@ -127,6 +199,7 @@ class DashboardNode(Observer):
         self._reported_jobs = {
             job: report for job, report in self._reported_jobs.items() if report.at > since
         }
+        self._gone_at = {node: at for node, at in self._gone_at.items() if now - at < MENTIONED_NS}
         self._find_trackers(now)
         routes: dict[str, NodeId] = {}
         for peer, may_forward in self._polled.items():
@@ -173,7 +246,13 @@ class DashboardNode(Observer):
         self._send(peer, StatusRequest(bool(self.browsers.rates), introduce=self._polled[peer]))
 
     def _on_event(self, now: int, event: Event) -> None:
+        if isinstance(event, NeighbourLost) and event.node in self._loads:
+            self._gone_at[event.node] = now
+            if event.reason == SILENT:
+                self._dead[event.node] = DeadPeer(self._endpoints.get(event.node, ""), now)
         super()._on_event(now, event)
+        if isinstance(event, NeighbourUp):
+            self._endpoints[event.node] = self.neighbours.listen_of(event.node)
         match event:
             case NeighbourUp(node) if self.neighbours.supports(node, Capability.STATUS):
                 if not self.neighbours.cluster_of(node) and self._may_coordinate(self.neighbours.me):
@@ -181,6 +260,7 @@ class DashboardNode(Observer):
                     self._poll(node)
             case NeighbourLost(node):
                 self._polled.pop(node, None)
+                self._endpoints.pop(node, None)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if not isinstance(message, Forwarded):
@@ -199,6 +279,8 @@ class DashboardNode(Observer):
             case NodeStatus() if source in self._nodes or len(self._nodes) < NEIGHBOURS_MAX:
                 if message.mining is None or self._polled.get(via):
                     self._nodes[source] = ReportedNode(message, now, via)
+                for program in message.programs if self._is_trusted(via) else ():
+                    self._programs.add(now, program)
             case JobStatus(job, epoch):
                 known = self._reported_jobs.get(job)
                 if (epoch >= known.status.epoch) if known else (len(self._reported_jobs) < OPEN_JOBS_MAX):
@@ -209,6 +291,10 @@ class DashboardNode(Observer):
                 self.browsers.on_message(now, source, NodeId(browser), message)
             case JobAdvert(ancestors=()):
                 self.browsers.on_advert(now, message)
+
+    def _is_trusted(self, peer: NodeId) -> bool:
+        """Any guest may send a status, but programs use only peers that may also coordinate."""
+        return self._polled.get(peer, False)
 
     def _can_lend(self, job: str) -> bool:
         """Strangers must be checked, and a quorum would let one visitor vote once per tab."""

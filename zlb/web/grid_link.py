@@ -14,15 +14,15 @@ from typing import NamedTuple, TypeVar
 from zlb.core.effects import Effect
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Endpoint
 from zlb.core.limits import PEERS_KNOWN_MAX, SECOND, STATUS_HITS_MAX, WEB_SEARCHES_MAX
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.run_executor import RunExecutor
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
+from zlb.membership.watch_grid import may_coordinate
 from zlb.nodes.dashboard import DashboardNode, Observation
-from zlb.protocols.membership.permissions import LocalRole, Operation, permits
 from zlb.protocols.tracker.admin import TrackerState
 from zlb.protocols.tracker.commands import OPEN, Status, Steer
 from zlb.protocols.tracker.queries import CreditLine, DescribeJob, JobLine, ListCredit, PeerLine, WatchJob
@@ -68,7 +68,12 @@ class GridLink:
             draw_node_id("u"), target.state_dir, target.peers + target.trackers, insecure=True
         )
         self.node = DashboardNode(
-            self._bus.me, time.time_ns(), target.peers, random.Random(), self._may_coordinate, browser_rates
+            self._bus.me,
+            time.time_ns(),
+            target.peers,
+            random.Random(),
+            partial(may_coordinate, self._bus),
+            browser_rates,
         )
         self._trackers: Trackers | None = None
         self._replace_trackers(target.trackers)
@@ -223,17 +228,6 @@ class GridLink:
             return known
         submitted = trackers.ask(DescribeJob(job))
         return read_goal(submitted.kernel, submitted.params)
-
-    def _may_coordinate(self, node: NodeId) -> bool:
-        """Return whether a neighbour, or this node itself, may forward messages to other members."""
-        role, keys = self._bus.guard.role_of(node), self._bus.keys
-        if keys is not None and keys.rules.certificate and (node == self._bus.me or role is LocalRole.SELF):
-            # Other members go by this machine's certificate.
-            keys.rules.on_credential(keys.own.public, keys.rules.certificate)
-            role = keys.rules.find_role(keys.own.public, int(time.time()))
-        elif node == self._bus.me:
-            return keys is None
-        return permits(role, Operation.LEND)
 
 
 def _submit_to_trackers(request: SearchRequest) -> None:

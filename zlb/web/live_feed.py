@@ -16,6 +16,8 @@ from zlb.protocols.tracker.commands import OPEN
 from zlb.web.snapshot import HISTORY_SAMPLES, GridSnapshot, Row
 
 ENDED_DRAWN = 10
+CPU_STEP, MEMORY_STEP = 0.05, 0.01
+"""Smaller changes, as shares of the whole, are the noise of an idle machine."""
 
 
 class LiveFeed:
@@ -28,8 +30,11 @@ class LiveFeed:
 
     def update(self, snapshot: GridSnapshot, examples: Row) -> None:
         ended = [job for job in snapshot.jobs if job["status"] not in OPEN]
+        shown = {peer["node"]: peer for peer in self.view.get("peers", ())}
         self.view = asdict(snapshot) | {
-            "peers": list(map(_steady_peer, snapshot.peers)),
+            "peers": [_steady_peer(peer, shown.get(peer["node"], peer)) for peer in snapshot.peers],
+            "totals": {},
+            "calls": _list_unexplained_calls(snapshot),
             "jobs": ended[-ENDED_DRAWN:] + [job for job in snapshot.jobs if job["status"] in OPEN],
             "older_jobs": len(ended[:-ENDED_DRAWN]),
             "examples": examples,
@@ -43,10 +48,21 @@ class LiveFeed:
         return self._cached[1]
 
 
-def _steady_peer(peer: Row) -> Row:
+def _steady_peer(peer: Row, shown: Row) -> Row:
     """Remove what changes each second even if the peer does nothing."""
     history = peer["load_history"]
-    return peer | {"member_s": None, "load_history": [0] * (HISTORY_SAMPLES - len(history)) + history}
+    steady = peer | {"member_s": None, "load_history": [0] * (HISTORY_SAMPLES - len(history)) + history}
+    if peer["cpu"] is not None and shown["cpu"] is not None:
+        for field, step in (("cpu", CPU_STEP), ("memory_used", MEMORY_STEP * peer["memory_total"])):
+            if abs(peer[field] - shown[field]) < step:
+                steady[field] = shown[field]
+    return steady
+
+
+def _list_unexplained_calls(snapshot: GridSnapshot) -> list[Row]:
+    """Return the peers' own counts for programs that have no job, because they or their peers are of an old release."""
+    with_job = {job["coordinator"] for job in snapshot.jobs if job["calls"]}
+    return [row for row in snapshot.calls if row["submitter"] not in with_job and row["done"] + row["failed"]]
 
 
 def make_patch(old: Any, new: Any) -> Any:

@@ -1,11 +1,15 @@
-"""A snapshot as Prometheus metrics. All are gauges: even finished work shrinks when a cheater is caught."""
+"""A snapshot as Prometheus metrics.
+
+The progress of jobs is in gauges, because even finished work shrinks when a cheater is caught. Counters come from
+`GridTotals`. Programs get no series of their own there: each run would add labels.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
 
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from zlb.protocols.tracker.commands import OPEN, Status
@@ -20,6 +24,9 @@ PEER: Gauges = {
     "peer_speed": ("speed", "Integers per second that the peer is searching."),
     "peer_load_seconds": ("load_s", "Queued work."),
     "peer_trust_ratio": ("trust", "Lower confidence bound on the share of correct results."),
+    "peer_cpu_ratio": ("cpu", "Share of the machine's CPUs that is in use."),
+    "peer_memory_used_bytes": ("memory_used", "Memory in use on the machine."),
+    "peer_memory_limit_bytes": ("memory_total", "Memory of the machine or its container."),
 }
 JOB: Gauges = {
     "job_size_integers": ("size", "Size of an open job."),
@@ -48,14 +55,16 @@ class SnapshotCollector(Collector):
     def __init__(self, snapshot: GridSnapshot) -> None:
         self._snapshot = snapshot
 
-    def collect(self) -> Iterator[GaugeMetricFamily]:
+    def collect(self) -> Iterator[Metric]:
         snapshot = self._snapshot
         yield GaugeMetricFamily("zlb_grid_up", "Whether the grid answers.", value=not snapshot.problem)
-        yield _count("peers", snapshot.peers, "state", ["busy", "idle", "resting", "unreachable"])
+        yield _count("peers", snapshot.peers, "state", ["busy", "idle", "resting", "unreachable", "dead"])
         yield _count("jobs", snapshot.jobs, "status", [status.value for status in Status])
         yield from _gauges(PEER, snapshot.peers, "node")
         # Prometheus reserves the label `job` for the scrape configuration.
-        jobs = [job | {"id": job["job"]} for job in snapshot.jobs if job["status"] in OPEN]
+        jobs = [
+            job | {"id": job["job"]} for job in snapshot.jobs if job["status"] in OPEN and not job["calls"]
+        ]
         yield from _gauges(JOB, jobs, "id", "name")
         yield from _gauges(CALLS, snapshot.calls, "node", "submitter")
         trackers = [
@@ -65,6 +74,22 @@ class SnapshotCollector(Collector):
         yield from _gauges(TRACKER, trackers, "node")
         yield from _gauges(MINING, snapshot.mining, "node", "chain")
         yield from _gauges({"credit_integers": ("integers", "Credited work.")}, snapshot.credit, "node")
+        yield from _counters(snapshot)
+
+
+def _counters(snapshot: GridSnapshot) -> Iterator[Metric]:
+    searched = snapshot.totals.get("searched", 0)
+    yield CounterMetricFamily("zlb_grid_searched_integers", "Integers that peers have searched.", searched)
+    grid = CounterMetricFamily("zlb_grid_calls", "Python calls that have ended.", labels=["outcome"])
+    peers = CounterMetricFamily(
+        "zlb_peer_calls", "Python calls that have ended on a peer.", labels=["node", "outcome"]
+    )
+    for outcome in ("done", "failed"):
+        grid.add_metric([outcome], snapshot.totals.get(outcome, 0))
+        for peer in snapshot.peers:
+            if (count := peer[f"calls_{outcome}"]) is not None:
+                peers.add_metric([peer["node"], outcome], count)
+    yield from (grid, peers)
 
 
 def _count(name: str, rows: list[Row], field: str, values: list[str]) -> GaugeMetricFamily:

@@ -10,25 +10,32 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from zlb.api.status_fields import job_fields, peer_fields, roster_fields
+from zlb.api.status_fields import job_fields, peer_fields, program_fields, roster_fields, usage_fields
 from zlb.core import humanize
+from zlb.core.call_progress import summarize_traceback
 from zlb.core.ids import NodeId
-from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, PRIORITY_DEFAULT, SECOND, STATUS_HITS_MAX
+from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
-from zlb.nodes.dashboard import Observation, ReportedJob
+from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
+from zlb.nodes.program_board import ProgramJob
 from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
 from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch
+from zlb.web.totals import GridTotals
 from zlb.wire.status_messages import BROWSER_PREFIX, WorkerStatus
 
 Row = dict[str, Any]
 HISTORY_SAMPLES = 60
 SPEED_SAMPLES = 6
 EVENTS_MAX = 50
+LOGGED_MAP_S = 5
+"""A shorter map that succeeds is no event: a program may run thousands."""
+LOGGED_ERROR_CHARACTERS = 100
+LEVELS = {"failed": "bad", "found": "good", "complete": "good"}
 
 
 class GridSnapshot(Struct):
@@ -40,7 +47,10 @@ class GridSnapshot(Struct):
     credit: list[Row] = []
     events: list[Row] = []
     throughput: list[float] = []
+    call_throughput: list[float] = []
+    totals: dict[str, int] = {}
     problem: str = ""
+    may_poll: bool = True
 
 
 class Trend:
@@ -97,21 +107,12 @@ class JobPicture:
 
     def to_line(self, is_reported: bool) -> JobLine:
         """Describe a job that neither a tracker nor this process knows."""
-        status = self.report.status
-        shared = {name: value for name, value in asdict(status).items() if name in JobLine.__struct_fields__}
-        shared["status"] = Status(status.status) if status.status in list(Status) else Status.RUNNING
-        if shared["status"] in OPEN and not is_reported:
-            shared |= {
-                "status": Status.FAILED,
-                "detail": "its coordinator stopped answering; the outcome is unknown",
-            }
-        return JobLine(
-            name="",
-            priority=PRIORITY_DEFAULT,
-            coordinator=self.report.coordinator,
-            submitted_wall_ns=self.submitted_wall_ns,
-            **shared,
-        )
+        line = self.report.to_line(self.submitted_wall_ns)
+        if line.status in OPEN and not is_reported:
+            return replace(
+                line, status=Status.FAILED, detail="its coordinator stopped answering; the outcome is unknown"
+            )
+        return line
 
 
 class SnapshotBuilder:
@@ -127,17 +128,25 @@ class SnapshotBuilder:
         self._pictures: dict[str, JobPicture] = {}
         self._trends: defaultdict[str, Trend] = defaultdict(Trend)
         self._throughput: deque[float] = deque(maxlen=2 * HISTORY_SAMPLES)
+        self._call_throughput: deque[float] = deque(maxlen=2 * HISTORY_SAMPLES)
+        self._call_trends: defaultdict[str, Trend] = defaultdict(Trend)
+        self._totals = GridTotals()
         self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
         self._sample_at = 0
 
     def update(self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]) -> None:
         is_sample = seen.at >= self._sample_at
         self._absorb_reports(seen)
+        self._totals.update(seen.nodes)
         peers = self._list_peers(seen, tracked, is_sample)
         jobs = self._list_jobs(seen, tracked, hosted)
         if is_sample:
             self._sample_at = seen.at + SECOND * 3 // 4
             self._throughput.append(sum(peer["speed"] or 0 for peer in peers))
+            self._call_throughput.append(
+                sum(job.progress.per_s for job in seen.programs if job.line.status in OPEN)
+            )
+        has_peers = any(peer["state"] != "dead" for peer in peers)
         credit = self._untracked_credit + Counter({line.node: line.integers for line in tracked.credit})
         snapshot = GridSnapshot(
             peers=peers,
@@ -163,7 +172,10 @@ class SnapshotBuilder:
                 for node, integers in (credit if tracked.state else +self.credit).most_common()
             ],
             throughput=list(self._throughput),
-            problem=tracked.error or ("" if peers or tracked.state else "no peer answers"),
+            call_throughput=list(self._call_throughput),
+            may_poll=seen.may_poll,
+            totals=dict(self._totals.grid),
+            problem=tracked.error or ("" if has_peers or tracked.state else "no peer answers"),
         )
         self._log_changes(self.latest, snapshot)
         snapshot.events = list(self._events)
@@ -207,6 +219,8 @@ class SnapshotBuilder:
         for hidden in seen.hidden:
             if hidden not in self._names:  # else we had a link, and the mention is stale
                 rows.setdefault(hidden, unknown | {"node": hidden})
+        for lost, dead in seen.dead.items():
+            rows[lost] = unknown | {"node": lost, "endpoint": dead.endpoint or None}
         bans = {
             worker.node: f"banned: {worker.banned}"
             for report in seen.jobs.values()
@@ -215,7 +229,11 @@ class SnapshotBuilder:
         }
         for node, row in rows.items():
             report, trend = seen.nodes.get(NodeId(node)), self._trends[node]
-            if row["load_s"] is None:
+            if node in seen.dead:
+                silent_s = (seen.at - seen.dead[NodeId(node)].at) // (60 * SECOND) * 60
+                since = f" {humanize.seconds(silent_s).removesuffix(' 00 s')} ago" if silent_s > 60 else ""
+                report, state, reason = None, "dead", f"stopped answering{since}"
+            elif row["load_s"] is None:
                 state, reason = "unreachable", "no link to this dashboard"
             else:
                 state = row["state"]
@@ -234,8 +252,16 @@ class SnapshotBuilder:
                 "version": seen.releases.get(NodeId(node)),
                 "browser": node.startswith(BROWSER_PREFIX) and node not in seen.releases,
                 "load_history": list(trend.loads),
+                **usage_fields(report.status.usage if report else None),
+                **self._count_calls(node, report),
             }
         return sorted(rows.values(), key=lambda row: (row["browser"], row["name"]))
+
+    def _count_calls(self, node: str, report: ReportedNode | None) -> Row:
+        if (totals := self._totals.by_peer.get(node)) is None:
+            return dict.fromkeys(("calls_done", "calls_failed", "call_speed"))
+        speed = report and self._call_trends[node].measure(report.at, totals["done"] + totals["failed"])
+        return {"calls_done": totals["done"], "calls_failed": totals["failed"], "call_speed": speed}
 
     def _list_jobs(
         self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]
@@ -256,8 +282,22 @@ class SnapshotBuilder:
         for line in tracked.jobs:
             goal = tracked.goals.get(line.job, JobGoal())
             known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), goal, True
-        ordered = sorted(known.values(), key=lambda entry: entry[0].submitted_wall_ns)
-        return [self._describe_job(seen, *entry) for entry in ordered]
+        rows = [(entry[0].submitted_wall_ns, self._describe_job(seen, *entry)) for entry in known.values()]
+        rows += [(job.line.submitted_wall_ns, self._describe_program(job)) for job in seen.programs]
+        return [row for _, row in sorted(rows, key=lambda entry: entry[0])]
+
+    def _describe_program(self, job: ProgramJob) -> Row:
+        row = program_fields(job) | {
+            "last_hits": [],
+            "goal": "",
+            "managed": False,
+            "offered": None,
+            "map": None,
+        }
+        for lane in row["calls"]["timeline"]:
+            lane["name"] = self._name(lane["node"])
+        row["calls"]["error_peer"] = self._name(job.progress.error_peer) or None
+        return row
 
     def _describe_job(
         self, seen: Observation, line: JobLine, hits: Hits, goal: JobGoal, is_managed: bool
@@ -269,23 +309,30 @@ class SnapshotBuilder:
             "eta_s": (line.size - line.done) / speed if speed and line.status is Status.RUNNING else None,
             "last_hits": hit_fields(((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits), goal),
             "goal": goal.description,
+            "calls": None,
             "managed": is_managed,
             "offered": seen.offered.get(line.job) if line.status in OPEN else None,
             "map": picture and picture.map | {"names": list(map(self._name, picture.map["nodes"]))},
         }
 
     def _log_changes(self, before: GridSnapshot, after: GridSnapshot) -> None:
-        had, has = ({peer["node"] for peer in snapshot.peers} for snapshot in (before, after))
+        had, has = (
+            {peer["node"] for peer in snapshot.peers if peer["state"] != "dead"}
+            for snapshot in (before, after)
+        )
+        dead = {peer["node"] for peer in after.peers} - has
         for node in sorted(had - has):
-            self._log("bad", f"{self._name(node)} left")
+            level, what = ("bad", "stopped answering") if node in dead else ("info", "left")
+            self._log(level, f"{self._name(node)} {what}")
         for node in sorted(has - had):
             self._log("info", f"{self._name(node)} joined")
         jobs = {job["job"]: job for job in before.jobs}
         for job in after.jobs:
             old, title = jobs.get(job["job"]), job["name"] or job["job"]
-            if old["status"] != job["status"] if old else job["status"] in OPEN:
-                level = {"failed": "bad", "found": "good", "complete": "good"}.get(job["status"], "info")
-                self._log(level, f"{title}: {job['status']}")
+            if job["calls"]:
+                self._log_program(old, job)
+            elif old["status"] != job["status"] if old else job["status"] in OPEN:
+                self._log(LEVELS.get(job["status"], "info"), f"{title}: {job['status']}")
             elif old and job["epoch"] > 1 and job["coordinator"] not in (None, old["coordinator"]):
                 self._log("good", f"{self._name(job['coordinator'])} took over {title}")
         roles = {tracker["node"]: tracker["role"] for tracker in before.trackers}
@@ -294,13 +341,23 @@ class SnapshotBuilder:
             if role != roles.get(node) and role in ("leader", "unreachable"):
                 self._log("good" if role == "leader" else "bad", f"Tracker {node} is {role}")
 
+    def _log_program(self, old: Row | None, job: Row) -> None:
+        calls, status = job["calls"], job["status"]
+        if calls["failed"] and not (old and old["calls"]["failed"]):
+            error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]
+            self._log("bad", f"{job['name']}: first failure: {error}")
+        is_notable = status != "complete" or job["elapsed_s"] >= LOGGED_MAP_S
+        if old and old["status"] in OPEN and status not in OPEN and is_notable:
+            self._log(LEVELS.get(status, "info"), f"{job['name']}: {status}")
+
     def _forget_old(self, seen: Observation) -> None:
         over = {job: picture for job, picture in self._pictures.items() if job not in seen.jobs}
         for job in over.keys() - [job for job in over if over[job].is_listed][-ENDED_SHOWN:]:
             del self._pictures[job]
         live = {peer["node"] for peer in self.latest.peers} | {job["job"] for job in self.latest.jobs}
-        for name in self._trends.keys() - live:
-            del self._trends[name]
+        for trends in (self._trends, self._call_trends):
+            for name in trends.keys() - live:
+                del trends[name]
         for table in (self.credit, self._untracked_credit, self._trust, self._names):
             if len(table) > CREDITED_TOLD_MAX:
                 for node in [node for node in table if node not in live][: len(table) - CREDITED_TOLD_MAX]:

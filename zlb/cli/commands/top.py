@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,28 +15,17 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
-from zlb.core import humanize
-from zlb.core.endpoints import shown
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.drivers.system.signals import around_suspension
 
 if TYPE_CHECKING:
-    from rich.console import RenderableType
-    from rich.table import Table
-
-    from zlb.core.ids import NodeId
     from zlb.membership.watch_grid import GridWatch
-    from zlb.nodes.observer import PeerWatched
+    from zlb.nodes.dashboard import Observation
     from zlb.protocols.tracker.queries import JobLine
 
-HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "QUEUE", "ENDPOINT")
-NUMBERS = "SLOTS", "RATE", "QUEUE"
-BAR_COLUMNS = 24
-HIDDEN_SHOWN_MAX = 5
-OTHER_LINES = 8
-"""What is on the screen beside peers and jobs: the summary, and headings."""
+KEYS_S, USAGE_S = 0.1, 1.5
 EVERY_S = 1.0
 PATIENCE_NS = 2 * SECOND
 """The peers are not redrawn while the trackers are being asked."""
@@ -48,9 +38,9 @@ Jobs = Callable[[], "list[JobLine] | ZlbError"]
 @option("--once", heading="Output", is_flag=True, help="Print the table once, and end.")
 @option("--json", "as_json", is_flag=True, help="One JSON object a line for each peer and job.")
 def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, as_json: bool) -> None:
-    """Show the peers of a grid, how busy they are, and the open jobs. Ctrl-C ends it.
+    """Show the peers of a grid, how busy they are, and the open jobs. Press q or Ctrl-C to quit.
 
-    Jobs are shown if a tracker is named. Without a terminal, or with --json, it prints lines: every second, or --once.
+    Jobs are searches and Python programs. Without a terminal, or with --json, it prints lines: every second, or --once.
     """
     from zlb.cli.output.status_line import is_terminal
     from zlb.membership.watch_grid import watch_grid
@@ -58,7 +48,7 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
     with ExitStack() as stack:
         peer = _find_peers(peer, tracker)
         jobs: Jobs = _ask_for_jobs(stack, tracker, once) if tracker else list
-        watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir()))
+        watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir(), polls=True))
         stop = stack.enter_context(stop_on_signals())
         is_over = threading.Event()
         stop.on_request(is_over.set)
@@ -102,21 +92,43 @@ def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...], once: bool) -
     return ask
 
 
+def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
+    """Add the open searches that only their coordinators report, except the many short ones of mining."""
+    from zlb.protocols.tracker.commands import OPEN
+
+    lines = {
+        job: report.to_line(max(0, time.time_ns() - report.status.elapsed_ns))
+        for job, report in seen.jobs.items()
+        if (node := seen.nodes.get(report.coordinator)) and node.status.mining is None
+    }
+    return [line for line in (lines | {line.job: line for line in jobs}).values() if line.status in OPEN]
+
+
+def _wait_for_usage(watch: GridWatch, is_over: threading.Event) -> None:
+    """A peer measures its CPU use between two polls."""
+    deadline = time.monotonic() + USAGE_S
+    while time.monotonic() < deadline and not is_over.is_set():
+        if all(node.status.usage or not node.status.call_totals for node in watch.observe().nodes.values()):
+            return
+        is_over.wait(KEYS_S)
+
+
 def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
     """Print what is known now, and again every second unless `once`."""
-    from zlb.api.status_fields import peer_fields
-    from zlb.cli.output import tables
+    from zlb.api.status_fields import job_fields, peer_fields, program_fields, usage_fields
+    from zlb.cli.output import top_view
 
     was_failing = False
+    _wait_for_usage(watch, is_over)
     while not is_over.is_set():
-        answer, peers = jobs(), watch.list_peers()
-        open_jobs = [] if isinstance(answer, ZlbError) else answer
+        answer, seen = jobs(), watch.observe()
+        open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
         if as_json:
-            lines = [shared.as_json(peer_fields(one)) for one in peers] + [
-                tables.job_json(line) for line in open_jobs
-            ]
+            rows = [peer_fields(peer) | usage_fields(seen.find_usage(peer.node)) for peer in seen.peers]
+            rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
+            lines = list(map(shared.as_json, rows))
         else:
-            lines = as_lines(peers, watch.list_hidden()) + (tables.jobs_lines(open_jobs) if open_jobs else [])
+            lines = top_view.as_lines(seen, open_jobs)
         click.echo("\n".join(lines))
         if isinstance(answer, ZlbError):
             if once:
@@ -133,89 +145,30 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
     from rich.live import Live
 
     from zlb.cli.output.console import SafeConsole
+    from zlb.cli.output.top_view import draw
+    from zlb.drivers.system.keyboard import Keyboard
 
-    console = SafeConsole()
-    with Live(console=console, screen=True, auto_refresh=False) as live:
-        around_suspension(live.stop, live.start)
+    console, keyboard = SafeConsole(), Keyboard()
+    live = Live(console=console, screen=True, auto_refresh=False)
+
+    def take_terminal() -> None:
+        keyboard.start()
+        live.start()
+
+    def release_terminal() -> None:
+        keyboard.stop()
+        live.stop()
+
+    around_suspension(release_terminal, take_terminal)
+    try:
+        take_terminal()
         while not is_over.is_set():
-            drawing = draw(watch.list_peers(), jobs(), console.height, watch.list_hidden())
-            live.update(drawing, refresh=True)
-            is_over.wait(EVERY_S)
-
-
-def as_lines(peers: Sequence[PeerWatched], hidden: Sequence[NodeId] = ()) -> list[str]:
-    """Return a summary and a table, and who else is there."""
-    table = humanize.table(HEAD, [_as_row(peer) for peer in peers])
-    return [summarize(peers), *table, *_name_hidden(hidden)]
-
-
-def _name_hidden(nodes: Sequence[NodeId]) -> list[str]:
-    """Name the peers that cannot be dialled from here, in a line if there are any."""
-    more = f" and {len(nodes) - HIDDEN_SHOWN_MAX} more" if len(nodes) > HIDDEN_SHOWN_MAX else ""
-    names = ", ".join(humanize.shorten(node) for node in nodes[:HIDDEN_SHOWN_MAX])
-    return [f"peers that only dial out: {names}{more}"] if nodes else []
-
-
-def summarize(peers: Sequence[PeerWatched]) -> str:
-    """Say in one line what all peers come to."""
-    slots = sum(peer.load.slots for peer in peers)
-    rate = sum(peer.load.rate * peer.load.slots for peer in peers)
-    busy = sum(peer.load.state == "busy" for peer in peers)
-    counts = humanize.count(len(peers), "peer"), humanize.count(slots, "slot")
-    return f"{', '.join(counts)}, {humanize.rate(rate)}; {busy} busy"
-
-
-def _as_row(peer: PeerWatched) -> tuple[str, ...]:
-    load = peer.load
-    rate = humanize.rate(load.rate * load.slots)
-    name, where = humanize.shorten(peer.node), humanize.shorten(humanize.text(shown(peer.endpoint)))
-    return name, str(load.slots), rate, load.describe(), str(load.queue), where or "-"
-
-
-def _make_table(*names: str) -> Table:
-    """Return a table with these columns. That without a name is for bars, and narrow if the terminal is."""
-    from rich.table import Table
-
-    table = Table(box=None, pad_edge=False)
-    for name in names:
-        justify: Literal["left", "right"] = "right" if name in NUMBERS else "left"
-        table.add_column(name, justify=justify, no_wrap=bool(name), max_width=None if name else BAR_COLUMNS)
-    return table
-
-
-def draw(
-    peers: Sequence[PeerWatched],
-    jobs: Sequence[JobLine] | ZlbError,
-    height: int,
-    hidden: Sequence[NodeId] = (),
-) -> RenderableType:
-    """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
-    from rich.console import Group
-    from rich.progress_bar import ProgressBar
-    from rich.text import Text
-
-    problem = f"cannot list jobs: {humanize.text(str(jobs))}" if isinstance(jobs, ZlbError) else ""
-    jobs = () if isinstance(jobs, ZlbError) else jobs[-max(1, height // 3) :]
-    room = max(1, height - OTHER_LINES - len(jobs) - 2 * bool(jobs))
-    table = _make_table("PEER", "SLOTS", "RATE", "", "LOAD", "QUEUE", "COORDINATES")
-    most = max((peer.load.left_ns for peer in peers), default=0) or 1
-    shown = peers if len(peers) <= room else sorted(peers, key=lambda peer: -peer.load.left_ns)[:room]
-    for peer in shown:
-        name, slots, rate, busy, queue, _ = _as_row(peer)
-        bar = ProgressBar(total=most, completed=peer.load.left_ns, finished_style="bar.complete")
-        table.add_row(name, slots, rate, bar, busy, queue, " ".join(peer.coordinates))
-    parts: list[RenderableType] = [Text(f"zlb: {summarize(peers)}", style="bold"), "", table]
-    if len(shown) < len(peers):
-        parts.append(f"… and {len(peers) - len(shown)} less busy ones")
-    parts += [Text(line, no_wrap=True, overflow="ellipsis") for line in _name_hidden(hidden)]
-    if problem:
-        parts += ["", Text(problem, style="red", no_wrap=True, overflow="ellipsis")]
-    if jobs:
-        work = _make_table("JOB", "", "DONE", "HITS", "COORDINATOR", "NAME")
-        for line in jobs:
-            bar = ProgressBar(total=max(1, line.size), completed=line.done)
-            done = humanize.share(line.done, line.size)
-            hits, name = humanize.number(line.hits), humanize.text(line.name)
-            work.add_row(line.job, bar, done, hits, humanize.shorten(line.coordinator) or "-", Text(name))
-        parts += ["", work]
-    return Group(*parts)
+            answer, seen = jobs(), watch.observe()
+            answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
+            live.update(draw(seen, answer, *console.size), refresh=True)
+            redraw_at = time.monotonic() + EVERY_S
+            while time.monotonic() < redraw_at and not is_over.is_set():
+                if b"q" in keyboard.read(KEYS_S).lower():
+                    return
+    finally:
+        release_terminal()

@@ -87,11 +87,18 @@ async function updateLink(answer) {
   show(find("#lending .notice"), await answer.then(applySession).then(() => "", explain));
 }
 
+/** The clipboard API is missing on plain HTTP, which is usual on a LAN. */
+function copyLink() {
+  findInput("#link").select();
+  show(find("#expiry"), document.execCommand("copy") ? "Copied." : "Press Ctrl-C to copy the selected link.");
+}
+
 for (const dialog of document.querySelectorAll("dialog")) {
   find(`#open-${dialog.id}`).addEventListener("click", () => dialog.showModal());
   find(".close", dialog).onclick = () => dialog.close();
 }
 find("#open-lending").onclick = () => updateLink(request("api/session"));
+find("#copy").onclick = copyLink;
 find("#renew").onclick = () => updateLink(request("api/lending/renew", {}));
 find("#revoke").onclick = () => updateLink(request("api/lending/revoke", {}));
 find("#search-form").onsubmit = submitSearch;

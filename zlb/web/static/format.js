@@ -1,6 +1,7 @@
 export const UNKNOWN = "–";
 const PREFIXES = ["k", "M", "G", "T", "P", "E"];
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+const DAY = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" });
 
 /** @param {number | string | null} value */
 export function count(value) {
@@ -16,6 +17,26 @@ export function count(value) {
 
 /** @param {number | null} perSecond */
 export const rate = (perSecond) => (perSecond === null ? UNKNOWN : `${count(perSecond)}/s`);
+
+/** @param {number | string} value */
+export const exact = (value) => Number(value).toLocaleString("en");
+
+/** @param {number} perSecond */
+export function callRate(perSecond) {
+  if (perSecond >= 9.95 || !perSecond) return `${count(perSecond)}\u00a0calls/s`;
+  const [seconds, unit] = perSecond >= 1 ? [1, "s"] : perSecond >= 1 / 60 ? [60, "min"] : [3600, "h"];
+  return `${Number((perSecond * seconds).toPrecision(2))}\u00a0calls/${unit}`;
+}
+
+/**
+ * @param {number | null} used
+ * @param {number | null} total
+ */
+export function memory(used, total) {
+  if (used === null || total === null) return UNKNOWN;
+  const digits = total < 9.95 * 2 ** 30 ? 1 : 0;
+  return `${(used / 2 ** 30).toFixed(digits)}/${(total / 2 ** 30).toFixed(digits)}\u00a0GiB`;
+}
 
 /**
  * Rounds down, so that 100% means all.
@@ -37,7 +58,11 @@ export function duration(seconds) {
 }
 
 /** @param {number} seconds since 1970 */
-export const time = (seconds) => CLOCK.format(seconds * 1000);
+export function time(seconds) {
+  const when = new Date(seconds * 1000);
+  const isToday = when.toDateString() === new Date().toDateString();
+  return isToday ? CLOCK.format(when) : `${DAY.format(when)}\n${CLOCK.format(when)}`;
+}
 
 /** @param {number} satoshis */
 export const bitcoin = (satoshis) => (satoshis / 1e8).toFixed(8);

@@ -2,6 +2,7 @@
 
 import { explain, request } from "./connection.js";
 import * as format from "./format.js";
+import { drawProgram, listCallFacts } from "./programs.js";
 import { find, resize, show, table, tint } from "./widgets.js";
 
 /**
@@ -9,7 +10,8 @@ import { find, resize, show, table, tint } from "./widgets.js";
  * @typedef {{cell_size: string, nodes: string[], names: string[], cells: number[]}} RangeMap
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
- *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number}} Job
+ *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
+ *   calls: ?import("./programs.js").Calls}} Job
  */
 
 // As in protocols/scheduling/range_map.py.
@@ -19,6 +21,8 @@ const EXPANDED_MAX = 3;
 
 /** @type {Map<string, HTMLDetailsElement>} */
 const cards = new Map();
+/** @type {Set<HTMLDetailsElement>} Cards that opened by themselves, until the user touches them. */
+const selfOpened = new Set();
 
 /** @param {Job} job */
 export const isOpen = (job) => job.status === "running" || job.status === "paused";
@@ -34,6 +38,7 @@ export function drawJobs(jobs, canChange) {
     if (ids.has(id)) continue;
     card.remove();
     cards.delete(id);
+    selfOpened.delete(card);
   }
   const list = find("#jobs");
   const isFirst = cards.size === 0;
@@ -43,6 +48,13 @@ export function drawJobs(jobs, canChange) {
     card.ontoggle = () => drawJob(card, job, canChange);
     drawJob(card, job, canChange);
   });
+  find("#map-legend").hidden = !jobs.some((job) => job.map);
+  // New cards must not push the peers off the page: close the ended ones first, then the oldest.
+  const closable = jobs.flatMap((job) => cards.get(job.job) ?? []).filter((card) => selfOpened.has(card));
+  for (const card of closable.slice(0, -EXPANDED_MAX)) {
+    card.open = false;
+    selfOpened.delete(card);
+  }
 }
 
 /**
@@ -53,6 +65,8 @@ function addCard(job, isExpanded) {
   const template = /** @type {HTMLTemplateElement} */ (find("#job"));
   const card = /** @type {HTMLDetailsElement} */ (find("details", template.content).cloneNode(true));
   card.open = isExpanded;
+  if (isExpanded) selfOpened.add(card);
+  card.onclick = () => selfOpened.delete(card);
   cards.set(job.job, card);
   return card;
 }
@@ -63,24 +77,22 @@ function addCard(job, isExpanded) {
  * @param {boolean} canChange
  */
 function drawJob(card, job, canChange) {
-  const share = Number(job.done) / Number(job.size);
+  const share = Number(job.done) / Number(job.size); // not finite if a program's total is unknown
   show(find(".title", card), job.name || job.job);
   const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
-  show(find(".answer", card), answer ? (answer.text ?? answer.n) : "");
+  if (job.calls?.failed) show(find(".answer", card), `${format.exact(job.calls.failed)} failed`, "answer bad");
+  else show(find(".answer", card), answer ? (answer.text ?? answer.n) : "", "answer");
   show(find(".state", card), job.status, `state ${job.status}`);
   show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
   if (!card.open) return;
   show(find(".goal", card), job.goal && `Looks for ${job.goal}`);
-  Object.assign(find("progress", card), { hidden: Boolean(job.map), value: share || 0 });
-  drawMap(card, job);
-  const facts = Object.entries({
-    Searched: format.count(job.done),
-    Range: format.count(job.size),
-    Speed: format.rate(isOpen(job) ? job.speed : Number(job.done) / (job.elapsed_s || 1)),
-    ...(isOpen(job) ? { ETA: format.duration(job.eta_s) } : { Took: format.duration(job.elapsed_s) }),
-    "Searched twice": format.count(job.recomputed),
-    Hits: job.hits,
+  Object.assign(find("progress", card), {
+    hidden: Boolean(job.map) || !Number.isFinite(share),
+    value: Number.isFinite(share) ? share : 0,
   });
+  drawMap(card, job);
+  if (job.calls) drawProgram(card, job, job.calls);
+  const facts = Object.entries(job.calls ? listCallFacts(job, job.calls, isOpen(job)) : listSearchFacts(job));
   const pair = document.createElement("div");
   pair.append(document.createElement("dt"), document.createElement("dd"));
   resize(find(".facts", card), facts.length, pair).forEach((fact, index) => {
@@ -96,6 +108,18 @@ function drawJob(card, job, canChange) {
   const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
   show(find(".about", card), `${job.job} · ${job.kernel}${control}`);
   bindButtons(card, job, canChange);
+}
+
+/** @param {Job} job */
+function listSearchFacts(job) {
+  return {
+    Searched: format.count(job.done),
+    Range: format.count(job.size),
+    Speed: format.rate(isOpen(job) ? job.speed : Number(job.done) / (job.elapsed_s || 1)),
+    ...(isOpen(job) ? { ETA: format.duration(job.eta_s) } : { Took: format.duration(job.elapsed_s) }),
+    "Searched twice": format.count(job.recomputed),
+    Hits: job.hits,
+  };
 }
 
 /**

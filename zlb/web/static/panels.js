@@ -7,7 +7,8 @@ import { chart, find, findInput, show, table } from "./widgets.js";
 /**
  * @typedef {object} Snapshot
  * @property {{node: string, name: string, state: string, idle_reason: string, slots: ?number, speed: ?number,
- *   trust: ?number, version: ?string, browser: boolean, load_history: number[]}[]} peers
+ *   trust: ?number, version: ?string, browser: boolean, load_history: number[], endpoint: ?string, cpu: ?number,
+ *   memory_used: ?number, memory_total: ?number, call_speed: ?number}[]} peers
  * @property {import("./jobs.js").Job[]} jobs
  * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
  *   last_error: string}[]} calls
@@ -17,12 +18,15 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @property {{node: string, name: string, integers: string}[]} credit
  * @property {{at: number, level: string, text: string}[]} events
  * @property {number[]} throughput
+ * @property {number[]} call_throughput
+ * @property {boolean} may_poll
  * @property {string} problem
  * @property {number} older_jobs ended jobs that `jobs` leaves out
  * @property {{submit: string, grid: string}} [examples]
  */
 
 const CREDITED_MAX = 50;
+const TRUST_NOTE = "Trust starts at 0% and grows with each search result that passes a check.";
 
 /**
  * @param {Snapshot} snapshot
@@ -30,6 +34,7 @@ const CREDITED_MAX = 50;
  */
 export function draw(snapshot, canChange) {
   find("#grid").hidden = false;
+  find("#limited").hidden = snapshot.may_poll;
   drawSummary(snapshot);
   drawPeers(snapshot);
   drawJobs(snapshot.jobs, canChange);
@@ -40,16 +45,19 @@ export function draw(snapshot, canChange) {
 }
 
 /** @param {Snapshot} snapshot */
-function drawSummary({ peers, jobs, throughput }) {
-  show(find("#speed"), format.rate(throughput.at(-1) ?? 0));
+function drawSummary({ peers, jobs, throughput, call_throughput }) {
+  // Integers and calls have no common scale, so the chart shows whichever kind of work was done last.
+  const isCalls = call_throughput.map(Boolean).lastIndexOf(true) > throughput.map(Boolean).lastIndexOf(true);
+  const [speeds, describe] = isCalls ? [call_throughput, format.callRate] : [throughput, format.rate];
+  const dead = peers.filter((peer) => peer.state === "dead").length;
+  show(find("#speed"), describe(speeds.at(-1) ?? 0));
   show(find("#busy"), `${peers.filter((peer) => peer.state === "busy").length} of ${peers.length}`);
+  show(find("#dead"), dead ? `${dead} dead` : "");
   show(find("#cores"), String(peers.reduce((sum, peer) => sum + (peer.slots ?? 0), 0)));
   show(find("#open-jobs"), String(jobs.filter(isOpen).length));
-  show(
-    find("#peak"),
-    `Peak ${format.rate(Math.max(0, ...throughput))} in the last ${format.duration(Math.max(30, throughput.length))}`,
-  );
-  chart(find("#throughput"), throughput);
+  const period = format.duration(Math.max(30, speeds.length));
+  show(find("#peak"), `Peak ${describe(Math.max(0, ...speeds))} in the last ${period}`);
+  chart(find("#throughput"), speeds);
 }
 
 /** @param {Snapshot} snapshot */
@@ -59,15 +67,21 @@ function drawPeers({ peers }) {
     `${peer.name} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
   );
   table(find("#peers"), "Peers", rows, [
-    { title: "Peer", value: (peer) => peer.name, style: "peer" },
+    { title: "Peer", value: (peer) => peer.name, style: "peer", hint: (peer) => peer.endpoint ?? "" },
     {
       title: "State",
       value: (peer) => peer.state + (peer.idle_reason && ` · ${peer.idle_reason}`),
       style: (peer) => `state ${peer.state}`,
     },
     { title: "Cores", value: (peer) => format.count(peer.slots), style: "number" },
-    { title: "Speed", value: (peer) => format.rate(peer.speed), style: "number" },
-    { title: "Load", value: (peer) => peer.load_history },
+    {
+      title: "Speed",
+      value: (peer) => (peer.call_speed && !peer.speed ? format.callRate(peer.call_speed) : format.rate(peer.speed)),
+      style: "number",
+    },
+    { title: "CPU", value: (peer) => format.percent(peer.cpu), style: "number" },
+    { title: "Memory", value: (peer) => format.memory(peer.memory_used, peer.memory_total), style: "number" },
+    { title: "Load", value: (peer) => peer.load_history, hint: () => "Queued work over the last minute" },
     { title: "Trust", value: (peer) => format.percent(peer.trust), style: "number" },
     {
       title: "Version",
@@ -75,6 +89,7 @@ function drawPeers({ peers }) {
       style: "muted clip",
     },
   ]);
+  show(find("#trust-note"), rows.some((peer) => peer.trust !== null) ? TRUST_NOTE : "");
 }
 
 /** @param {Snapshot} snapshot */
@@ -86,6 +101,7 @@ function drawHints({ older_jobs, examples }) {
 
 /** @param {Snapshot} snapshot */
 function drawCalls({ calls }) {
+  find("#other-calls").hidden = !calls.length;
   table(find("#calls"), "Python calls", calls, [
     { title: "Peer", value: (row) => row.name, style: "peer" },
     { title: "Program", value: (row) => row.program },
@@ -116,11 +132,11 @@ function drawMining({ mining }) {
 
 /** @param {Snapshot} snapshot */
 function drawSidebar({ trackers, credit, events }) {
-  show(find("#term"), trackers.length ? `Term ${trackers[0].term}` : "");
+  show(find("#term"), trackers.length ? `Raft term ${trackers[0].term}` : "");
   table(find("#trackers"), "Trackers", trackers, [
     { title: "Tracker", value: (tracker) => tracker.node },
     { title: "Role", value: (tracker) => tracker.role, style: (tracker) => `state ${tracker.role}` },
-    { title: "Lag", value: (tracker) => format.count(tracker.lag), style: "number" },
+    { title: "Entries behind", value: (tracker) => format.count(tracker.lag), style: "number" },
   ]);
   const total = credit.reduce((sum, row) => sum + Number(row.integers), 0);
   table(find("#credit"), "Credit", credit.slice(0, CREDITED_MAX), [

@@ -83,6 +83,7 @@ export function chart(parent, values) {
  * @property {string} title
  * @property {(row: Row) => string | number[]} value text, or the values of a chart
  * @property {string | ((row: Row) => string)} [style] class names
+ * @property {(row: Row) => string} [hint] a tooltip
  */
 
 /**
@@ -115,10 +116,11 @@ export function table(element, label, rows, columns) {
     lines[index].ariaRowIndex = String(first + index + 2);
     if (columns[0].style === "peer" && "node" in row) tint(lines[index], String(row.node));
     let cell = /** @type {HTMLElement} */ (lines[index].firstChild);
-    for (const { value, style } of columns) {
+    for (const { value, style, hint } of columns) {
       const content = value(row);
       if (typeof content === "string") show(cell, content, typeof style === "function" ? style(row) : style);
       else chart(cell, content);
+      if (hint) cell.title = hint(row);
       cell = /** @type {HTMLElement} */ (cell.nextSibling);
     }
   });

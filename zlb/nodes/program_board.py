@@ -1,0 +1,102 @@
+"""Merges what peers report about programs into one list of jobs, for the dashboard and `zlb top`.
+
+A program reports only when something has changed, and cannot report that it was killed. So the time since its last
+report, and whether it still lives, are added here from what its peers say.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zlb.core import humanize
+from zlb.core.call_progress import CallProgress, ProgramProgress
+from zlb.core.limits import PRIORITY_DEFAULT, PROGRAMS_SHOWN_MAX, SECOND
+from zlb.protocols.tracker.commands import Status
+from zlb.protocols.tracker.queries import JobLine
+from zlb.wire.status_messages import ProgramLink, ProgramStatus
+
+KERNEL = "python"
+STALLED_NS, STALLED_CALLS = 30 * SECOND, 5
+"""A rate is out of date once no call has ended for this time, and for as long as this many should take."""
+LINKS: tuple[ProgramLink, ...] = "linked", "silent", "ended"
+"""From the best to the worst."""
+
+
+class ProgramJob(NamedTuple):
+    """`line` describes it like a search. Its size is 0 if the total is unknown."""
+
+    line: JobLine
+    script: str
+    progress: CallProgress
+
+
+class _Program(NamedTuple):
+    report: ProgramProgress
+    reported_at: int
+
+
+class ProgramBoard:
+    def __init__(self) -> None:
+        self._programs: dict[str, _Program] = {}
+
+    def add(self, now: int, status: ProgramStatus) -> None:
+        known = self._programs.get(status.submitter)
+        if known is None or status.report.sequence > known.report.sequence:
+            self._programs.pop(status.submitter, None)
+            self._programs[status.submitter] = _Program(status.report, now - status.age_ns)
+        if len(self._programs) > PROGRAMS_SHOWN_MAX:
+            del self._programs[next(iter(self._programs))]
+
+    def list_jobs(self, now: int, current: Iterable[ProgramStatus]) -> list[ProgramJob]:
+        """`current` is what peers say at present. The best link that any of them has to a program counts."""
+        links: dict[str, ProgramLink] = {}
+        for status in current:
+            links[status.submitter] = min(status.link, links.get(status.submitter, "ended"), key=LINKS.index)
+        return [
+            _describe(submitter, report.script, progress, links.get(submitter), now - reported_at)
+            for submitter, (report, reported_at) in self._programs.items()
+            for progress in report.jobs
+        ]
+
+
+def _describe(
+    submitter: str, script: str, progress: CallProgress, link: ProgramLink | None, age_ns: int
+) -> ProgramJob:
+    status, detail = Status.RUNNING, ""
+    if progress.state == "complete":
+        status = Status.FAILED if progress.done == progress.failed > 0 else Status.COMPLETE
+    elif progress.state == "cancelled":
+        status = Status.FAILED if progress.failed else Status.CANCELLED
+    elif link is None:
+        status, detail = Status.FAILED, "no peer reports this program any more; the outcome is unknown"
+    elif link == "ended":
+        status, detail = Status.FAILED, "the program ended early, or lost its peers"
+    else:
+        progress = replace(progress, elapsed_ns=progress.elapsed_ns + age_ns)
+        if link == "silent":
+            progress, detail = replace(progress, per_s=0.0), "the program does not answer"
+        elif age_ns > STALLED_NS and age_ns * progress.per_s > STALLED_CALLS * SECOND:
+            progress = replace(progress, per_s=0.0)
+            detail = f"no call has ended for {humanize.seconds(age_ns / SECOND)}"
+    line = JobLine(
+        job=f"py-{zlib.crc32(submitter.encode()):08x}-{progress.number}",
+        name=f"{script}: {progress.name}",
+        kernel=KERNEL,
+        status=status,
+        detail=detail,
+        priority=PRIORITY_DEFAULT,
+        coordinator=submitter,
+        epoch=0,
+        size=progress.total or 0,
+        done=progress.done,
+        hits=0,
+        tested=progress.done - min(progress.resumed, progress.done),
+        recomputed=0,
+        elapsed_ns=progress.elapsed_ns,
+        submitted_wall_ns=progress.began_wall_ns,
+    )
+    return ProgramJob(line, script, progress)
