@@ -55,6 +55,7 @@ RATE_MIN = 1e-3
 """Slower machines would need over 15 minutes for one integer."""
 HOURS_MIN = 1e-6
 """Some milliseconds: less than a message takes."""
+REACHABLE_MAX = 1_000
 FILE_COLUMNS = 120
 """Of a table that does not go to a terminal."""
 FIGURE_INCHES, FIGURE_DPI = (9, 6), 120
@@ -65,6 +66,7 @@ EPILOG = """\b
 Examples:
   zlb-sim jobs --peers 10 --hours 0.1            some seconds; time grows with peers and hours
   zlb-sim jobs --peers 100 --churn seti --disturbed --verify shares --json
+  zlb-sim jobs --topology invitation --peers 100 --slots 8 --hours 0.01
   zlb-sim balance --peers 50 --load 0.9 --policy random --policy two-choices
   zlb-sim study loss
   zlb-sim study chunks --out studies
@@ -80,6 +82,23 @@ def sim() -> None:
 
 @sim.command("jobs", variables=VARIABLES)
 @option("--peers", heading=FLEET, type=types.CountType(), default=100, help="Number of simulated nodes.")
+@option(
+    "--topology",
+    type=click.Choice(["direct", "invitation"]),
+    default="direct",
+    help="invitation: a real grid, whose peers dial one member from behind NAT. direct: an ideal one.",
+)
+@option(
+    "--reachable",
+    type=types.NumberType(1, REACHABLE_MAX),
+    show_default="1",
+    help="With an invitation: members that accept connections and may sublease.",
+)
+@option(
+    "--measure-cpu",
+    is_flag=True,
+    help="With an invitation: charge each message what it takes here, not a constant. Runs then differ.",
+)
 @shared.seed_option(FLEET)
 @option(
     "--rate",
@@ -141,12 +160,17 @@ def sim() -> None:
 def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **given: Any) -> None:
     """Simulate one job on many volunteer machines.
 
-    Above 100 peers all protocol timers are scaled by N/100, so that a virtual hour takes minutes.
+    With --topology direct, messages take no CPU time, and above 100 peers all timers are scaled by N/100, so that a
+    virtual hour takes minutes. Use --topology invitation to see how large a real grid can be.
     """
+    if given["topology"] == "direct" and (given["reachable"] or given["measure_cpu"]):
+        raise click.UsageError("--reachable and --measure-cpu need --topology invitation")
+    if (given["reachable"] or 1) > given["peers"]:
+        raise click.UsageError(f"--reachable {given['reachable']} is more than --peers {given['peers']}")
     if given["peers"] > WORKERS_PER_JOB_MAX:
         raise click.UsageError(f"a job has at most {WORKERS_PER_JOB_MAX} workers")
     from zlb.sim.scenarios.churn import SETI
-    from zlb.sim.scenarios.volunteers import Fleet, Volunteers
+    from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
     fleet = Fleet(
         peers=given["peers"],
@@ -159,13 +183,15 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
         rtt_ns=max(rtt, MS // 1000),
         verify=Method(verify),
         report_ns=report,
+        topology=Topology(given["topology"]),
+        reachable=given["reachable"] or 1,
     )
     _check(fleet, hours)
     began = time.perf_counter()
     line, limit_ns = StatusLine(given["quiet"]), int(PATIENCE * hours * 3600 * SECOND)
-    run = Volunteers(fleet, fleet.estimate_tests(hours)).run(
-        limit_ns, lambda room: line.show(lambda: _describe_progress(room))
-    )
+    scenario = Volunteers(fleet, fleet.estimate_tests(hours))
+    scenario.world.stopwatch = time.thread_time_ns if given["measure_cpu"] else None
+    run = scenario.run(limit_ns, lambda room: line.show(lambda: _describe_progress(room)))
     line.clear()
     wall_s = time.perf_counter() - began
     click.echo(_as_json(run, wall_s) if given["json"] else "\n".join(_describe_run(run, wall_s)))
@@ -228,12 +254,20 @@ def _as_json(run: FleetRun, wall_s: float) -> str:
         "virtual_s": run.elapsed_ns / SECOND,
         "wall_s": wall_s,
         "digest": run.digest,
+        "topology": run.fleet.topology,
+        "timer_scale": run.fleet.scale,
+        "hub_cores": run.hub_cores,
     }
     return shared.as_json(fields)
 
 
 def _describe_run(run: FleetRun, wall_s: float) -> list[str]:
+    fleet = run.fleet
+    reachable = f"{fleet.reachable} reachable, {fleet.peers - fleet.reachable} behind NAT"
     rows = [
+        ("topology", f"invitation: {reachable}" if fleet.is_invited else "direct: all dial the submitter"),
+        ("timers", "as in production" if fleet.scale == 1 else f"{fleet.scale:g} times those of production"),
+        ("hub CPU", "not modelled" if run.hub_cores is None else f"{run.hub_cores:.2f} cores"),
         ("job", f"{run.status} after {humanize.seconds(run.elapsed_ns / SECOND)}"),
         ("done", f"{humanize.number(run.done)} of {humanize.number(run.size)}"),
         ("efficiency", f"{100 * run.efficiency:.2f} % of the available capacity"),

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from zlb.core import ids
@@ -27,6 +28,7 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.disk import Disk
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.network import Network, SimulatedConnection
+from zlb.sim.engine.protocol_thread import ProtocolThread
 from zlb.sim.engine.transcript import Transcript
 
 Boot = Callable[[int, list[Record], random.Random], Node]
@@ -100,6 +102,8 @@ class SimulatedMachine:
     """The next tick or end of a run, if nothing happens before."""
     queued: Due | None = None
     """Its earliest entry in `World._due`, which is never later than `due`."""
+    thread: ProtocolThread | None = None
+    """None if its protocol code takes no time."""
 
 
 class World:
@@ -114,6 +118,8 @@ class World:
         self.machines: dict[NodeId, SimulatedMachine] = {}
         self.steps = 0
         """The number of events that nodes were given."""
+        self.stopwatch: Callable[[], int] | None = None
+        """Reads this process's CPU time in ns, to measure the steps of machines with a `thread`. Runs then differ."""
         self.transcript = Transcript(TRANSCRIPT_KEPT)
         self.network = Network(faults, stream(seed, "network"), self._deliver, coded_every, lambda: self.now)
         self._fault_rng = stream(seed, "faults")
@@ -211,7 +217,17 @@ class World:
                 self.now = until
                 return
             self.now = max(self.now, at)
-            self._update_due(self._perform_next_event() if due is None else self._perform_due(due))
+            self._step(due)
+
+    def _step(self, due: Due | None) -> None:
+        """Perform `due`, or else the next event, and charge its machine for it."""
+        steps, sent, stopwatch = self.steps, self.network.sent, self.stopwatch
+        began = 0 if stopwatch is None else stopwatch()
+        machine = self._perform_next_event() if due is None else self._perform_due(due)
+        self._update_due(machine)
+        if machine.thread is not None and self.steps > steps:
+            measured_ns = None if stopwatch is None else stopwatch() - began
+            machine.thread.add_step(self.now, self.network.sent - sent, measured_ns)
 
     def halt(self) -> None:
         """Let `run` return after this step. The next `run` continues from there."""
@@ -259,10 +275,12 @@ class World:
         machine = self.machines[name]
         if machine.paused_until > at:
             self._schedule(machine.paused_until, name, act)
-        elif isinstance(act, Delivery):
+        elif not isinstance(act, Delivery):
+            act(machine)
+        elif machine.thread is None:
             self._arrive(machine, act)
         else:
-            act(machine)
+            self._schedule(machine.thread.enqueue(self.now), name, partial(self._arrive, delivery=act))
         return machine
 
     def _perform_due(self, due: Due) -> SimulatedMachine:

@@ -1,7 +1,10 @@
 """Simulates one job on many volunteers' machines, to measure how well they are used.
 
-Nodes are those of production. There are no random faults, only those that `Fleet` describes or methods cause. Hours of
-thousands of machines are simulated in minutes, as periodic actions are less frequent then: `Fleet.scale`.
+Nodes are those of production. There are no random faults, only those that `Fleet` describes or methods cause.
+
+`Topology.INVITATION` is the grid that users build, with production's timers, limits and CPU time per message.
+`Topology.DIRECT` isolates the scheduler: hours of thousands of machines take minutes, because timers are longer
+(`Fleet.scale`) and messages cost nothing. Its figures say nothing about how large a real grid can be.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from enum import StrEnum
 
 from msgspec.structs import replace
 
@@ -30,6 +34,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Rate, Record, SearchJob, StopRule
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
+from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.cpu_speed import (
     DISTURBED_LOSS,
@@ -41,12 +46,17 @@ from zlb.sim.engine.cpu_speed import (
 )
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.known_hits import KnownHits
+from zlb.sim.engine.protocol_thread import ProtocolThread
 from zlb.sim.engine.world import SimulatedMachine, World
 from zlb.sim.scenarios.cheaters import CheatingCpu, SimulatedCheat
 from zlb.sim.scenarios.churn import Churn
 
 HUB = Endpoint("tcp://127.0.0.1:7000")
-"""The endpoint of the submitter."""
+"""The endpoint that all machines dial: the submitter's, or the invitation's."""
+SUBMITTER = NodeId("s")
+JOIN_NS = 1 * MS
+"""Invited machines start this far apart on average. The submitter starts when all have had `SETTLE_NS` to link."""
+SETTLE_NS = 3 * SECOND
 KERNEL, PARAMS = "sha256", b"job"
 CODED_EVERY = 100
 """One of this many messages is encoded and decoded."""
@@ -54,6 +64,16 @@ UNSCALED_PEERS = 100
 """Up to this many peers, periodic actions are as frequent as in production."""
 LOOKS = 100
 """How often `run` calls `look`, evenly over its time."""
+
+
+class Topology(StrEnum):
+    """Who dials whom."""
+
+    DIRECT = "direct"
+    """Every machine dials the submitter, which has no link limit."""
+    INVITATION = "invitation"
+    """Every machine and the submitter dial the first machine, the *hub*. All but `Fleet.reachable` are behind NAT, and
+    have the default role, which may not sublease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,12 +95,24 @@ class Fleet:
     """How results are checked. Samples make a simulation slower: they take some 5 ns for each integer."""
     report_ns: int | None = None
     """The time between a worker's reports; if None, that of production times `scale`."""
+    topology: Topology = Topology.DIRECT
+    reachable: int = 1
+    """With an invitation: how many machines, the hub first, accept connections and may sublease."""
+
+    @property
+    def is_invited(self) -> bool:
+        return self.topology is Topology.INVITATION
+
+    @property
+    def job_at(self) -> int:
+        """When the submitter starts."""
+        return self.peers * JOIN_NS + SETTLE_NS if self.is_invited else 0
 
     @property
     def scale(self) -> float:
         """The factor by which periods are longer than in production. So a coordinator gets no more messages than from
         `UNSCALED_PEERS` peers."""
-        return max(1.0, self.peers / UNSCALED_PEERS)
+        return 1.0 if self.is_invited else max(1.0, self.peers / UNSCALED_PEERS)
 
     @property
     def names(self) -> list[NodeId]:
@@ -117,6 +149,8 @@ class FleetRun:
     messages: int
     steps: int
     digest: str
+    hub_cores: float | None = None
+    """The most CPU time per second that a reachable machine spent on messages; None if they cost nothing."""
 
     @property
     def efficiency(self) -> float:
@@ -149,7 +183,8 @@ def scale_configuration(fleet: Fleet) -> tuple[PeerConfig, SubmitterConfig]:
         return int(ns * fleet.scale)
 
     links, gossip, work, lead = NeighboursConfig(), GossipConfig(), WorkerConfig(), CoordinatorConfig()
-    links = replace(links, neighbours_max=max(links.neighbours_max, fleet.peers))
+    if not fleet.is_invited:
+        links = replace(links, neighbours_max=max(links.neighbours_max, fleet.peers))
     links = replace(links, hello_ns_max=longer(links.hello_ns_max), silence_ns=longer(links.silence_ns))
     report_ns = longer(work.report_ns) if fleet.report_ns is None else fleet.report_ns
     lead = replace(
@@ -204,7 +239,14 @@ class Volunteers:
         """The node that owns the job. It is set when the simulation starts."""
         self._peer_config, config = scale_configuration(fleet)
         self._delays: dict[NodeId, int] = {}
-        self.world.network.get_latency_ns = lambda src, to: self._delays.get(src) or self._delays[to]
+        self._listens: dict[NodeId, Endpoint] = {}
+        """The endpoints of the reachable machines."""
+        if fleet.is_invited:
+            for number, name in enumerate(fleet.names[: fleet.reachable]):
+                self._listens[name] = Endpoint(f"tcp://127.0.0.1:{7000 + number}")
+        self._busy_before: dict[NodeId, int] = {}
+        """Their CPU time when the job began."""
+        self.world.network.get_latency_ns = self._get_latency_ns
         self._rng = stream(fleet.seed, "volunteers")
         self._add_submitter(configure(config))
         for number, name in enumerate(fleet.names):
@@ -213,13 +255,17 @@ class Volunteers:
     def add(self, name: NodeId, cheat: SimulatedCheat | None = None) -> None:
         """Add a machine, which comes as `Fleet.churn` says, or at once."""
         fleet, rng = self.fleet, stream(self.fleet.seed, f"volunteer/{name}")
-        rate = fleet.rate_of(name)
+        rate, listen = fleet.rate_of(name), self._listens.get(name)
         speed: CpuSpeed = DisturbedSpeed(rate, rng) if fleet.disturbed else SteadySpeed(rate)
         self._delays[name] = int(draw_lognormal(self._rng, fleet.rtt_ns, fleet.rtt_sigma) / 2)
 
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
-            return Peer(name, incarnation, "", "", [HUB], self._peer_config, rng, rates)
+            dialled = [] if listen == HUB else [HUB]
+            peer = Peer(name, incarnation, listen or "", listen or "", dialled, self._peer_config, rng, rates)
+            if fleet.is_invited:
+                peer.neighbours.role_of = self._get_role
+            return peer
 
         def make_cpu() -> Cpu:
             known_hits = {PARAMS: self.known_hits}
@@ -231,11 +277,13 @@ class Volunteers:
             )
             return one.cpu
 
-        machine = self.world.add(name, boot, make_cpu, starts=False)
+        machine = self.world.add(name, boot, make_cpu, listen, starts=False)
+        machine.thread = ProtocolThread() if listen else None
         one = self.volunteers[name] = _Volunteer(name, speed, machine)
         now = self.world.now
-        stays = iter([(now + rng.randrange(SECOND), NEVER)])
-        if fleet.churn is not None:
+        spread_ns = fleet.peers * JOIN_NS if fleet.is_invited else SECOND
+        stays = iter([(now if listen else now + rng.randrange(spread_ns), NEVER)])
+        if fleet.churn is not None and not listen:
             drawn = fleet.churn.stays(stream(fleet.seed, f"churn/{name}"))
             stays = ((now + since, now + to) for since, to in drawn)
         self._plan_stay(one, stays)
@@ -251,8 +299,12 @@ class Volunteers:
         self.world.call(at, name, end)
 
     def run(self, until: int, look: Callable[[Volunteers], None] = lambda _scenario: None) -> FleetRun:
-        """Simulate until the job has ended, or `until`. `look` is called regularly. Return the results."""
-        step = max(1, until // LOOKS)
+        """Simulate until the job has ended, or is `until` old. `look` is called regularly. Return the results."""
+        step, job_at = max(1, until // LOOKS), self.fleet.job_at
+        if self.world.now < job_at:
+            self.world.run(job_at)
+            self._busy_before = self._read_busy_ns()
+        until += job_at
         while self.ended is None and self.world.now < until:
             self.world.run(min(until, self.world.now + step))
             look(self)
@@ -261,6 +313,8 @@ class Volunteers:
     def outcome(self) -> FleetRun:
         """Return the results by now."""
         at = self.ended_at if self.ended is not None else self.world.now
+        elapsed_ns = at - self.fleet.job_at
+        busy = [ns - self._busy_before.get(name, 0) for name, ns in self._read_busy_ns().items()]
         return FleetRun(
             fleet=self.fleet,
             status=self.ended.status if self.ended is not None else "open",
@@ -268,18 +322,19 @@ class Volunteers:
             done=self.submitter.coordinator.ledger.done.measure,
             hashed=sum(self.count_hashed(name) for name in self.volunteers),
             capacity=sum(self.capacity(name, at) for name in self.volunteers),
-            elapsed_ns=at,
+            elapsed_ns=elapsed_ns,
             departures=self.world.counts["crashes"],
             messages=self.world.network.sent,
             steps=self.world.steps,
             digest=self.world.transcript.digest,
+            hub_cores=max(busy) / max(elapsed_ns, 1) if busy else None,
         )
 
     def capacity(self, name: NodeId, until: int) -> int:
         """Return how many integers a machine could have searched by then, while it was there."""
         one = self.volunteers[name]
-        there = [(since, min(to, until)) for since, to in one.stays if since < until]
-        return sum(one.speed.count_tests(*stay) for stay in there) * self.fleet.slots
+        there = [(max(since, self.fleet.job_at), min(to, until)) for since, to in one.stays]
+        return sum(one.speed.count_tests(since, to) for since, to in there if since < to) * self.fleet.slots
 
     def count_hashed(self, name: NodeId) -> int:
         """Return how many integers a machine has searched."""
@@ -292,6 +347,17 @@ class Volunteers:
         return worker.tested if worker is not None else 0
 
     # -- machines
+
+    def _get_latency_ns(self, src: NodeId, to: NodeId) -> int:
+        """Return the latency of the farther end: the submitter and the reachable machines are near the backbone."""
+        return self._delays[to if src == SUBMITTER or (src in self._listens and to != SUBMITTER) else src]
+
+    def _get_role(self, node: NodeId) -> GridRole:
+        return GridRole.SUBMITTER if node == SUBMITTER or node in self._listens else GridRole.WORKER
+
+    def _read_busy_ns(self) -> dict[NodeId, int]:
+        threads = {name: self.world.machines[name].thread for name in self._listens}
+        return {name: thread.busy_ns for name, thread in threads.items() if thread is not None}
 
     def _plan_stay(self, one: _Volunteer, stays: Iterator[tuple[int, int]]) -> None:
         """Schedule the next stay of a machine, which leaves without a message, and then the stays after it."""
@@ -316,14 +382,18 @@ class Volunteers:
         self.world.crash(one.machine)
 
     def _add_submitter(self, config: SubmitterConfig) -> None:
-        name = NodeId("s")
+        is_invited = self.fleet.is_invited
 
         def boot(incarnation: int, _disk: list[Record], rng: random.Random) -> Node:
             about = self.job, self.known_hits.oracle, config, rng
-            self.submitter = Submitter(name, incarnation, "", [], *about)
+            self.submitter = Submitter(SUBMITTER, incarnation, "", [HUB] if is_invited else [], *about)
             return self.submitter
 
-        self.world.add(name, boot, lambda: Cpu(0, 1.0, {}), listen=HUB)
+        machine = self.world.add(
+            SUBMITTER, boot, lambda: Cpu(0, 1.0, {}), None if is_invited else HUB, starts=False
+        )
+        machine.thread = ProtocolThread() if is_invited else None
+        self.world.start(self.fleet.job_at, SUBMITTER)
 
     def _on_event(self, node: NodeId, event: Event) -> None:
         if isinstance(event, JobEnded):

@@ -1,0 +1,44 @@
+"""Models the one thread that runs a node's protocol code, so that a node with too many neighbours falls behind.
+
+Messages wait in one queue. Timers do not wait, as the reactor looks at them between messages, but their time delays
+the queue. A constant per step keeps a run deterministic, but hides code whose cost grows with the grid. To find such
+code, give the world a stopwatch: each step then costs what it took in this process.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+RECEIVE_NS = 60_000
+"""The driver's CPU time to wake up, and to decrypt, decode and authorise a message."""
+SEND_NS = 30_000
+"""The driver's CPU time to encode, encrypt and send a message to one receiver."""
+STEP_NS = 60_000
+"""The CPU time of the protocol code for one message, tick or finished run.
+
+`bench/scale.py` prints a real hub's CPU time beside the one that these three constants give.
+"""
+
+
+@dataclass(slots=True)
+class ProtocolThread:
+    """Accounts for the CPU time of one machine's protocol thread."""
+
+    busy_ns: int = 0
+    """All CPU time so far."""
+    free_at: int = 0
+    """When the queue will be empty."""
+
+    def enqueue(self, now: int) -> int:
+        """Queue a message that has arrived. Return the time at which its node gets it."""
+        starts_at = max(now, self.free_at)
+        self._occupy(now, RECEIVE_NS)
+        return starts_at
+
+    def add_step(self, now: int, sent: int, measured_ns: int | None) -> None:
+        """Account for a step that sent so many messages."""
+        self._occupy(now, (STEP_NS if measured_ns is None else measured_ns) + sent * SEND_NS)
+
+    def _occupy(self, now: int, cost_ns: int) -> None:
+        self.busy_ns += cost_ns
+        self.free_at = max(now, self.free_at) + cost_ns
