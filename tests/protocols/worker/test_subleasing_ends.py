@@ -142,7 +142,7 @@ def test_what_need_not_be_kept_any_more_is_told_with_the_next_report() -> None:
     it = bench()
     before = it.core._jobs[J].open_receipt(ReportId(L, 1, 55))
     assert before is not None
-    before.complete = True
+    it.core._jobs[J].waiting[before.report] = None
     (grant,) = it.ask().leases
     assert acks(it.tell(part(grant, count=0), sequence=7)) == [("l", 55, True), ("k", 7, True)]
 

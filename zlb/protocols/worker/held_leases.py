@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable
 from typing import Generic, NamedTuple, TypeVar
 
@@ -50,8 +50,6 @@ class ForwardedReport(Struct):
     """Pieces not kept yet."""
     orphans: bool = False
     """Whether it has brought orphaned results, or some have become so."""
-    complete: bool = False
-    """Whether all of the report has been entered."""
 
 
 class Piece(Struct):
@@ -158,6 +156,8 @@ class HeldJob(Struct):
     """Whether we take no leases: the coordinator is further away than the user allows, or its coinbase is wrong."""
     rate: float = 0.0
     """Integers a second and slot, once some were searched."""
+    width: int = 1
+    """How many slots, ours and those of subworkers, we present to the coordinator as one; see `lease_requests`."""
     rtts: deque[int] = field(default_factory=lambda: deque(maxlen=RTTS))
     spec: JobSpec | None = None
     claims: list[Send] = field(default_factory=list)
@@ -175,8 +175,10 @@ class HeldJob(Struct):
     subworker_spans: SubworkerSpans = field(default_factory=SubworkerSpans)
     receipts: dict[ReportId, ForwardedReport] = field(default_factory=dict)
     """Reports of subworkers that are not kept yet."""
-    settled: deque[ReportId] = field(default_factory=lambda: deque(maxlen=SETTLED_MAX))
-    """The last ones that are."""
+    waiting: dict[ReportId, None] = field(default_factory=dict)
+    """Those of them that wait for no piece, but for orphaned results to be kept."""
+    settled: OrderedDict[ReportId, None] = field(default_factory=OrderedDict)
+    """The last reports of subworkers that were kept."""
 
     @property
     def rtt_ns(self) -> int:
@@ -242,6 +244,7 @@ class HeldJob(Struct):
         self.request = None
         for receipt in self.receipts.values():
             receipt.pieces, receipt.orphans = 0, True
+        self.waiting = dict.fromkeys(self.receipts)
         self.coordinator, self.epoch, self.ancestors = coordinator, epoch, ancestors
         self.silent, self.unleased, self.closer_until = False, False, 0
 
@@ -297,7 +300,7 @@ class HeldJob(Struct):
                 del self.leases[lease.id]
             lease.unacknowledged += is_new
             if is_new or ended or everything:
-                parts.append(_describe(lease, pieces, returned, ended))
+                parts.append(_describe(lease, pieces, returned, ended, self.width))
             if room <= 0 and not everything:
                 break
         return self.subworker_spans.annotate(parts), receipts
@@ -322,18 +325,24 @@ class HeldJob(Struct):
         return receipt
 
     def settle_receipts(self, receipts: Iterable[ForwardedReport]) -> list[ReportId]:
-        """Note that the pieces with these receipts are kept. Return the reports that subworkers may now forget."""
+        """Return the reports that subworkers may now forget. Of all receipts, only these have changed."""
+        settled = []
         for receipt in receipts:
-            receipt.pieces -= 1
-        quiet = not (self.reports or self.unreported or self.orphans)
-        settled = [
-            receipt.report
-            for receipt in self.receipts.values()
-            if receipt.complete and receipt.pieces <= 0 and (quiet or not receipt.orphans)
-        ]
-        for report in settled:
-            del self.receipts[report]
-        self.settled += settled
+            if receipt.pieces > 0 or self.receipts.get(receipt.report) is not receipt:
+                continue
+            if receipt.orphans:
+                self.waiting[receipt.report] = None
+            else:
+                settled.append(receipt.report)
+                del self.receipts[receipt.report]
+        if not (self.reports or self.unreported or self.orphans):
+            for report in self.waiting:
+                settled.append(report)
+                del self.receipts[report]
+            self.waiting.clear()
+        self.settled.update(dict.fromkeys(settled))
+        while len(self.settled) > SETTLED_MAX:
+            self.settled.popitem(last=False)
         return settled
 
     # -- helpers
@@ -394,7 +403,9 @@ class StartedRun(NamedTuple):
         return self.parts[0].span[0], self.parts[-1].span[1]
 
 
-def _describe(lease: HeldLease, pieces: list[Piece], returned: list[Span], ended: bool) -> LeaseReport:
+def _describe(
+    lease: HeldLease, pieces: list[Piece], returned: list[Span], ended: bool, width: int
+) -> LeaseReport:
     if len(pieces) == 1:  # as of most leases
         done, samples = to_wire([pieces[0].span]), pieces[0].samples
         hits, busy_ns = pieces[0].hits, pieces[0].busy_ns
@@ -409,7 +420,7 @@ def _describe(lease: HeldLease, pieces: list[Piece], returned: list[Span], ended
         ended=ended,
         done=done,
         hits=tuple(WireHit(hit.n, hit.digest) for hit in hits) if hits else (),
-        busy_ns=min(busy_ns, limits.LOAD_NS_MAX),
+        busy_ns=min(busy_ns // width, limits.LOAD_NS_MAX),
         error=lease.error if ended else "",
         samples=samples,
         returned=to_wire(returned) if returned else (),

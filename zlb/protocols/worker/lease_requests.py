@@ -3,6 +3,10 @@
 It holds one lease for each slot and one in advance, or several if they are short, whatever the number of jobs. Of the
 most urgent jobs it asks the one that it holds the fewest leases of. It may begin a few more jobs than it has room for,
 so that none waits for the end of another's leases.
+
+A peer that subleases to thousands of slots would need thousands of leases. Instead it presents several slots as one
+faster slot (`HeldJob.width`): it claims fewer, and divides the busy time in its reports. A coordinator of any release
+then grants it few, large leases. The price is that a lease's samples are spread over more subworkers.
 """
 
 from __future__ import annotations
@@ -21,6 +25,8 @@ AHEAD_NS = 100 * MS
 messages; more work in the hands of one worker."""
 RETRY_NS_MIN = 200 * MS
 """First wait for an answer to a request or report before it is sent again; it doubles each time."""
+PRESENTED_SLOTS_MAX = 256
+"""Slots of subworkers that a peer presents to its coordinator. This bounds its leases, and so each pass over them."""
 AT_ONCE = 4
 """Jobs that are worked on at the same time, even if there is no room for their leases."""
 
@@ -49,7 +55,7 @@ class LeaseRequester(Core):
     def choose_jobs(self, jobs: Iterable[HeldJob]) -> Iterator[tuple[HeldJob, int]]:
         """Yield the jobs to ask for leases, and for how many: as many as there is room for."""
         jobs = list(jobs)
-        slots = self.config.slots + sum(self._count_slots_below(job.id) for job in jobs)
+        slots = self.config.slots + sum(self._present_slots_below(job) for job in jobs)
         room = (1 + self._ahead) * slots - sum(job.unfinished for job in jobs)
         for job in jobs:  # a coordinator that had to be asked twice does not keep us from asking others
             if job.request is not None and job.request.wait_ns == RETRY_NS_MIN:
@@ -70,18 +76,31 @@ class LeaseRequester(Core):
                 want = min(self.config.slots, LEASES_PER_MESSAGE_MAX)
             if want <= 0:
                 return
+            if room < self.count_batch(job) and job.unfinished > self.config.slots:
+                continue
             begun += not job.unfinished
             room -= want
             yield job, want
 
+    def count_batch(self, job: HeldJob) -> int:
+        """Return how many leases should share a request and a report: a peer that subleases may serve many others."""
+        return max(1, self.config.slots // 2) if job.ancestors else 1
+
     def ask(self, now: int, job: HeldJob, want: int) -> None:
         """Ask for `want` leases of a job."""
-        slots = min(self.config.slots + self._count_slots_below(job.id), SLOTS_MAX)
+        job.width = self._find_width(job)
+        slots = min(-(-self.config.slots // job.width) + self._present_slots_below(job), SLOTS_MAX)
         rate, knows = self.find_rate(job), job.spec is not None
         request = TaskRequest(
             job.id, self.incarnation, next(self._sequence), want, rate, knows, job.epoch, slots, job.rtt_ns
         )
         job.request = self.send_until_answered(now, job, request)
+
+    def _find_width(self, job: HeldJob) -> int:
+        return max(1, -(-self._count_slots_below(job.id) // PRESENTED_SLOTS_MAX))
+
+    def _present_slots_below(self, job: HeldJob) -> int:
+        return -(-self._count_slots_below(job.id) // self._find_width(job))
 
     def look_ahead(self, job: HeldJob, count: int) -> None:
         """Choose how many leases to hold in advance, now that they have `count` integers: `AHEAD_NS` of work, or one.

@@ -51,6 +51,11 @@ class RunQueue(Core):
         """Leases that wait or run. One that does both counts for each."""
         return len(self.queue) + sum(len(run.parts) for run in self.running.values())
 
+    @property
+    def is_full(self) -> bool:
+        """Whether each slot has a run, and another one waiting."""
+        return len(self.running) >= 2 * self.config.slots
+
     def is_blocked(self, job: HeldJob) -> bool:
         """Return whether other kinds of work have all the slots that this job could use."""
         level = job.spec.depth if job.spec else None
@@ -136,9 +141,7 @@ class RunQueue(Core):
             if needs.level in refused:
                 continue
             # Named tasks and kernels have different executors, so one cannot wait behind the other.
-            may_queue = len(self.running) < 2 * self.config.slots and all(
-                other == needs for other in self._needs.values()
-            )
+            may_queue = not self.is_full and all(other == needs for other in self._needs.values())
             if self._capacity.acquire(self, needs, may_queue):
                 return job, lease, needs
             refused.add(needs.level)

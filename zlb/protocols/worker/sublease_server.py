@@ -2,6 +2,9 @@
 
 To the rest of the peer a sublease is one more run of a lease, searched elsewhere. We tell a subworker that its report
 is kept only when its results are kept above us.
+
+One peer may serve a thousand subworkers, so no message may cause a pass over them, and there must not be too many
+messages: totals are kept up to date, and subleases last longer the more slots there are.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from zlb.core.config import CoordinatorConfig, Method, WorkerConfig
 from zlb.core.events import Notice
 from zlb.core.ids import LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import CHILDREN_MAX, ORPHANS_MAX, SUBLEASES_REMEMBERED_MAX
+from zlb.core.limits import CHILDREN_MAX, MS, ORPHANS_MAX, SECOND, SUBLEASES_REMEMBERED_MAX
 from zlb.core.work import Checker, Hit, Oracle
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.scheduling.checkpoints import ReportId
@@ -36,6 +39,13 @@ from zlb.wire.messages import (
     TaskShrink,
     patterns_to_wire,
 )
+
+SHORTEST_NS_PER_SLOT = 2 * MS
+"""A sublease lasts at least this long for each slot below us: at most 500 end in a second, even late in a job."""
+LONGEST_NS_PER_SLOT = 4 * MS
+"""It may last this long for each slot, if that exceeds `sublease_ns`: usually 250 end in a second."""
+SLOTS_COUNTED_MAX = 2_500
+"""More slots than this make subleases no longer: subworkers only claim them, and the job's end waits for the last."""
 
 
 class Sublease(Struct):
@@ -76,13 +86,16 @@ class SubleaseServer(LeaseServer):
         """Subworkers have to name what they hold again and again."""
         self._underserved: dict[NodeId, None] = {}
         """Subworkers that got less than they asked for."""
+        self._counted: dict[NodeId, tuple[int, float]] = {}
+        """The slots and power of each subworker, as they stand in the two totals."""
+        self._slots_below, self._power_below = 0, 0.0
 
     def __len__(self) -> int:
         return len(self._subleases)
 
     def count_slots(self) -> int:
         """Count the slots of all subworkers."""
-        return sum(record.slots for record in self.workers)
+        return self._slots_below
 
     def take_underserved(self) -> list[NodeId]:
         """List subworkers that got too little, if there is more for them now."""
@@ -126,13 +139,15 @@ class SubleaseServer(LeaseServer):
             del self.job.receipts[report]
             self._ban(src, fault, message.incarnation)
             return
-        for settled in self.job.settle_receipts([]):
+        for settled in self.job.settle_receipts([] if receipt is None else [receipt]):
             if settled != report:
                 self._send(settled.worker, TaskAck(self.job_id, settled.sequence))
         self._send(src, TaskAck(self.job_id, message.sequence, report not in self.job.receipts))
 
     def on_kept(self, receipts: list[ForwardedReport]) -> None:
         """Tell subworkers that results of theirs are kept above us: they need not keep them any longer."""
+        for receipt in receipts:
+            receipt.pieces -= 1
         for node, _, sequence in self.job.settle_receipts(receipts):
             self._send(node, TaskAck(self.job_id, sequence))
 
@@ -141,6 +156,7 @@ class SubleaseServer(LeaseServer):
         record = self.workers.get(node)
         if record is not None:
             record.is_lost, record.slots = True, 0
+            self._recount(record)
             self._underserved.pop(node, None)
             if not is_silent:
                 for lease_id in sorted(record.leases):
@@ -172,17 +188,24 @@ class SubleaseServer(LeaseServer):
     # -- leases
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
-        """Lease slices of the leases that came last, as our own slots begin with the first."""
+        """Lease slices of the leases that came last, as our own slots begin with the first.
+
+        Our own slots would take too long over wide leases: then the oldest come first.
+        """
+        self._recount(record)
         granted: list[LeaseId] = []
+        leases, left = self.job.leases.values(), self.job.left
+        held = iter(leases) if self.job.width > 1 else reversed(leases)
+        lease: HeldLease | None = None
         for _ in range(want):
-            held = reversed(self.job.leases.values())
-            lease = next((lease for lease in held if lease.todo and not lease.alone), None)
+            if lease is None or not lease.todo:
+                lease = next((lease for lease in held if lease.todo and not lease.alone), None)
             if lease is None:
                 self._underserved[record.node] = None
                 return granted
-            power = self.job.rate * self._slots + sum(other.power for other in self.workers)
-            span = lease.todo.take_lowest(record.sizer.next_count(self.job.left, power, record.rtt_ns))
+            span = lease.todo.take_lowest(self._choose_count(record, left))
             assert span is not None, "the lease has something to do"
+            left -= span[1] - span[0]
             if not lease.todo:
                 self._queue.remove(lease)
             lease.running += 1
@@ -193,6 +216,25 @@ class SubleaseServer(LeaseServer):
             granted.append(sublease.id)
         self._underserved.pop(record.node, None)
         return granted
+
+    def _choose_count(self, record: WorkerRecord, left: int) -> int:
+        """Return the size of a subworker's next sublease, if `left` integers are not begun."""
+        power = self.job.rate * self._slots + self._power_below
+        count = record.sizer.next_count(left, power, record.rtt_ns)
+        if not (record.tested and power > 0):  # its rate is only a claim
+            return count
+        slots = min(self._slots_below, SLOTS_COUNTED_MAX)
+        share_ns = left * SECOND / power / self.config.batches
+        lasts_ns = min(max(share_ns, slots * SHORTEST_NS_PER_SLOT), slots * LONGEST_NS_PER_SLOT)
+        return max(count, int(record.sizer.rate * lasts_ns / SECOND))
+
+    def _recount(self, record: WorkerRecord) -> None:
+        """Update the totals after a subworker's slots or rate have changed."""
+        slots, power = self._counted.pop(record.node, (0, 0.0))
+        self._slots_below += record.slots - slots
+        self._power_below += record.power - power
+        if record.slots:
+            self._counted[record.node] = record.slots, record.power
 
     def _renew(self, now: int, lease_id: LeaseId) -> None:
         self._renewals.hear(now, lease_id)
@@ -206,8 +248,7 @@ class SubleaseServer(LeaseServer):
         return LeaseGrant(start, stop - start, lease_id, patterns)
 
     def _forget_absent(self) -> bool:
-        present = [record.node for record in self.workers if not record.is_lost]
-        return self.workers.forget_absent(present) is not None
+        return self.workers.forget_absent(self._counted) is not None
 
     def _end(self, sublease: Sublease) -> None:
         """End a sublease. What was not reported of it is ours again."""
@@ -244,7 +285,6 @@ class SubleaseServer(LeaseServer):
                 fault = self._accept_part(now, sublease, part, receipt)
             if fault:
                 return fault
-        receipt.complete = True
         return ""
 
     def _accept_part(self, now: int, sublease: Sublease, part: LeaseReport, receipt: ForwardedReport) -> str:
@@ -275,7 +315,9 @@ class SubleaseServer(LeaseServer):
                 self.job.add_orphans([(start, stop)], hits)
                 receipt.orphans = True
         if record is not None and is_live:
+            record.tested += size
             record.sizer.add_run(size, part.busy_ns)
+            self._recount(record)
             if part.ended and not sublease.unreported:
                 record.sizer.allow_double(size)
         self._update_sublease(sublease, part, is_live)
@@ -287,7 +329,7 @@ class SubleaseServer(LeaseServer):
         if part.error and is_live:
             lease.error = lease.error or part.error
             lease.give_back(0)
-        if not lease.todo:
+        if not lease.todo and (part.error or not is_live):  # else this part has not touched `todo`
             self._queue.remove(lease)
         if is_live and (part.ended or not sublease.unreported):
             self._end(sublease)

@@ -291,9 +291,10 @@ class Worker(Core):
             return None
         if isinstance(message, TaskReport):
             self._reporter.schedule(now + BATCH_NS, job)
-            self._start_runs()
-        elif job.unleased:
-            self._ask_at = now
+            if not self._queue.is_full:
+                self._start_runs()
+        elif job.unleased and job.request is None:  # else the transfer makes us ask again
+            self._ask_at = min(self._ask_at, now + BATCH_NS if job.width > 1 else now)
         self._collect_effects()
         return self.flush()
 
@@ -394,7 +395,8 @@ class Worker(Core):
         hit = any(lease.pieces and lease.pieces[-1].hits for lease in leases)
         if hit or any(lease.finished for lease in leases):
             urgent = hit or not self._queue.queue or any(lease.error for lease in leases)
-            self._reporter.schedule(now if urgent else now + BATCH_NS, job)
+            wait_ns = BATCH_NS if self._requester.count_batch(job) == 1 else self.config.report_ns
+            self._reporter.schedule(now if urgent else now + wait_ns, job)  # or with the next request
             if self._requester.is_worth_asking(self._queue.unfinished):
                 self._ask_at = now
         return self.flush()
@@ -438,7 +440,7 @@ class Worker(Core):
             if not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id)
         ]
         for job, want in self._requester.choose_jobs(jobs):
-            if job.report_at < job.beat_at:
+            if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
                 self._report(now, job)
             self._requester.ask(now, job, want)
         self._collect_effects()
