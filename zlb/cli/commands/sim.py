@@ -265,13 +265,13 @@ def _describe_run(run: FleetRun, wall_s: float) -> list[str]:
     fleet = run.fleet
     reachable = f"{fleet.reachable} reachable, {fleet.peers - fleet.reachable} behind NAT"
     rows = [
-        ("topology", f"invitation: {reachable}" if fleet.is_invited else "direct: all dial the submitter"),
-        ("timers", "as in production" if fleet.scale == 1 else f"{fleet.scale:g} times those of production"),
-        ("hub CPU", "not modelled" if run.hub_cores is None else f"{run.hub_cores:.2f} cores"),
         ("job", f"{run.status} after {humanize.seconds(run.elapsed_ns / SECOND)}"),
         ("done", f"{humanize.number(run.done)} of {humanize.number(run.size)}"),
         ("efficiency", f"{100 * run.efficiency:.2f} % of the available capacity"),
         ("recomputed", f"{humanize.number(run.recomputed)} ({humanize.share(run.recomputed, run.size)})"),
+        ("topology", f"invitation: {reachable}" if fleet.is_invited else "direct: all dial the submitter"),
+        ("timers", "as in production" if fleet.scale == 1 else f"{fleet.scale:g} times those of production"),
+        ("hub CPU", "not modelled" if run.hub_cores is None else f"{run.hub_cores:.2f} cores"),
         ("departures", humanize.number(run.departures)),
         ("messages", humanize.number(run.messages)),
         ("events", f"{humanize.number(run.steps)}, {humanize.rate(run.steps / wall_s)}"),
