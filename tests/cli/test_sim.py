@@ -44,12 +44,21 @@ def test_a_job_as_a_table() -> None:
         "done",
         "efficiency",
         "recomputed",
+        "topology",
+        "timers",
+        "hub",
         "departures",
         "messages",
         "events",
         "wall",
         "digest",
     }
+
+
+def test_an_invited_grid_names_its_topology_and_the_cpu_time_of_its_hub() -> None:
+    run = json.loads(call(*SMALL, "--json", "--topology", "invitation", "--reachable", "2").stdout)
+    assert (run["status"], run["topology"], run["timer_scale"]) == ("complete", "invitation", 1)
+    assert 0 < run["hub_cores"] < 0.1
 
 
 def test_a_job_as_json_is_the_same_twice() -> None:
@@ -72,6 +81,9 @@ def test_a_job_as_json_is_the_same_twice() -> None:
     "wrong",
     [
         "--peers 0",
+        "--reachable 2",
+        "--measure-cpu",
+        "--topology invitation --peers 2 --reachable 3",
         "--peers 10001",
         "--hours 0",
         "--hours 1e-300",

@@ -198,12 +198,12 @@ def test_roster_says_who_coordinates_what_and_where() -> None:
     assert roster.jobs == (RosterJob("j", "running", 1, 5, "p", 3, AT),)
 
 
-def test_roster_names_a_job_that_nobody_coordinates_with_an_empty_node() -> None:
+def test_roster_leaves_out_a_job_that_never_had_a_coordinator() -> None:
     room, leader, _ = led()
     room.command(leader, submit())
     room.beat(leader, "p")
     (roster,) = room.take("p", Roster)
-    assert roster.jobs == (RosterJob("j", "running", 0, 5, "", 0, ""),)
+    assert roster.jobs == ()
 
 
 def test_roster_changes_within_a_moment_share_one() -> None:

@@ -87,6 +87,8 @@ after a minute."""
 NEIGHBOURS_MAX = 1024
 """Nodes a node is linked with, and hears the publications of; one more that dials is refused as FULL. At two adverts a
 second each they cost some 4 % of a core."""
+LINKS_RESERVED = 64
+"""Further links of a peer or tracker, so that volunteers cannot lock out those who run the grid."""
 JOB_DEPTH_MAX = 3
 """Levels of jobs that were submitted from within calls. Each has slots of its own, which any submitter can claim."""
 JOBS_PER_WORKER_MAX = 256

@@ -361,3 +361,45 @@ def test_a_follower_tells_the_leader_who_may_not_coordinate() -> None:
     service.on_heartbeat(0, NodeId("p1"), Heartbeat(1, AT, 1, 0), None)
     service.forward_heartbeats()
     assert owner.flush()[-1].message.beats == (Beat("p1", 1, AT, 1, may_coordinate=False),)
+
+
+# -- the queue of jobs
+
+
+def list_started(throne: Throne) -> list[str]:
+    return [command.job for command in throne.settle() if isinstance(command, Assign)]
+
+
+def fill_queue(slots: int = 1) -> tuple[Throne, list[str]]:
+    throne = Throne()
+    throne.beat("p", slots=slots)
+    throne.submit(*(f"j{number}" for number in range(100)))
+    return throne, list_started(throne)
+
+
+def test_queued_jobs_start_in_order_as_others_end() -> None:
+    throne, started = fill_queue()
+    assert started == [f"j{number}" for number in range(16)]
+    assert len(make_roster(throne.registry).jobs) == 16
+    throne.commit(Finish("j3", 1, Status.COMPLETE, ""), Steer("j4", Status.PAUSED))
+    assert list_started(throne) == ["j16", "j17"]
+
+
+def test_a_larger_grid_starts_more_jobs() -> None:
+    assert len(fill_queue(slots=20)[1]) == 40
+
+
+def test_long_jobs_do_not_hold_up_the_queue() -> None:
+    throne, _ = fill_queue()
+    assert throne.duties.deadline() == 3 * SECOND
+    throne.now = 3 * SECOND
+    assert list_started(throne) == [f"j{number}" for number in range(16, 32)]
+
+
+def test_urgent_nested_and_orphaned_jobs_do_not_queue() -> None:
+    throne, started = fill_queue()
+    job = "", "", "k", b"", ((0, 100),), StopRule.ALL, 0
+    throne.commit(Submit("nested", *job, depth=1), Submit("urgent", *job, priority=9))
+    assert list_started(throne) == ["urgent", "nested"]
+    throne.beat("p", incarnation=2)
+    assert set(list_started(throne)) == {*started, "urgent", "nested"}

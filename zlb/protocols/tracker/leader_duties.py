@@ -19,6 +19,11 @@ LEASE_NS = 4 * SECOND
 """A peer that sent no heartbeat for this long is taken off the roster: four heartbeats. Longer: its jobs wait longer
 for another coordinator."""
 TICK_NS = 1 * SECOND
+STARTED_JOBS_MIN = 16
+"""New jobs wait in a queue while this many run, or two for each slot of the grid if that is more. Every job that runs
+is advertised to all peers, and is in every roster."""
+STALL_NS = 3 * SECOND
+"""If no job could leave the queue for this long, those that run are long or stuck, and no longer hold it up."""
 
 MayCoordinate = Callable[[NodeId, str], bool]
 """Whether a peer may coordinate a job of that kernel. An empty kernel stands for any search."""
@@ -59,10 +64,13 @@ class LeaderDuties:
         """Where trackers listen, as last proposed."""
         self._seen = -1, -1
         self._tick_at = NEVER
+        self._started: set[JobId] = set()
+        """Running jobs that have left the queue since it last stalled."""
+        self._stall_at = NEVER
 
     def deadline(self) -> int:
-        """Return the time in ns at which the next peer may have been silent too long, or log time has to advance."""
-        return min(self.heartbeats.deadline(), self._tick_at)
+        """Return the time in ns at which the next peer may have been silent too long, or anything else is due."""
+        return min(self.heartbeats.deadline(), self._tick_at, self._stall_at)
 
     def on_beat(self, now: int, beat: Beat) -> None:
         """Note that a peer is alive."""
@@ -110,6 +118,9 @@ class LeaderDuties:
                 self._unfit.discard(node)
             self._proposals.append(Leave(tuple(gone)))
         self._advance_log_time(now)
+        if now >= self._stall_at:
+            self._started.clear()
+            self._stall_at, self._seen = NEVER, (-1, -1)
         seen = self.registry.version, len(self.registry.peers)
         if seen != self._seen:
             self._seen = seen
@@ -160,13 +171,30 @@ class LeaderDuties:
         def order(node: NodeId) -> tuple[int, int, int]:
             return coordinated[node], left_ns.get(node, 0), -registry.peers[node].joined_at
 
-        for job, epoch in without:
+        jobs = registry.open_jobs
+        self._started = {job for job in self._started if job in jobs and jobs[job].status is Status.RUNNING}
+        started_max = max(STARTED_JOBS_MIN, 2 * sum(peer.slots for peer in registry.peers.values()))
+        is_full = False
+        for job, epoch in sorted(without, key=lambda pair: -jobs[pair[0]].priority):
+            # A job that has lost its coordinator goes on at once, and so does a nested one, for which a call waits.
+            is_queued = epoch == 1 and not jobs[job].spec.depth
+            if is_queued and (is_full := is_full or self._count_ahead(job) >= started_max):
+                self._stall_at = min(self._stall_at, now + STALL_NS)
+                continue
             node = min((node for node in coordinated if self._is_fit(node, job)), key=order, default=None)
             if node is None:
                 continue
+            if is_queued:
+                self._started.add(job)
+                self._stall_at = NEVER
             coordinated[node] += 1
             self._assigned[job] = epoch
             self._proposals.append(Assign(job, node, epoch))
+
+    def _count_ahead(self, job: JobId) -> int:
+        """Count the started jobs that `job` may have to wait for: not those of a lower priority."""
+        jobs = self.registry.open_jobs
+        return sum(jobs[other].priority >= jobs[job].priority for other in self._started)
 
     def _is_fit(self, node: NodeId, job: JobId) -> bool:
         return node not in self._unfit and self._may_coordinate(

@@ -38,10 +38,13 @@ REFRESH_NS = SECOND
 def make_roster(registry: Registry, is_permitted: MayCoordinate = lambda node, kernel: True) -> Roster:
     """Return where the trackers are, which jobs are open, and who coordinates each.
 
+    Jobs that have never had a coordinator concern no peer, so the length of the queue costs no traffic.
     An appointment that is not permitted is left out: the leader may be of an older release, or reached by --insecure.
     """
     jobs = []
     for job, entry in registry.open_jobs.items():
+        if not entry.epoch:
+            continue
         peer = registry.peers.get(NodeId(entry.coordinator))
         if not is_permitted(NodeId(entry.coordinator), entry.spec.kernel):
             peer = None
