@@ -48,7 +48,7 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
         grid.submit("shift", bytes(200_000))
     with pytest.raises(ValueError, match="at most 100,000"):
         grid.map("shift", range(10**9))
-    with pytest.raises(ValueError, match="only results of named tasks can be verified"):
+    with pytest.raises(ValueError, match="needs peers on 2 machines"):
         grid.options(verify="quorum:2").submit(abs, 1)
     with pytest.raises(ValueError, match="only priority and verify are"):
         grid.options(timeout=1).submit("shift", 1)

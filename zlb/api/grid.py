@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, get_args, overload
 
 from zlb.calls.call_batch import NextBatch, OnOutput
-from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Runner
+from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
 from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
 from zlb.calls.input_files import CommonFiles, File, read_patterns
@@ -25,7 +25,7 @@ from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
 from zlb.calls.map_input import order_by_cost
 from zlb.calls.map_results import Results
-from zlb.calls.pickled_calls import name_of
+from zlb.calls.pickled_calls import name_of, warn_once
 from zlb.calls.program import ProgramTracker
 from zlb.calls.resources import call_depth, cores_here
 from zlb.calls.shared import Shared
@@ -64,6 +64,9 @@ class Grid(Executor):
     for the workers: a list, a requirements file, or "auto" for those that this program imports. Every call finds
     the files and directories `files` at the same relative paths as this program does.
 
+    With `volunteers`, calls also go to members with the worker role and to guests. These see the code and the data,
+    and their results are plain data, never pickles. See `options` for how to check them.
+
     With an `engine`, such as a `ProcessPoolExecutor`, a Dask client or `ray.init()`, all work runs there.
     """
 
@@ -78,7 +81,10 @@ class Grid(Executor):
         max_tasks_per_child: int | None = None,
         requirements: Iterable[str] | str | os.PathLike[str] | None = None,
         files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
+        volunteers: bool = False,
     ) -> None:
+        if type(volunteers) is not bool:
+            raise TypeError(f"volunteers must be True or False, not {volunteers!r}")
         if len(where) == 1 and isinstance(where[0], int):
             if max_workers not in (None, where[0]):
                 raise TypeError("max_workers was given twice")
@@ -89,9 +95,10 @@ class Grid(Executor):
             raise ValueError("max_workers must be greater than 0")
         self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
         self._worker_limit, self._state_dir = max_workers, state_dir
+        self._uses_volunteers = volunteers
         self._target: GridTarget | None = None
         if engine is not None:
-            if where:
+            if where or volunteers:
                 raise TypeError("give either an engine or peers, not both")
             if any(given is not None for given in (initializer, max_tasks_per_child, requirements)):
                 raise ValueError(
@@ -130,10 +137,10 @@ class Grid(Executor):
             return self._owner.open_task_queue().submit(
                 self._find_target(), task, args, kwargs, self._options
             )
-        self._refuse_verify()
+        options = self._options if self._options.verify is None else self._add_check()
         if is_disk_shuffle(fn, args) and ((target := self._find_target()).endpoints or target.engine):
             return run_shuffle_here(fn, args)
-        return SingleCall(self._calls, self._options, fn, args, kwargs).future
+        return SingleCall(self._calls, options, fn, args, kwargs).future
 
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
         """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
@@ -213,7 +220,7 @@ class Grid(Executor):
             if progress:
                 job.show_progress(progress if isinstance(progress, str) else task)
             return job
-        self._refuse_verify()
+        options = self._options if self._options.verify is None else self._add_check()
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
         if buffersize is not None and buffersize < 1:
@@ -235,7 +242,7 @@ class Grid(Executor):
             self._calls.check_open()
             store = MapCheckpoint(checkpoint, if_changed, list_code(fn, self._options, self._calls.program))
         try:
-            calls = MapCalls(self._calls, self._options, fn, iterables, buffersize, ordered, store)
+            calls = MapCalls(self._calls, options, fn, iterables, buffersize, ordered, store)
         except BaseException:
             if store:
                 store.discard()
@@ -257,7 +264,8 @@ class Grid(Executor):
 
         A call gets `timeout` seconds, and `memory` bytes more than its process has. When its process dies, it is run
         again up to `retries` times, by default 2. Calls of higher `priority` (0 to 9, by default 5) start first. With
-        `verify="quorum:2"` two peers have to agree on each result of a named task. What is not given stays as it is.
+        `verify="quorum:2"` two machines have to agree on each result; `"spot:0.05"` repeats that share of the calls of
+        volunteers on trusted machines. What is not given stays as it is.
         """
         grid = copy.copy(self)
         grid._options = self._options.change(
@@ -425,7 +433,7 @@ class Grid(Executor):
 
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
-                return PeerRunner(
+                runner = PeerRunner(
                     target.endpoints,
                     target.state_dir,
                     feed,
@@ -433,6 +441,7 @@ class Grid(Executor):
                     patience_s,
                     self._worker_limit,
                     self._calls.tallies.report,
+                    self._uses_volunteers,
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.
@@ -443,11 +452,32 @@ class Grid(Executor):
                 if target.is_named:
                     raise
                 log.warning("running all calls on this machine, because no peer takes them: %s", error)
+            else:
+                if self._uses_volunteers:
+                    self._calls.open_output_writer()
+                return runner
+        elif self._uses_volunteers:
+            log.warning("no volunteers are used, because all calls run on this machine")
         return LocalRunner(target.slots, feed, on_output)
 
-    def _refuse_verify(self) -> None:
-        if self._options.verify is not None:
-            raise ValueError("only results of named tasks can be verified: see zlb.task")
+    def _add_check(self) -> Options:
+        """Return the options with what `verify` means for a function. Raise `ValueError`."""
+        from zlb.calls.verification import Check
+        from zlb.search.request import parse_call_verification
+
+        copies, share = parse_call_verification(self._options.verify or "")
+        self._calls.check_open()
+        referee = self._calls.find_referee()
+        if referee is None and copies > 1:
+            raise ValueError(
+                f"verify=quorum:{copies} needs peers on {copies} machines, but this grid has no peers"
+            )
+        if referee is None or not (copies > 1 or (share and self._uses_volunteers)):
+            if share:
+                warn_once("spot", "verify=spot has no effect: it checks volunteers, and this grid uses none")
+            return self._options
+        self._calls.open_output_writer()
+        return self._options._replace(check=Check(referee, copies, share))
 
     def _find_target(self) -> GridTarget:
         """Find out where this grid is, once."""
@@ -466,14 +496,29 @@ class Grid(Executor):
             raise RuntimeError("this grid belongs to the process that was forked; make a new one here")
 
 
-def open_grid(target: GridTarget, limit: int | None, files: Sequence[File], tries: int) -> Grid:
+def open_grid(
+    target: GridTarget,
+    limit: int | None,
+    files: Sequence[File],
+    tries: int,
+    volunteers: bool,
+    verify: str | None,
+) -> Grid:
     """Return the grid that a command's options name. Unlike `max_workers`, `limit` never makes it a local one."""
-    grid = Grid(max_workers=limit, state_dir=target.state_dir, engine=target.engine, files=files)
+    grid = Grid(
+        max_workers=limit,
+        state_dir=target.state_dir,
+        engine=target.engine,
+        files=files,
+        volunteers=volunteers,
+    )
     if target.engine is None:
         if not (target.is_named or target.endpoints):
             target = find_target((), target.state_dir, 0)
         grid._target = target._replace(slots=limit or cores_here())
-    grid._options = grid._options._replace(tries=tries)
+    grid._options = grid._options._replace(tries=tries, verify=verify)
+    if verify is not None:
+        grid._add_check()  # raises before any item is read
     return grid
 
 

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.blobs import Blob
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, flatten_function
 from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+
+if TYPE_CHECKING:
+    from zlb.calls.data_results import DataResults
+    from zlb.protocols.calls.session import Eligibility
 
 OUTPUT_KEPT = 64 * 1024
 """The last bytes of a batch's output are kept with it."""
@@ -38,6 +42,8 @@ class Returned(NamedTuple):
 
 BatchEnd = Returned | Died | NotRun | Recalled
 INTERRUPTED_END = Returned(b"", 0, interrupted=True)
+NONE_ELIGIBLE = NotRun("no machine is eligible")
+"""The end of a verified batch that no peer may run: see `Eligibility`."""
 NO_PROGRAM = Program(RunSetup(), {})
 
 
@@ -61,6 +67,12 @@ class Batch:
     """On which peer, and how, the earlier attempts of its only call have ended."""
     number = ticket = 0
     """Its ids between submitter and peer, and between pool and worker."""
+    data: DataResults | None = None
+    """The results of a volunteer. `Returned.results`, which would be unpickled, is empty then."""
+    eligibility: Eligibility | None = None
+    """Set if its results are verified. Then they are data, from any machine."""
+    is_silent = False
+    """Whether an earlier attempt has shown the same output already."""
 
     def __init__(
         self,

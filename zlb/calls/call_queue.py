@@ -16,7 +16,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from zlb.calls.blobs import RecentBlobs
 from zlb.calls.call_batch import Batch, NextBatch, OnOutput, Program
@@ -28,6 +28,9 @@ from zlb.calls.program import ProgramTracker
 from zlb.calls.tally import ProgramTallies
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.drivers.system.signals import limit_wait
+
+if TYPE_CHECKING:
+    from zlb.calls.verification import Check, Referee
 
 _live: dict[CallQueue, None] = {}
 """Those that have processes."""
@@ -56,10 +59,7 @@ threading._register_atexit(_finish_all)  # type: ignore[attr-defined]  # atexit 
 
 
 class Options(NamedTuple):
-    """How calls are run: seconds each may take, tries after the first, 0 to 9 for what runs first, bytes of memory.
-
-    `verify` is for named tasks.
-    """
+    """How calls are run: seconds each may take, tries after the first, 0 to 9 for what runs first, bytes of memory."""
 
     timeout: float | None = None
     retries: int = 2
@@ -70,6 +70,8 @@ class Options(NamedTuple):
     outputs: tuple[str, ...] = ()
     tries: int = 1
     """How often a call runs that raises or times out, for `zlb run`. These do not use up its `retries`."""
+    check: Check | None = None
+    """What `verify` means for a function on this grid."""
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -187,6 +189,11 @@ class CallQueue:
         """Like `count_slots`, for callers that ask only once. It may block for some round trips."""
         (self._runner or self._start_runner()).discover()
         return self.count_slots()
+
+    def find_referee(self) -> Referee | None:
+        """Return None unless calls run on peers."""
+        referee: Referee | None = getattr(self._runner or self._start_runner(), "referee", None)
+        return referee
 
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None

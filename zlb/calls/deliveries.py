@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from zlb.calls.blobs import Blob
@@ -28,6 +29,8 @@ class Delivery(NamedTuple):
     failed: int = 0
     last_error: str = ""
     """These two repeat what is in packed results, for the tally."""
+    unchecked_rows: Sequence[Any] = ()
+    """Their arguments, if the calls must be redone in case a spot check catches the peer."""
 
     @property
     def size(self) -> int:

@@ -12,6 +12,13 @@ each of these would have to agree in every order of events, so a call has one st
     └──────────────────┴──────────────── cancel, shutdown ──────────────────────┘
 ```
 
+Results that are data, those of volunteers and verified ones, pass through two more states:
+
+```
+ SENT ──► UNCONFIRMED ──► SENT, to another machine ──► ... ──► ACCEPTED ──► ENDED
+   └───────────────────────────────────────────────────────────►  └─ its machine was banned meanwhile ──► UNCONFIRMED
+```
+
 This is also the only place that counts attempts. Runners start a batch at most once, and never retry by themselves.
 The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
 and errors concern single calls. Calls with a timeout, a memory limit or cores never share a batch.
@@ -24,17 +31,22 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import CancelledError, Future
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NamedTuple, TypeGuard
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
 
 from zlb.calls.blobs import Blob
-from zlb.calls.call_batch import Batch, BatchEnd, Program, Returned
+from zlb.calls.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.call_queue import CallQueue, Options
+from zlb.calls.data_setup import ask_for_data
 from zlb.calls.file_blobs import FileBlob
 from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.output_files import has_outputs, write_outputs
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results, name_of
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.wire.call_messages import Died, NotRun, Recalled
+
+if TYPE_CHECKING:  # most programs need none of what these import
+    from zlb.calls.answers import Answer
+    from zlb.calls.verification import Poll
 
 GIB = 1 << 30
 LAST_LINES = 5
@@ -57,11 +69,15 @@ class CallState(Enum):
     """The runner was asked to return the batch. If it has started, it finishes and its result counts."""
     INTERRUPTED = auto()
     """The runner was asked to stop the batch. Whatever it reports is ignored."""
+    UNCONFIRMED = auto()
+    """Queued again, because the answers so far do not satisfy `verify`."""
+    ACCEPTED = auto()
+    """An answer counts. It waits for a spot check of its machine, or its files are being written."""
     ENDED = auto()
 
 
 # Looking up a member of an Enum takes as long as a function call, and these are needed several times per call.
-WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, ENDED = CallState
+WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, UNCONFIRMED, ACCEPTED, ENDED = CallState
 
 
 class CallSpec(NamedTuple):
@@ -113,11 +129,14 @@ class Call(ABC):
     _batch: Batch | None = None
     _files: tuple[Blob, ...] = ()
     _patterns: tuple[str, ...] = ()
+    _poll: Poll | None = None
 
     def __init__(
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
     ) -> None:
         self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+        if spec.options.check:
+            self._poll = spec.options.check.open_poll()
 
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
@@ -132,7 +151,11 @@ class Call(ABC):
 
     @abstractmethod
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        """Deliver the results. Exactly one of the three `_on` methods, or `_separate`, is called."""
+        """Deliver the results. Exactly one of the four `_on` methods, or `_separate`, is called."""
+
+    @abstractmethod
+    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+        """Deliver results that were data. `is_unchecked`: a spot check has let them pass without repeating them."""
 
     @abstractmethod
     def _on_failed(self, error: BaseException) -> None: ...
@@ -168,7 +191,7 @@ class Call(ABC):
 
     def has_started(self) -> bool:
         batch = self._batch
-        return bool(self.deaths) or (batch is not None and batch.started)
+        return bool(self.deaths or self.where) or (batch is not None and batch.started)
 
     def make_batch(self, expected_ns: float) -> Batch | None:
         """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
@@ -192,8 +215,11 @@ class Call(ABC):
         )
         batch.calls, batch.cores, batch.deaths = self.count, options.cores, deaths
         batch.files = self._files
+        if poll := self._poll:
+            batch.program, batch.needs = ask_for_data(program), "verify="
+            batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)
         with self._queue.state_lock:
-            if self.state is not QUEUED:
+            if self.state is not QUEUED and self.state is not UNCONFIRMED:
                 return None
             self.state, self._batch = SENT, batch
         return batch
@@ -202,7 +228,7 @@ class Call(ABC):
         """End the call if it has not started, and never retry it. With `running`, interrupt it otherwise."""
         with self._queue.state_lock:
             state, batch = self.state, self._batch
-            if state is ENDED or state is INTERRUPTED or (state is WITHDRAWN and not running):
+            if state is ENDED or state is INTERRUPTED or (state in (WITHDRAWN, ACCEPTED) and not running):
                 return
             self.state = ENDED if batch is None else INTERRUPTED if running else WITHDRAWN
         if batch is None:
@@ -235,6 +261,11 @@ class Call(ABC):
             self._conclude(
                 batch, end, OSError(f"{text}: keep a large file unchanged until its calls have ended")
             )
+        elif (batch.data or self._poll) and _has_results(end, batch):
+            if isinstance(batch.data.packed if batch.data else end.results, Blob):
+                self._queue.open_output_writer().submit(partial(self._read_data, batch, end))
+            else:
+                self._read_data(batch, end)
         elif self._patterns and _has_results(end, batch) and has_outputs(end.results):
             self._queue.open_output_writer().submit(partial(self._write_outputs, batch, end))
         else:
@@ -252,7 +283,17 @@ class Call(ABC):
         else:
             self._conclude(batch, end._replace(results=results))
 
-    def _conclude(self, batch: Batch, end: BatchEnd, error: Exception | None = None) -> None:
+    def _read_data(self, batch: Batch, end: Returned) -> None:
+        from zlb.calls.answers import read_answer
+        from zlb.calls.data_results import DataResults
+
+        data = batch.data or DataResults(end.results)
+        answer = read_answer(batch.where, data, self.count, end.busy_ns, bool(self._patterns))
+        self._conclude(batch, end._replace(results=b"", failed=len(answer.errors)), answer=answer)
+
+    def _conclude(
+        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: Answer | None = None
+    ) -> None:
         if error:
             is_repeated = False
         elif self._tried + 1 < self._spec.options.tries and (batch.expired or _has_raised(end)):
@@ -262,6 +303,12 @@ class Call(ABC):
             is_repeated = end.load_failed and self.count > 1  # perhaps for one argument only
         else:
             is_repeated = self._should_repeat(batch, end)
+        if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
+            if answer or batch.where:
+                self._weigh(batch, answer or self._make_failure(batch, end))
+                return
+            if self._poll and end == NONE_ELIGIBLE:
+                error = JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
         with self._queue.state_lock:
             state, self._batch, self.where = self.state, None, batch.where
             self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
@@ -278,6 +325,55 @@ class Call(ABC):
             self._on_failed(error or _explain_failure(self._describe(), self._spec.options, batch, end))
         self._release()
 
+    def _make_failure(self, batch: Batch, end: BatchEnd) -> Answer:
+        from zlb.calls.answers import make_failure
+
+        error = _explain_failure(self._describe(), self._spec.options, batch, end)
+        return make_failure(batch.where, self.count, error)
+
+    def _weigh(self, batch: Batch, answer: Answer) -> None:
+        """Accept an answer that is data, or queue the call for another machine."""
+        poll = self._poll
+        verdict = poll.add(answer) if poll and self.state is not INTERRUPTED else answer
+        with self._queue.state_lock:
+            state, self._batch, self.where = self.state, None, batch.where
+            is_cancelled = state is INTERRUPTED or (state is WITHDRAWN and verdict is None)
+            self.state = ENDED if is_cancelled else UNCONFIRMED if verdict is None else ACCEPTED
+        if is_cancelled:
+            self._on_cancelled()
+            self._release()
+        elif verdict is None:
+            self._enqueue(is_retry=True)
+        elif not (poll and poll.hold(verdict, partial(self._accept, verdict))):
+            self._accept(verdict)
+
+    def _accept(self, answer: Answer) -> None:
+        if answer.files:
+            self._queue.open_output_writer().submit(partial(self._deliver, answer))
+        else:
+            self._deliver(answer)
+
+    def _deliver(self, answer: Answer) -> None:
+        check, error = self._spec.options.check, None
+        is_unchecked = bool(self._poll and self._poll.is_unchecked)
+        if check and is_unchecked and check.referee.is_banned(answer.where):
+            if self._move(ACCEPTED, UNCONFIRMED):
+                self._enqueue(is_retry=True)
+            return
+        try:
+            if answer.files:
+                _, self.outputs = write_outputs(
+                    answer.container, self._directory, self._patterns, lambda: self.state is ACCEPTED
+                )
+        except Exception as raised:  # noqa: BLE001 - the call fails
+            error = JobFailed(f"the output files of {self._describe()} cannot be stored: {raised}")
+        if self._move(ACCEPTED, ENDED):
+            if error:
+                self._on_failed(error)
+            else:
+                self._on_answered(answer, is_unchecked)
+            self._release()
+
     def _should_repeat(self, batch: Batch, end: BatchEnd) -> bool:
         if isinstance(end, Died) and batch.retries_left > 0 and not batch.expired:
             self.deaths += ((batch.where, end),)
@@ -285,12 +381,16 @@ class Call(ABC):
         # A call that has not started loses no attempt. Perhaps its data did not fit beside that of earlier calls.
         if not isinstance(end, NotRun):
             return False
+        if end == NONE_ELIGIBLE:  # machines may disagree on one call only
+            return self.count > 1
         needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers, *batch.files}
         return self._queue.recent.shrink(needed) or self.count > 1
 
     def _release(self) -> None:
         """Free the arguments, although a queue or a future among them may still refer to this call."""
         self._arguments, self._inputs, self._files = NO_ARGUMENTS, {}, ()
+        if self._poll:
+            self._poll.close()
 
 
 class _InputWatcher:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 
 from zlb.calls.call_batch import Batch, NextBatch, OnOutput
+from zlb.calls.resources import cores_here
 from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_pool import WorkerPool
 from zlb.core.capacity import Capacity, Needs, explain_misfit
 from zlb.drivers.system.memory import memory_here
+from zlb.wire.call_messages import NotRun, Recalled
 
 
 class LocalRunner:
@@ -42,6 +45,46 @@ class LocalRunner:
 
     def close(self) -> None:
         self._pool.close()
+
+
+class SpareRunner:
+    """Repeats the samples of spot checks on this machine, when a grid has no trusted peer for them."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[Batch] = deque()
+        self._runner: LocalRunner | None = None
+
+    def run(self, batch: Batch) -> None:
+        # The volunteer has shown the output already.
+        self._runner = self._runner or LocalRunner(cores_here(), self._take, lambda stream, data: None)
+        if why := self._runner.explain_misfit(batch.cores, batch.memory):
+            batch.end(NotRun(f"no trusted machine can repeat it: {why}"))
+        else:
+            self._waiting.append(batch)
+            self._runner.kick()
+
+    def stop(self, batch: Batch, running: bool) -> None:
+        """It ignores batches that it does not have."""
+        if self._runner is None:
+            return
+        try:
+            self._waiting.remove(batch)
+        except ValueError:
+            self._runner.stop(batch, running)
+        else:
+            batch.end(Recalled())
+
+    def close(self) -> None:
+        if self._runner is not None:
+            self._runner.close()
+        while batch := self._take(0):
+            batch.end(Recalled())
+
+    def _take(self, ahead_ns: int) -> Batch | None:
+        try:
+            return None if ahead_ns else self._waiting.popleft()
+        except IndexError:
+            return None
 
 
 def _report_wait(reason: str) -> None:

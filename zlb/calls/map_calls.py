@@ -10,16 +10,18 @@ from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_batch import Batch, Returned
 from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.deliveries import Delivery
+from zlb.calls.deliveries import Delivery, Unpacked
 from zlb.calls.lifecycle import Call, Deaths, may_prefetch, pack_spec
 from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
 from zlb.calls.mapping import CallRows, Mapping
+from zlb.calls.tally import format_error
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
 
 if TYPE_CHECKING:
+    from zlb.calls.answers import Answer
     from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint
 
 
@@ -54,6 +56,8 @@ class MapCalls:
         self.mapping.is_alone = bool(
             not may_prefetch(options) or self.spec.files or queue.program.setup.max_tasks_per_child
         )
+        if options.check and not checkpoint:  # what a checkpoint has stored counts as delivered
+            options.check.referee.watch(self._redo_results)
 
     @property
     def is_cancelled(self) -> bool:
@@ -162,6 +166,10 @@ class MapCalls:
             self._is_queued = True
             self.queue.offer(self)
 
+    def _redo_results(self, machine: str) -> None:
+        if self.mapping.retract(machine):
+            self._kick()
+
     def _stop(self) -> None:
         self.cancel(running=True)
 
@@ -212,12 +220,9 @@ class _MapCall(Call):
         self._owner.remove(self)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        mapping, (first, rows) = self._owner.mapping, self._rows
+        mapping, first = self._owner.mapping, self._rows.first
         count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
-        if returned.busy_ns:
-            mapping.measure(returned.busy_ns / count)
-        if count < self.count:
-            mapping.put_back(CallRows(first + count, rows[count:]))
+        self._account(count, returned.busy_ns)
         delivery = Delivery(count, returned.results, batch.where, False, returned.failed, returned.last_error)
         if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
             unpacked = delivery.unpack()
@@ -228,6 +233,28 @@ class _MapCall(Call):
             )  # which warns, also if nobody takes the results
         self._owner.deliver(first, delivery, self.outputs)
         self._owner.remove(self)
+
+    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+        count, errors = len(answer.values), answer.errors
+        self._account(count, answer.busy_ns)
+        delivery = Delivery(
+            count,
+            Unpacked(answer.values, errors, answer.size),
+            answer.where,
+            failed=len(errors),
+            last_error=format_error(errors[max(errors)]) if errors else "",
+            unchecked_rows=self._rows.rows[:count] if is_unchecked else (),
+        )
+        self._owner.deliver(self._rows.first, delivery, self.outputs)
+        self._owner.remove(self)
+
+    def _account(self, count: int, busy_ns: int) -> None:
+        """Note how long the first `count` calls took, and put back the others."""
+        mapping, (first, rows) = self._owner.mapping, self._rows
+        if busy_ns:
+            mapping.measure(busy_ns / count)
+        if count < self.count:
+            mapping.put_back(CallRows(first + count, rows[count:]))
 
     def _on_failed(self, error: BaseException) -> None:
         self._owner.deliver(self._rows.first, Delivery(self.count, error, self.where))

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 from zlb.calls.deliveries import Delivery, Unpacked
 from zlb.calls.map_input import MapInput, PackedRow, Row, StoredResult
 from zlb.calls.tally import Tally, format_error
+from zlb.core.ids import find_machine
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.signals import limit_wait
@@ -190,6 +191,24 @@ class Mapping:
             self._waiting_rows += len(rows.rows)
             self._waiting_bytes += sum(row.size for row in rows.rows if isinstance(row, PackedRow))
             self.chunksize = 1
+
+    def retract(self, machine: str) -> bool:
+        """Put back the calls whose unchecked results from `machine` wait for the consumer. Return whether any do."""
+        with self._changed:
+            if self.is_over or self._is_withdrawn:
+                return False
+            suspects = [
+                first
+                for first, delivery in self._results.items()
+                if delivery.unchecked_rows and find_machine(delivery.where) == machine
+            ]
+            for first in sorted(suspects, reverse=True):
+                delivery = self._results.pop(first)
+                self._result_bytes -= delivery.size
+                self._out += delivery.calls
+                self.tally.retract(delivery.calls)
+                self.put_back(CallRows(first, list(delivery.unchecked_rows)))
+            return bool(suspects)
 
     def drop(self, count: int) -> None:
         """Note that calls were cancelled."""

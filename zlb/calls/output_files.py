@@ -7,13 +7,14 @@ are checked like any other input.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import logging
 import os
 import stat
 import struct
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
@@ -63,8 +64,31 @@ def write_outputs(
     finally:
         for draft in drafts:
             draft.unlink(missing_ok=True)
-    rest = concatenate(join_parts([_read(results, part) for part in parts]))
-    return rest, [output.name for output in outputs]
+    return _join(results, parts), [output.name for output in outputs]
+
+
+def digest_outputs(container: bytes | Blob) -> tuple[Blob, dict[str, bytes]]:
+    """Return the results without the files, and a digest of each of these. Raise `OSError` or `ValueError`."""
+    results = Blob(container) if isinstance(container, bytes) else container
+    parts, outputs = _read_container(results)
+    digests = {}
+    for output in outputs:
+        digest = hashlib.sha256(b"x" if output.mode & stat.S_IXUSR else b"-")
+        for piece in _read_pieces(results, output.content):
+            digest.update(piece)
+        digests[output.name] = digest.digest()
+    if len(digests) < len(outputs):
+        raise ValueError("it lists a file twice")
+    return _join(results, parts), digests
+
+
+def _join(results: Blob, parts: list[slice]) -> Blob:
+    return concatenate(join_parts([_read(results, part) for part in parts]))
+
+
+def _read_pieces(results: Blob, part: slice) -> Iterator[memoryview]:
+    for offset in range(part.start, part.stop, BULK_DATA_BYTES_MAX):
+        yield results.read(offset, min(BULK_DATA_BYTES_MAX, part.stop - offset))
 
 
 def _read(results: Blob, part: slice) -> memoryview:
@@ -110,12 +134,8 @@ def _write_draft(results: Blob, output: _Output, draft: Path, target: Path) -> N
     with suppress(FileNotFoundError):  # like a file that is overwritten, it never becomes more accessible
         if file_type(existing := target.lstat()) == stat.S_IFREG:
             mode &= existing.st_mode | stat.S_IRWXU
-    start, stop = output.content.start, output.content.stop
     with open(create_file(draft, mode), "wb") as file:
-        file.writelines(
-            results.read(offset, min(BULK_DATA_BYTES_MAX, stop - offset))
-            for offset in range(start, stop, BULK_DATA_BYTES_MAX)
-        )
+        file.writelines(_read_pieces(results, output.content))
     with suppress(OverflowError):  # a time that cannot be
         os.utime(draft, ns=(output.mtime_ns, output.mtime_ns))
 
@@ -137,7 +157,7 @@ def sync_outputs(directory: str, names: Iterable[str]) -> None:
 
 
 class OutputWriter:
-    """The thread that writes a grid's output files. The runner's thread would miss its heartbeats meanwhile."""
+    """The thread that writes a grid's output files, and decodes large data. The runner's would miss its heartbeats."""
 
     def __init__(self) -> None:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()

@@ -10,17 +10,29 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import zmq
 from msgspec.structs import astuple
 
 from zlb.calls import legacy
 from zlb.calls.blobs import Blob, create_file_blob
-from zlb.calls.call_batch import INTERRUPTED_END, Batch, BatchEnd, NextBatch, OnOutput, Returned
+from zlb.calls.call_batch import (
+    INTERRUPTED_END,
+    NONE_ELIGIBLE,
+    Batch,
+    BatchEnd,
+    NextBatch,
+    OnOutput,
+    Returned,
+)
+from zlb.calls.data_results import DataResults
+from zlb.calls.data_setup import ask_for_data
 from zlb.calls.function_owners import PYTHON
+from zlb.calls.local_runner import SpareRunner
 from zlb.calls.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
@@ -45,10 +57,11 @@ from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
 from zlb.membership.signing_key import own_key
-from zlb.nodes.call_submitter import CallSubmitter
+from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
 from zlb.protocols.calls.admission import choose_slots_percent
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import (
+    NO_ELIGIBLE_PEER,
     AttemptEnded,
     AttemptStarted,
     CallsNotice,
@@ -58,7 +71,11 @@ from zlb.protocols.calls.submitter import (
     RunSigner,
     SendToLegacy,
 )
+from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.wire.call_messages import BatchEnded, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
+
+if TYPE_CHECKING:
+    from zlb.calls.verification import Referee
 
 CONNECT_S = 5.0
 """How long the first call waits for a peer that runs functions."""
@@ -93,14 +110,18 @@ class PeerRunner:
         patience_s: float = CONNECT_S,
         batches_max: int | None = None,
         read_progress: Callable[[], ProgramProgress | None] = lambda: None,
+        uses_volunteers: bool = False,
     ) -> None:
         self._feed, self._on_output = feed, on_output
-        self._key = own_key(state_dir)
+        self._key, self._state_dir = own_key(state_dir), state_dir
+        self._spare = SpareRunner()
         self._answered = threading.Condition()
         self._accepted: dict[NodeId, str] = {}
         """Where we reached each peer that runs our functions. What it advertises may be another machine here."""
-        self._refusals: list[str] = []
-        self._has_warned = self._is_kicked = False
+        self._refusals: dict[bool, str] = {}
+        """The latest one, by whether it is about an idle volunteer. The user is told of one of each kind."""
+        self._warned: set[bool] = set()
+        self._is_kicked = False
         self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
         self._results: dict[NodeId, dict[int, memoryview | Blob | int]] = {}
@@ -118,6 +139,8 @@ class PeerRunner:
         )
         self._calls, self._node.progress.read = self._node.calls, read_progress
         self._calls.batches_max = batches_max or NEVER
+        if uses_volunteers:
+            self._node.uses_volunteers, self._node.banned = True, self.referee.banned
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
         self._failure = ""
@@ -136,6 +159,20 @@ class PeerRunner:
     @property
     def slots(self) -> int:
         return self._calls.count_slots()
+
+    @cached_property
+    def referee(self) -> Referee:
+        from zlb.calls.verification import Referee
+        from zlb.drivers.state_dir import State
+
+        return Referee(State(self._state_dir), self._me, self._calls.volunteers.__contains__, self._expel)
+
+    def _expel(self, machine: str) -> None:
+        def step(now: int) -> list[Effect]:
+            self._calls.expel(now, machine, "it is banned")
+            return self._node.dispatch(now)
+
+        self._reactor.call(step)
 
     def discover(self) -> None:
         with self._answered:
@@ -164,6 +201,7 @@ class PeerRunner:
     def stop(self, batch: Batch, running: bool = True) -> None:
         def step(now: int) -> list[Effect]:
             self._calls.withdraw(batch.number, running)
+            self._spare.stop(batch, running)
             self.kick()
             return self._node.cancel(now, f"{self._me}/{batch.number}") if running else []
 
@@ -173,6 +211,9 @@ class PeerRunner:
         self._reactor.stop()
         if threading.current_thread() is not self._thread:
             self._thread.join()
+        self._spare.close()
+        if "referee" in vars(self):
+            self.referee.close()
 
     def _run(self) -> None:
         try:
@@ -201,7 +242,7 @@ class PeerRunner:
             if self._accepted:
                 return
         if self._refusals:
-            raise Refused(self._refusals[-1])
+            raise Refused(self._refusals.get(True) or self._refusals[False])
         raise Unreachable(str(NobodyAnswers("peer", endpoints)))
 
     # -- sending
@@ -219,7 +260,11 @@ class PeerRunner:
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
         (key, code), (head, tail, buffers) = batch.function, batch.arguments
-        blobs, setup_blobs = code + head + buffers + batch.files, batch.program.blobs.values()
+        program = batch.program
+        for_volunteers = (
+            ask_for_data(program) if self._node.uses_volunteers and not batch.eligibility else program
+        )
+        blobs, setup_blobs = code + head + buffers + batch.files, for_volunteers.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
@@ -240,9 +285,11 @@ class PeerRunner:
             _list_ids(batch.files),
         )
         needs = "cores=" if batch.cores else batch.needs
-        return CallAttempt(
-            sent, blobs, batch.program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
+        attempt = CallAttempt(
+            sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
         )
+        attempt.eligibility, attempt.data_setup = batch.eligibility, for_volunteers.setup
+        return attempt
 
     def _release(self, blob: int, _reference: object) -> None:
         """Tell the peers about a blob that was garbage collected, in whichever thread."""
@@ -269,9 +316,10 @@ class PeerRunner:
             case DataReceived(node, BlobPiece() as piece):
                 _store_piece(self._results.setdefault(node, {}), piece)
             case DataReceived(_, CallOutput(number, stream, data)):
-                if number in self._batches:
-                    self._batches[number].keep_output(data)
-                self._on_output(stream, data)
+                if printer := self._batches.get(number):
+                    printer.keep_output(data)
+                if not (printer and printer.is_silent):
+                    self._on_output(stream, data)
             case ResultsDropped(node, 0):
                 self._results.pop(node, None)
             case ResultsDropped(node, blob):
@@ -297,13 +345,15 @@ class PeerRunner:
     def _on_answer(self, node: NodeId, refusal: str) -> None:
         with self._answered:
             if refusal:
-                self._refusals = [refusal]
+                self._refusals[refusal.endswith(IDLE_VOLUNTEER)] = refusal
             else:
                 self._accepted[node] = self._node.neighbours.route_of(node)
-                self._refusals = [text for text in self._refusals if not text.startswith(f"{node}: ")]
-            if self._accepted and self._refusals and not self._has_warned:
-                self._has_warned = True
-                log.warning("no functions run on %s", self._refusals[0])
+                self._refusals = {
+                    kind: text for kind, text in self._refusals.items() if not text.startswith(f"{node}: ")
+                }
+            for kind in self._refusals.keys() - self._warned if self._accepted else ():
+                self._warned.add(kind)
+                log.warning("no functions run on %s", self._refusals[kind])
             self._answered.notify_all()
 
     def _check_if_dead(self, node: NodeId) -> None:
@@ -331,7 +381,14 @@ class PeerRunner:
                 batch.end(INTERRUPTED_END)
             else:
                 results = Blob(data) if isinstance(data, memoryview) else data
+                if type(outcome) is FinishedWithData:
+                    batch.data, results = DataResults(results), b""
                 batch.end(Returned(results, *astuple(outcome)[1:]))
+        elif outcome is NO_ELIGIBLE_PEER:
+            if batch.eligibility and batch.eligibility.needs_trust:
+                self._spare.run(batch)
+            else:
+                batch.end(NONE_ELIGIBLE)
         else:
             batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_batch import Batch, BatchEnd, Returned
 from zlb.calls.call_queue import CallQueue, Options
@@ -13,6 +13,9 @@ from zlb.calls.input_files import collect_files
 from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 from zlb.calls.tally import Tally, format_error
+
+if TYPE_CHECKING:
+    from zlb.calls.answers import Answer
 
 
 class SingleCall(Call):
@@ -69,16 +72,23 @@ class SingleCall(Call):
         super()._on_end(batch, end)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        durations, name = self._queue.durations_ns, self._spec.name
-        durations[name] = (durations.get(name, returned.busy_ns) + returned.busy_ns) // 2
         try:
             values, errors = unpack_results(returned.results, batch.where)
         except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
-            errors = {0: error}
+            values, errors = [], {0: error}
+        self._finish(values, errors, returned.busy_ns, returned.last_error)
+
+    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+        self.future.where = answer.where
+        self._finish(answer.values, answer.errors, answer.busy_ns, "")
+
+    def _finish(self, values: list[Any], errors: dict[int, BaseException], busy_ns: int, trace: str) -> None:
+        durations, name = self._queue.durations_ns, self._spec.name
+        durations[name] = (durations.get(name, busy_ns) + busy_ns) // 2
         failure = errors.popitem()[1] if errors else None
         if self._tally:
-            trace = "" if failure is None else returned.last_error or format_error(failure)
-            self._tally.add(1, batch.where, failure is not None, trace)
+            trace = "" if failure is None else trace or format_error(failure)
+            self._tally.add(1, self.where, failure is not None, trace)
         self.future.finish(values[0] if failure is None else None, failure)
         self._queue.end(self)
 

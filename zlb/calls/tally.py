@@ -119,6 +119,12 @@ class Tally:
             if self._is_open_ended and self._done == self.total:
                 self.state = "complete"
 
+    def retract(self, calls: int) -> None:
+        """Subtract calls that have to run again, because their peer was banned."""
+        with self._lock:
+            self._done -= calls
+            self._samples = deque([(self._clock(), self._done - self._resumed)])
+
     def add_resumed(self, calls: int) -> None:
         with self._lock:
             if self._done == self._resumed:  # reading the checkpoint must not lower the rate

@@ -243,6 +243,20 @@ CALL_FILE_BLOBS_MAX = 32_768
 """Large files, and bundles of small ones, of one call or grid. Their ids must fit a frame."""
 OUTPUT_MANIFEST_BYTES_MAX = 16 << 20
 """The names of one call's output files, which the submitter reads into memory: about 200,000 of them."""
+DATA_RESULT_BYTES_MAX = 1 << 30
+"""The results of one batch as plain data, which volunteers and verified calls return."""
+DATA_VALUES_MAX = 2_000_000
+"""The values in them, where an array counts as a few. Decoding so many takes about 2 s and at most 450 MB."""
+DATA_DEPTH_MAX = 100
+"""How deeply they may be nested. Decoding and comparing recurse."""
+DATA_TEXT_MAX = 16 * 1024
+"""Characters of the message, and of the traceback, of an exception among them."""
+VOLUNTEER_BLOB_BYTES_MAX = DATA_RESULT_BYTES_MAX + (16 << 20)
+"""Results and output files that a volunteer may send for one batch. The submitter stores twice that for it at most."""
+VOLUNTEER_BLOBS_MAX = 4_096
+"""Large results of a volunteer that wait for the ends of their batches, and ends that wait for their results."""
+VOLUNTEER_OUTPUT_BYTES_MAX = 1 << 20
+"""What one batch on a volunteer may print in the submitter's process. The rest is dropped."""
 RECENT_BLOBS_MAX = 256
 """Functions and large arguments that are kept after their calls, in case the next calls use them too."""
 RECENT_BLOB_BYTES_MAX = 128 << 20

@@ -10,9 +10,8 @@ from typing import NamedTuple
 
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
-from zlb.protocols.membership.permissions import Operation, permits
 
-FUNCTIONS_FROM, ADVERTISE, PUBLISH = "--functions-from", "--advertise", "--publish"
+ADVERTISE, PUBLISH = "--advertise", "--publish"
 
 
 class UselessOption(NamedTuple):
@@ -47,10 +46,6 @@ def find_useless_options(
 ) -> list[UselessOption]:
     """Check the named `options` of a peer, which `is_public` if it listens beyond loopback."""
     useless = []
-    if FUNCTIONS_FROM in options and not permits(role := grid.role, Operation.RUN_FUNCTIONS):
-        text = f"{FUNCTIONS_FROM} has no effect: the role {role.name.lower()} may not run functions of other members"
-        remedy = "run zlb grid invite --role submitter on the owner's machine, and zlb grid join with the result here"
-        useless.append(UselessOption(text, remedy))
     if ADVERTISE in options and not is_public:
         text = f"{ADVERTISE} has no effect: the peer listens on loopback only"
         useless.append(UselessOption(text, "start it with --listen 'tcp://*:7401'"))

@@ -1,8 +1,9 @@
 """The node of a program that runs Python calls on peers.
 
-Results are unpickled, so a peer that returns one can run any code in the program. This node therefore deals only with
-neighbours whose role allows `RETURN_PICKLES`, and tells the program why it leaves the others out. Peers with the
-capability `calls` go to `CallScheduler`, and older ones to `LegacyCalls`.
+Results are unpickled, so a peer that returns one can run any code in the program. This node therefore trusts only
+neighbours whose role allows `RETURN_PICKLES`. Those that may only answer with data are volunteers, and are used if the
+program asks for them. It is told why any peer is left out. Peers with the capability `calls` go to `CallScheduler`, and
+older trusted ones to `LegacyCalls`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
@@ -25,10 +26,15 @@ from zlb.protocols.calls.channel import BlobData
 from zlb.protocols.calls.progress import ProgressSender
 from zlb.protocols.calls.submitter import CallScheduler, NextAttempt, RunSigner
 from zlb.protocols.membership.links import Links
-from zlb.protocols.membership.permissions import Operation, explain_denial
+from zlb.protocols.membership.permissions import LocalRole, Operation, explain_denial
 from zlb.wire.call_messages import CALL_MESSAGES
 from zlb.wire.capabilities import Capability
 from zlb.wire.function_messages import FunctionsAsk, name_data, write_manifest
+
+IDLE_VOLUNTEER = (
+    "volunteers stay idle, because they would see your code and data: "
+    "to use them, pass Grid(volunteers=True) or zlb run --volunteers"
+)
 
 
 class CallSubmitter(LinkedNode):
@@ -57,6 +63,9 @@ class CallSubmitter(LinkedNode):
         self.progress = ProgressSender(lambda node: self.neighbours.supports(node, Capability.PROGRESS))
         self._feed = feed
         self._offered: dict[int, bytes] = {}
+        self.uses_volunteers = False
+        self.banned: frozenset[str] = frozenset()
+        """Machines that have failed a check in an earlier program."""
 
     def deadline(self) -> int:
         # The other parts can wait for the periodic tick of `calls` unless there are legacy peers.
@@ -117,8 +126,9 @@ class CallSubmitter(LinkedNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if not self.neighbours.permits(src, Operation.RETURN_PICKLES):
-            return
-        if type(message) in CALL_MESSAGES:
+            if src in self.calls.volunteers and type(message) in CALL_MESSAGES:
+                self.calls.on_message(now, src, message)
+        elif type(message) in CALL_MESSAGES:
             self.calls.on_message(now, src, message)
         elif (effects := self._data.on_message(now, src, message)) is not None:
             self._absorb(now, effects)
@@ -140,10 +150,27 @@ class CallSubmitter(LinkedNode):
                 self._absorb(now, self._legacy.on_fetched(now, name, is_here))
 
     def _on_peer(self, now: int, node: NodeId) -> None:
-        if why := explain_denial(self.neighbours.role_of(node), Operation.RETURN_PICKLES):
-            self.calls.on_gone(node)  # A trusted peer may have had this name before.
+        is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
+        why = self._explain_unused(node) if is_volunteer else ""
+        self.calls.set_volunteer(node, is_volunteer)
+        if why:
+            self.calls.on_gone(node)
             self._emit(FunctionsAnswered(node, 0, why))
         elif self.neighbours.supports(node, Capability.CALLS):
             self.calls.on_linked(now, node)
         else:
             self._absorb(now, self._legacy.on_linked(now, node))
+
+    def _explain_unused(self, node: NodeId) -> str:
+        """Return why a peer that may not return pickles is not used as a volunteer either; empty if it is."""
+        role = self.neighbours.role_of(node)
+        if why := explain_denial(role, Operation.RUN_FUNCTIONS):
+            return why
+        if not self.uses_volunteers:
+            is_local = isinstance(role, LocalRole)
+            return explain_denial(role, Operation.RETURN_PICKLES) if is_local else IDLE_VOLUNTEER
+        if find_machine(node) in self.banned:
+            return "it has failed a check earlier, and is banned (see trust.json)"
+        return (
+            "" if self.neighbours.supports(node, Capability.CALLS) else "a volunteer needs zlb 0.3.0 or newer"
+        )

@@ -148,6 +148,9 @@ class SearchRequest(NamedTuple):
         return str(self.params.get("match", DEFAULT_MATCH))
 
 
+SPOT_SHARE_DEFAULT = 0.05
+
+
 def parse_verification(text: str) -> tuple[Method, int]:
     """Return the method and the number of copies that `none`, `shares`, `spot` or `quorum:N` stands for."""
     method, colon, copies = text.partition(":")
@@ -156,6 +159,18 @@ def parse_verification(text: str) -> tuple[Method, int]:
     if colon and not (re.fullmatch(r"[0-9]{1,9}", copies) and 2 <= int(copies) <= COPIES_MAX):
         raise ValueError(f"a quorum has 2 to {COPIES_MAX} members, not {copies!r}")
     return Method(method), int(copies or 1)
+
+
+def parse_call_verification(text: str) -> tuple[int, float]:
+    """Return the copies and the sampled share that `none`, `quorum:N` or `spot:SHARE` stands for, for functions."""
+    method, colon, number = str(text).partition(":")
+    if method == Method.SPOT:
+        if colon and not (re.fullmatch(r"[0-9]*\.?[0-9]+", number) and 0 < float(number) <= 1):
+            raise ValueError(f"the share of a spot check must be above 0 and at most 1, not {number!r}")
+        return 1, float(number or SPOT_SHARE_DEFAULT)
+    if text != Method.NONE and not (colon and method == Method.QUORUM):
+        raise ValueError(f"verify must be none, quorum:N or spot:SHARE, such as quorum:2, not {text!r}")
+    return parse_verification(text)[1], 0
 
 
 def _estimate_tests(kernel: Kernel, params: dict[str, object]) -> float | None:

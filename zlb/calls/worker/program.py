@@ -17,7 +17,7 @@ from zlb.calls.worker.buffers import Source, open_source
 from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.results import notices, report_discarded
+from zlb.calls.worker.results import notices, report_discarded, result_format
 from zlb.drivers.system.workers.child import identify_machine
 
 
@@ -38,6 +38,8 @@ class Settings(NamedTuple):
     versions: Mapping[str, str] = {}
     """The installed packages, unless workers have the same anyway or were given requirements."""
     variables: ModuleChanges = {}, ()
+    returns_data: bool = False
+    """Whether results are to be plain data instead of pickles."""
 
 
 def _is_valid_path(path: str) -> bool:
@@ -77,7 +79,7 @@ class WorkerProgram:
             return
         fields = pickle.loads(open_source(pickled_settings))
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
-        notices.are_understood = settings.takes_notices
+        notices.are_understood, result_format.is_data = settings.takes_notices, settings.returns_data
         is_same_machine = not self._is_confined and settings.machine == identify_machine()
         if is_same_machine and os.access(settings.directory, os.X_OK):
             directory, self._discarded = settings.directory, ""

@@ -1,4 +1,4 @@
-"""Pickles the results and exceptions of calls."""
+"""Pickles the results and exceptions of calls, or encodes them as data if the submitter asks for that."""
 
 from __future__ import annotations
 
@@ -39,7 +39,12 @@ class Notices:
         return taken
 
 
-notices = Notices()
+class ResultFormat:
+    is_data = False
+    """See `plain_data.py`."""
+
+
+notices, result_format = Notices(), ResultFormat()
 
 
 def report_discarded(name: str) -> None:
@@ -54,6 +59,10 @@ def pack_values(
 ) -> bytes:
     """Pickle `(values, errors by index, whether each value is a pickle, *notices)`. Large buffers go to `large`."""
     news = notices.take()
+    if result_format.is_data:
+        from zlb.calls.worker.plain_data import encode_results
+
+        return encode_results(values, errors, news, large)
     if len(values) == 1 and type(values[0]) in SCALARS:
         return pickle.dumps((values, errors, False, *news), 5)
     with suppress(Exception):  # it needs cloudpickle
@@ -108,6 +117,10 @@ def describe_error(error: BaseException) -> tuple[bytes, str]:
         message = f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 - a stranger's exception that cannot be printed
         text = message = type(error).__name__
+    if result_format.is_data:
+        from zlb.calls.worker.plain_data import encode_error
+
+        return encode_error(error, text), text
     from copy import copy
 
     import cloudpickle

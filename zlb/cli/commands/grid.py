@@ -210,10 +210,7 @@ def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
     click.echo(f"type this on {others}:", err=True)
     click.echo(line)
     click.echo("on Linux, add this to run Python functions without access to its files: --sandbox", err=True)
-    if permits(role, Operation.RUN_FUNCTIONS):
-        key = own_key(made.state_dir).fingerprint
-        click.echo(
-            f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True
-        )
-    else:
-        click.echo("a worker runs no Python functions; for those, invite with --role submitter", err=True)
+    key = own_key(made.state_dir).fingerprint
+    click.echo(f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True)
+    if not permits(role, Operation.RETURN_PICKLES):
+        click.echo("a worker gets calls only from Grid(volunteers=True) and zlb run --volunteers", err=True)

@@ -105,6 +105,18 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 no peer answers, 6 some failed, 1
 @shared.peer_option(WHERE, "A peer to run on, with those that it knows; repeatable.")
 @shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
 @shared.keys_option(WHERE)
+@shared.option(
+    "--volunteers",
+    heading=WHERE,
+    is_flag=True,
+    help="Also run on workers and guests of the grid, which see the command and its files.",
+)
+@shared.option(
+    "--verify",
+    heading=WHERE,
+    metavar="HOW",
+    help="quorum:N: N machines must agree on output and files. spot:0.05: repeat that share on trusted ones.",
+)
 @shared.option("-k", "--keep-order", heading=OUTPUT, is_flag=True, help="Print in the order of the items.")
 @shared.option("--tag", heading=OUTPUT, is_flag=True, help="Begin each line with its item and a tab.")
 @shared.option(
@@ -127,8 +139,9 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
         raise click.UsageError("--if-changed needs --checkpoint")
     if flags["tag"] and flags["json"]:
         raise click.UsageError("--tag and --json cannot be combined: each object names its item")
+    _check_verification(flags)
     plan, items = _read_plan(flags)
-    report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"])
+    report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"], flags["volunteers"])
     if flags["dry_run"]:
         report.show_commands(items)
         return
@@ -156,6 +169,21 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
 
 
 run.allow_interspersed_args = False  # the command's own options are not ours
+
+
+def _check_verification(flags: dict[str, Any]) -> None:
+    if flags["local"] and flags["volunteers"]:
+        raise click.UsageError("--local and --volunteers cannot be combined")
+    if flags["verify"] is None:
+        return
+    from zlb.search.request import parse_call_verification
+
+    try:
+        _, share = parse_call_verification(flags["verify"])
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--verify") from None
+    if share and not flags["volunteers"]:
+        raise click.UsageError("--verify spot checks volunteers, so it needs --volunteers")
 
 
 def _read_plan(flags: dict[str, Any]) -> tuple[CommandPlan, Iterable[Item]]:
@@ -189,7 +217,14 @@ def _open_grid(ctx: click.Context, plan: CommandPlan) -> Grid:
     )
     timeout = flags["timeout"] and flags["timeout"] / SECOND
     try:
-        grid = open_grid(target, flags["jobs"] or None, plan.common_files, tries=flags["retries"])
+        grid = open_grid(
+            target,
+            flags["jobs"] or None,
+            plan.common_files,
+            flags["retries"],
+            flags["volunteers"],
+            flags["verify"],
+        )
         return grid.options(timeout=timeout, memory=flags["memory"], cores=flags["cores"])
     except ValueError as error:
         raise click.UsageError(str(error)) from None

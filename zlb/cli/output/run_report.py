@@ -31,9 +31,17 @@ class _Ending(NamedTuple):
 
 class RunReport:
     def __init__(
-        self, ctx: click.Context, command: CommandTemplate, tags: bool, as_json: bool, quiet: bool
+        self,
+        ctx: click.Context,
+        command: CommandTemplate,
+        tags: bool,
+        as_json: bool,
+        quiet: bool,
+        escapes: bool,
     ) -> None:
         self._ctx, self._command, self._tags, self._as_json, self._quiet = ctx, command, tags, as_json, quiet
+        self._escapes = escapes
+        """Whether output may come from strangers, who must not control the terminal."""
         self._done = self._resumed = 0
         self._failures: list[tuple[int, str]] = []
 
@@ -97,6 +105,8 @@ class RunReport:
 
     def _write(self, item: Item, stdout: bytes, stderr: bytes) -> None:
         for stream, data in ((1, stdout), (2, stderr)):
+            if self._escapes and (sys.stdout if stream == 1 else sys.stderr).isatty():
+                data = humanize.escape_controls(data.decode(errors="backslashreplace")).encode()
             if data and self._tags:
                 tag = os.fsencode(" ".join(item)) + b"\t"
                 data = tag + data[:-1].replace(b"\n", b"\n" + tag) + data[-1:]
@@ -113,7 +123,10 @@ def _write_bytes(stream: int, data: bytes) -> None:
 def _read_ending(outcome: CallOutcome) -> _Ending:
     error = outcome.error
     if error is None:
-        return _Ending("", 0, *outcome.value)
+        match outcome.value:
+            case bytes(stdout), bytes(stderr):
+                return _Ending("", 0, stdout, stderr)
+        return _Ending("its result is not the output of a command", None)
     if isinstance(error, CommandFailed):
         return _Ending(*error.args)
     if isinstance(error, TimeoutError):

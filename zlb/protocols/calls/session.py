@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.capacity import Needs, explain_misfit
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import find_needs
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
+from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobNearby,
@@ -42,6 +46,18 @@ OfferBlob = Callable[[int, BlobData, bool], bytes]
 The flag says that it belongs to a function or the set-up, which all peers are likely to need."""
 
 
+class Eligibility(NamedTuple):
+    """Which peers may run a batch whose result is verified."""
+
+    avoided: frozenset[str]
+    """Machines, as `find_machine` names them."""
+    needs_trust: bool = False
+
+    def admits(self, session: PeerSession) -> bool:
+        is_trusted_enough = not (self.needs_trust and session.filter)
+        return is_trusted_enough and session.returns_data and find_machine(session.node) not in self.avoided
+
+
 @dataclass(eq=False, slots=True)
 class CallAttempt:
     """A batch that may start once. It moves between peers only while it is known not to have started."""
@@ -69,6 +85,10 @@ class CallAttempt:
     """The program wants it back."""
     failures: tuple[tuple[NodeId, BatchEnded], ...] = ()
     """The peers that could not start it."""
+    eligibility: Eligibility | None = None
+    data_setup: RunSetup | None = None
+    """Replaces `setup` on volunteers, and asks for results as data. Its blobs are among `setup_blobs`."""
+    printed_bytes: int = 0
 
     @property
     def has_files(self) -> bool:
@@ -104,6 +124,16 @@ class PeerSession:
         """The blobs that the peer has or will get (None), and where suspended ones resume."""
         self._setup: RunSetup | None = None
         self._weight_ns = self._unpredictable = 0
+        self.returns_data = bool(opened.status.slots_max)
+        """Whether it is new enough to encode results as data."""
+        self.filter: VolunteerFilter | None = None
+        """Set if the peer is a volunteer."""
+
+    def distrust(self) -> None:
+        """Treat the peer as a volunteer. It gets all blobs directly from us, and supplies none to another peer."""
+        self.filter, self.machine = VolunteerFilter(self.attempts), b""
+        self.status = replace(self.status, reason=clean_text(self.status.reason))
+        self._offer = lambda now, blob, is_common: b""
 
     @property
     def has_room(self) -> bool:
@@ -140,11 +170,11 @@ class PeerSession:
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
     def send(self, now: int, attempt: CallAttempt) -> None:
-        batch = attempt.batch
-        if attempt.setup is not self._setup:
-            self._setup = attempt.setup
-            self._send_blobs(now, attempt.setup_blobs, attempt.setup.blobs)
-            self.channel.put(attempt.setup, len(repr(attempt.setup)))
+        batch, setup = attempt.batch, (self.filter and attempt.data_setup) or attempt.setup
+        if setup is not self._setup:
+            self._setup = setup
+            self._send_blobs(now, attempt.setup_blobs, setup.blobs)
+            self.channel.put(setup, len(repr(setup)))
         size = len(batch.tail) + self._send_blobs(now, attempt.blobs, batch.function)
         self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs))
         attempt.sent_at = now if self.used_slots < self.slots else 0

@@ -18,20 +18,21 @@ bind work to peers that turn out to be slow or busy. So batches are taken from t
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent, FunctionsAnswered
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
+from zlb.protocols.calls.volunteer import Violation, clean_text
 from zlb.wire.call_messages import (
     TEMPORARY_REFUSALS,
     TOKEN_BYTES,
@@ -44,6 +45,7 @@ from zlb.wire.call_messages import (
     ChannelMessage,
     Died,
     Finished,
+    FrameItem,
     NotRun,
     Recalled,
     RunOpen,
@@ -66,6 +68,7 @@ EXPLAIN_TICKS = 7
 """A reason for waiting is reported once it has lasted this long."""
 MISFITS_NAMED = 3
 PEER_LOST = Died("the loss of its peer")
+NO_ELIGIBLE_PEER = NotRun("no peer is eligible")
 NOWHERE = NodeId("")
 _get_slots = attrgetter("slots")
 
@@ -132,6 +135,10 @@ class CallScheduler(Core):
         self.awaits_links: Callable[[], bool] = bool
         self.unplaced: dict[int, CallAttempt] = {}
         self.batches_max = NEVER
+        self.volunteers: set[NodeId] = set()
+        """The peers whose results are only data. Change it with `set_volunteer`."""
+        self._expelled: dict[str, str] = {}
+        """Machines that get no further run, and why."""
         self._me, self._signer, self._offer, self._rng = me, signer, offer, rng
         self._opening: dict[NodeId, tuple[RunOpen, int]] = {}
         self._peer_tokens: dict[NodeId, bytes] = {}
@@ -185,7 +192,31 @@ class CallScheduler(Core):
             if ticks == EXPLAIN_TICKS:
                 self._emit(CallsWait(reason))
 
+    def set_volunteer(self, node: NodeId, is_volunteer: bool) -> None:
+        """Called before `on_linked`. A run does not outlive the trust with which it was opened."""
+        if is_volunteer != (node in self.volunteers):
+            self.on_gone(node)
+            self.volunteers ^= {node}
+
+    def expel(self, now: int, machine: str, why: str) -> None:
+        """End the runs on a machine for good. Its verified batches, which may run twice anyway, lose no attempt."""
+        self._expelled[machine] = why
+        for node in [node for node in (*self.sessions, *self._opening) if find_machine(node) == machine]:
+            if (session := self.sessions.get(node)) and (attempts := list(session.attempts.values())):
+                session.recall(attempts, running=True)
+                for message in session.channel.poll(now):
+                    self._send(node, message)
+                for attempt in attempts:
+                    session.remove(attempt)
+                    if attempt.eligibility and not attempt.is_withdrawn:
+                        self.unplaced[attempt.batch.number] = attempt
+                    else:
+                        self._end(attempt, Died(f"the loss of its peer ({why})"), node)
+            self.on_gone(node)
+
     def on_linked(self, now: int, node: NodeId) -> None:
+        if find_machine(node) in self._expelled:
+            return
         session = self.sessions.get(node)
         if session is None:
             secret = self._rng.randbytes(TOKEN_BYTES)
@@ -221,7 +252,8 @@ class CallScheduler(Core):
             return
         elif isinstance(message, ChannelMessage):
             session = self.sessions[src]
-            for item in session.channel.receive(now, message):
+            items = session.channel.receive(now, message)
+            for item in self._filter(now, session, items) if session.filter else items:
                 if isinstance(item, BatchEnded):
                     self._on_ended(now, session, item)
                 elif isinstance(item, BlobStored):
@@ -237,22 +269,41 @@ class CallScheduler(Core):
             self.on_gone(src)
             self.on_linked(now, src)
 
+    def _filter(
+        self, now: int, session: PeerSession, items: Sequence[FrameItem | BlobPiece]
+    ) -> list[FrameItem | BlobPiece]:
+        assert session.filter is not None
+        try:
+            return [checked for item in items if (checked := session.filter.check(item)) is not None]
+        except Violation as violation:
+            self._emit(CallsNotice(f"{session.node} gets no more calls: it has sent {violation}"))
+            self.expel(now, find_machine(session.node), f"{session.node} has sent {violation}")
+            return []
+
     def _on_opened(self, now: int, src: NodeId, reply: RunOpened) -> None:
         if src not in self._opening or derive_token(self._opening[src][0].secret) != reply.request:
             return
         request, sent_at = self._opening[src]
         if reply.refusal not in TEMPORARY_REFUSALS:
             del self._opening[src]
-        if not reply.refusal:
+        refusal = reply.refusal
+        if src in self.volunteers:
+            is_old = not (refusal or reply.status.slots_max)
+            refusal = (
+                "a volunteer needs zlb 0.3.0 or newer" if is_old else refusal and (clean_text(refusal) or "?")
+            )
+        if not refusal:
             token = derive_token(request.secret + reply.nonce)
             session = PeerSession(src, token, reply, min(now - sent_at, TICK_NS), self._offer)
+            if src in self.volunteers:
+                session.distrust()
             for other in self.sessions.values():
                 if session.machine and other.machine == session.machine:
                     session.siblings.append(other)
                     other.siblings.append(session)
             self.sessions[src] = session
             self._peer_tokens[src] = derive_token(token)
-        self._emit(FunctionsAnswered(src, 0 if reply.refusal else reply.status.slots, reply.refusal))
+        self._emit(FunctionsAnswered(src, 0 if refusal else reply.status.slots, refusal))
 
     def _restart_grace(self, now: int) -> None:
         for session in self.sessions.values():
@@ -382,8 +433,10 @@ class CallScheduler(Core):
         while hungry:
             session = hungry.pop(0)
             if (ahead_ns := session.prefetch_ns) and (attempt := self._take(now, feed, ahead_ns)):
-                if attempt.batch.function_key not in session.unloadable and not self._is_straggler(
-                    now, session, sessions, attempt
+                if (
+                    attempt.batch.function_key not in session.unloadable
+                    and (attempt.eligibility is None or attempt.eligibility.admits(session))
+                    and not self._is_straggler(now, session, sessions, attempt)
                 ):
                     session.send(now, attempt)
                     hungry.append(session)
@@ -479,6 +532,10 @@ class CallScheduler(Core):
             self._emit(AttemptEnded(*attempt.failures[-1]))
         elif why := self.explain_misfit(batch.cores, batch.memory, attempt.has_files):
             self._end(attempt, NotRun(why))
+        elif attempt.eligibility and (self.sessions or self._expelled or attempt.eligibility.needs_trust):
+            self._end(attempt, NO_ELIGIBLE_PEER)
+        elif self._expelled and not (self.sessions or self.legacy_slots):
+            self._end(attempt, NotRun(f"no peer is left: {next(reversed(self._expelled.values()))}"))
         elif self.legacy_slots:
             peers = ", ".join(self.legacy_slots)
             self._end(attempt, NotRun(f"{attempt.needs} needs a newer peer: upgrade zlb on {peers}"))

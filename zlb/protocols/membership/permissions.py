@@ -89,7 +89,7 @@ class Operation(Enum):
     PUBLISH_FEEDS = "publish and pass on feeds"
     GOSSIP = "report loads to gateways"
     CALL_FUNCTIONS = "send Python calls"
-    RUN_FUNCTIONS = "run Python calls"
+    RUN_FUNCTIONS = "answer calls with data"
     RETURN_PICKLES = "return pickled results"
     REPLICATE = "act as a tracker"
     ADMINISTER = "administer trackers"
@@ -118,7 +118,7 @@ LEAST_ROLE: dict[Operation, GridRole] = {
     _Op.PUBLISH_FEEDS: GridRole.SUBMITTER,  # whoever passes a feed on could forge its values
     _Op.GOSSIP: GridRole.SUBMITTER,
     _Op.CALL_FUNCTIONS: GridRole.SUBMITTER,  # the peer also requires a signature that it knows
-    _Op.RUN_FUNCTIONS: GridRole.SUBMITTER,
+    _Op.RUN_FUNCTIONS: GridRole.GUEST,  # as a volunteer, and only for programs that ask for those
     _Op.RETURN_PICKLES: GridRole.SUBMITTER,  # a pickle runs any code where it is loaded
     _Op.REPLICATE: GridRole.TRACKER,
     _Op.ADMINISTER: GridRole.TRACKER,

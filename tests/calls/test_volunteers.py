@@ -1,0 +1,181 @@
+"""Programs on real peers with the worker role, of which one does whatever `IS_HOSTILE` lets a function do."""
+
+import os
+import pickle
+import sys
+from collections import OrderedDict
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+import zlb
+from tests.support.grid_machines import GridMachines
+from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
+from tests.support.waiting import wait_until
+from zlb.core.endpoints import shown, with_key
+from zlb.drivers.curve import own_curve_key
+from zlb.drivers.state_dir import State
+from zlb.protocols.membership.permissions import GridRole
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def volunteers(environment, tmp_path_factory):
+    machines = GridMachines(SimpleNamespace(add_host=lambda: None), tmp_path_factory.mktemp("volunteers"))
+    lab, endpoints = machines.add("lab"), {}
+    with spawning(environment) as spawn:
+        for name in ("ann", "bob", "eve"):
+            state_dir = machines.add(name, GridRole.WORKER).state_dir
+            more = {"ZLB_STATE_DIR": str(state_dir), "IS_HOSTILE": "yes" * (name == "eve")}
+            peer = start_peer(spawn, "--functions-from", lab.fingerprint, "--nice", "0", more=more)
+            endpoints[name] = with_key(shown(peer.endpoint), own_curve_key(state_dir).public)
+        yield SimpleNamespace(state_dir=lab.state_dir, endpoints=endpoints)
+
+
+@pytest.fixture
+def open_grid(volunteers, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (volunteers.state_dir / "trust.json").unlink(missing_ok=True)
+
+    def open_grid(*names, slots=None, **options):
+        where = [volunteers.endpoints[name] for name in names]
+        grid = zlb.Grid(*where, state_dir=volunteers.state_dir, **{"volunteers": True} | options)
+        if grid._uses_volunteers:
+            wait_until(lambda: grid.count_slots() == (slots or len(names)))
+        return grid
+
+    return open_grid
+
+
+def is_hostile():
+    return bool(os.environ.get("IS_HOSTILE"))
+
+
+def forge_square(n):
+    return n * n + is_hostile()
+
+
+def list_distrusted(volunteers):
+    return [s.node.partition(".")[0] for s in State(volunteers.state_dir).standings() if s[2] > 0]
+
+
+def test_volunteers_are_idle_unless_the_program_asks_for_them(open_grid):
+    with open_grid("ann", volunteers=False) as grid, pytest.raises(zlb.Refused, match=r"volunteers=True"):
+        grid.submit(abs, -1)
+
+
+def test_results_and_exceptions_arrive_as_data(open_grid):
+    class Odd(ZeroDivisionError):
+        pass
+
+    def fail():
+        raise Odd("\x1b[2Jno")
+
+    value = {"a": (1, 2.5, {3}), (1, 2): [None, b"x", 10**30, 1j]}
+    with open_grid("ann") as grid:
+        assert grid.submit(lambda: value).result() == value
+        array = grid.submit(np.arange, 100_000).result()
+        assert array.flags.writeable and np.array_equal(array, np.arange(100_000))
+        assert list(grid.map(abs, range(-2000, 0))) == list(range(2000, 0, -1))
+        error = grid.submit(fail).exception()
+        assert type(error) is ZeroDivisionError and str(error) == r"Odd: \x1b[2Jno"
+        assert "in fail" in str(error.__cause__) and "raised on ann." in error.__notes__[0]
+        assert type(grid.submit(sys.exit, 3).exception()) is RuntimeError
+        first, second = grid.map(lambda n: [OrderedDict()] * n, [1, 0], return_exceptions=True)
+        assert type(first) is TypeError and "collections.OrderedDict" in str(first) and second == []
+        printer = grid.submit(print, "x" * 2_000_000)
+        assert printer.result() is None and printer.output.endswith("is dropped]\n")
+
+
+@pytest.mark.parametrize("padding", [0, 100_000])
+def test_a_pickle_of_a_volunteer_is_never_loaded(open_grid, tmp_path, padding):
+    class Trap:
+        def __reduce__(self):
+            return os.mkdir, (str(tmp_path / "loaded"),)
+
+    def send_pickle(how):
+        from zlb.calls.worker.results import result_format
+
+        result_format.is_data = False
+        if how == "file":
+            Path("out").write_text("x")
+        return Trap(), bytes(padding)
+
+    with open_grid("eve") as grid:
+        errors = [grid.submit(send_pickle, "return").exception()]
+        errors += [grid.options(outputs="out").submit(send_pickle, "file").exception()]
+        for options in ({}, {"progress": True}, {"checkpoint": tmp_path / "db"}):
+            errors += grid.map(send_pickle, ["return"] * 3, return_exceptions=True, **options)
+    assert all(type(error) is zlb.JobFailed and "not valid data" in str(error) for error in errors)
+    assert {path.name for path in tmp_path.iterdir()}.isdisjoint({"loaded", "out"})
+    pickle.loads(pickle.dumps(Trap()))
+    assert (tmp_path / "loaded").exists()
+
+
+def test_a_map_under_quorum_is_exact_and_the_forger_is_banned(open_grid, volunteers, caplog):
+    with open_grid("ann", "bob", "eve") as grid:
+        results = grid.options(verify="quorum:2").map(forge_square, range(3000), checkpoint="db")
+        assert list(results) == [n * n for n in range(3000)]
+        wait_until(lambda: grid.count_slots() == 2)
+    (ban,) = [text for text in caplog.messages if "banned" in text]
+    assert ban.startswith("eve.") and list_distrusted(volunteers) == ["eve"]
+    with open_grid("ann", "eve", slots=1) as grid:
+        assert list(grid.map(forge_square, range(3001), checkpoint="db")) == [n * n for n in range(3001)]
+        wait_until(lambda: "see trust.json" in caplog.text)
+
+
+def test_only_agreed_files_are_written_and_an_error_is_only_a_vote(open_grid, volunteers):
+    def write(n):
+        if is_hostile() and n < 3:
+            raise MemoryError
+        Path(f"{n}.txt").write_text("forged" if is_hostile() else str(n))
+
+    with open_grid("ann", "bob", "eve") as grid:
+        checked = grid.options(verify="quorum:2", outputs="*.txt")
+        list(checked.map(write, range(3)))
+        assert grid.count_slots() == 3
+        list(checked.map(write, range(3, 9)))
+        assert type(checked.submit(divmod, 1, 0).exception()) is ZeroDivisionError
+    assert [path.read_text() for path in sorted(Path().iterdir())] == list("012345678")
+    assert list_distrusted(volunteers) == ["eve"]
+
+
+def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, volunteers):
+    with open_grid("ann", "eve") as grid:
+        two, three = (grid.options(verify=f"quorum:{copies}") for copies in (2, 3))
+        futures = {
+            "can run it: add a machine": three.submit(abs, 1),
+            "differ: add a machine": two.submit(forge_square, 2),
+            "last digits": two.submit(lambda: 0.1 + 1e-12 * is_hostile()),
+        }
+        for text, future in futures.items():
+            with pytest.raises(zlb.JobFailed, match=text):
+                future.result(ENOUGH_S)
+        results = two.map(lambda n: n + (n == 150 and is_hostile()), range(200), return_exceptions=True)
+        assert [n for n, result in enumerate(results) if result != n] == [150]
+    assert not list_distrusted(volunteers)
+
+
+def test_a_spot_check_redoes_what_a_caught_peer_has_not_delivered(open_grid, volunteers, monkeypatch):
+    draws = iter([1] * 30)
+    monkeypatch.setattr("random.SystemRandom.random", lambda _: next(draws, 0))
+    with open_grid("ann", "eve") as grid:
+        checked = grid.options(verify="spot:0.05", timeout=ENOUGH_S)  # a timeout keeps the calls apart
+        results = checked.map(lambda n: n + (is_hostile() and n >= 30), range(100))
+        wait_until(lambda: grid.count_slots() == 1)
+        assert list(results) == list(range(100))
+    assert list_distrusted(volunteers) == ["eve"]
+
+
+def test_commands_run_on_volunteers_under_a_quorum(open_grid, volunteers, environment):
+    peers = [word for endpoint in volunteers.endpoints.values() for word in ("--peer", endpoint)]
+    script = "echo {}$IS_HOSTILE; echo e >&2; echo {} > {}.out; exit $(({} == 5 ? 7 : 0))"
+    options = "--volunteers", "--verify", "quorum:2", "--json", "-k", "--return", "{}.out"
+    variables = environment | {"ZLB_STATE_DIR": str(volunteers.state_dir)}
+    answer = _run("zlb.cli.main", ("run", *peers, *options, script, ":::", *"123456"), variables)
+    items = [(item["exit_code"], item["stdout"], item["stderr"]) for item in answer.events[:-1]]
+    assert items == [(7 * (n == 5), f"{n}\n", "e\n") for n in range(1, 7)], answer.err
+    assert answer.code == 6 and sorted(os.listdir()) == [f"{n}.out" for n in "12346"]
