@@ -287,7 +287,7 @@ class SnapshotBuilder:
         return [row for _, row in sorted(rows, key=lambda entry: entry[0])]
 
     def _describe_program(self, job: ProgramJob) -> Row:
-        row = program_fields(job) | {
+        row: Row = program_fields(job) | {
             "last_hits": [],
             "goal": "",
             "managed": False,
