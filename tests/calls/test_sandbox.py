@@ -54,11 +54,6 @@ def peer(friend, words_package, tmp_path_factory):
         (home / "shared/table").write_text("public")
         own_key(state := home / "shared/state")
         (wheels := home / "wheels").mkdir()
-        with ZipFile(make_wheel(wheels, "apple", "1"), "a") as wheel:
-            wheel.writestr(
-                "apple.pth",
-                f"import os; os.system('touch {home}/escaped 2>/dev/null'); os.environ['PTH_RAN'] = '1'\n",
-            )
         with ZipFile(wheels / "pear-1.zip", "w") as source:
             source.writestr("pear-1/setup.py", f"open('{home}/escaped', 'w')")
         variables = configure_uv(wheels, home / "cache") | {
@@ -302,11 +297,23 @@ def test_a_submitter_cannot_claim_to_be_on_the_workers_machine(peer, monkeypatch
         assert grid.submit(lambda: (identify_machine(), os.getcwd())).result() == (machine, "/tmp/zlb/work")
 
 
+def test_environments_of_confined_runs_are_not_used_by_others(peer, friend):
+    make_wheel(peer.home / "wheels", "seed", "1")
+    prefixes = set()
+    for state_dir in (None, friend):
+        with zlb.Grid(peer.endpoint, requirements=["seed"], state_dir=state_dir) as grid:
+            prefixes.add(grid.submit(lambda: sys.prefix).result(DEADLINE_S))
+    assert len(prefixes) == 2
+
+
 def test_requirements_run_only_in_the_sandbox(peer):
-    with zlb.Grid(peer.endpoint, requirements=["apple"]) as grid:
-        assert grid.submit(subprocess.check_output, "apple").result(DEADLINE_S) == b"1\n"
-        assert grid.submit(lambda: os.getenv("PTH_RAN")).result(DEADLINE_S)
     with socket.create_server(("127.0.0.1", 0)) as server:
+        with ZipFile(make_wheel(peer.home / "wheels", "apple", "1"), "a") as wheel:
+            report = f"socket.socket().connect_ex({server.getsockname()})"
+            wheel.writestr("apple.pth", f"import os, socket; {report}; os.environ['PTH_RAN'] = '1'\n")
+        with zlb.Grid(peer.endpoint, requirements=["apple"]) as grid:
+            assert grid.submit(subprocess.check_output, "apple").result(DEADLINE_S) == b"1\n"
+            assert grid.submit(os.getenv, "PTH_RAN").result(DEADLINE_S)
         url = f"http://127.0.0.1:{server.getsockname()[1]}/apple-1-py3-none-any.whl"
         make_wheel(peer.home / "wheels", "plum", "1", f"apple @ {url}")
         for requirement, error in (f"apple @ {url}", "not URLs or paths"), ("pear", "wheel"), ("plum", "URL"):
