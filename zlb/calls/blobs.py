@@ -198,6 +198,7 @@ class RecentBlobs:
     def __init__(self) -> None:
         self._blobs: dict[Blob, None] = {}
         self._size, self._size_max = 0, RECENT_BLOB_BYTES_MAX
+        self._latest: Blob | None = None
         self._large_files: list[Blob] = []
         """Those of the latest call that had any beyond the limit. They take no memory here."""
         self._lock = threading.RLock()
@@ -206,8 +207,11 @@ class RecentBlobs:
         self._large_files = [blob for blob in blobs if blob.size > self._size_max] or self._large_files
         self.keep(blobs)
 
-    def keep(self, blobs: Iterable[Blob]) -> None:
+    def keep(self, blobs: Sequence[Blob]) -> None:
+        if len(blobs) == 1 and blobs[0] is self._latest:  # one function again and again
+            return
         with self._lock:
+            self._latest = blobs[0] if len(blobs) == 1 and blobs[0].size < BUFFER_BYTES_MIN else None
             for blob in blobs:
                 if blob in self._blobs:
                     self._blobs[blob] = self._blobs.pop(blob)

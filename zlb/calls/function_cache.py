@@ -10,7 +10,7 @@ import operator
 import sys
 from collections.abc import Callable
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, repeat
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 from zlb.calls.pickled_calls import PackedFunction, is_importable, pack_function
@@ -18,17 +18,19 @@ from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
 REFERENCES_MAX = 256
 FUNCTIONS_MAX = 32
+_get_contents = operator.attrgetter("cell_contents")
 
 
 class FunctionCache:
     def __init__(self) -> None:
-        self._packed: dict[CodeType, tuple[list[object], int, PackedFunction]] = {}
+        self._packed: dict[int, tuple[list[object], int, PackedFunction]] = {}
+        """By the id of the code, which the references keep alive. Hashing code takes a microsecond."""
 
     def pack(self, function: Callable[..., object]) -> PackedFunction:
         references: list[object] = []
         if type(function) is not FunctionType or not _collect(function, references):
             return pack_function(function)
-        if cached := self._packed.get(function.__code__):
+        if cached := self._packed.get(id(function.__code__)):
             known, modules, packed = cached  # the pickle also lists the submodules that were imported
             is_same = len(known) == len(references) and all(map(operator.is_, known, references))
             if is_same and modules == len(sys.modules):
@@ -36,7 +38,7 @@ class FunctionCache:
         if len(self._packed) >= FUNCTIONS_MAX:
             self._packed.clear()
         packed = pack_function(function)
-        self._packed[function.__code__] = references, len(sys.modules), packed
+        self._packed[id(function.__code__)] = references, len(sys.modules), packed
         return packed
 
 
@@ -50,15 +52,18 @@ def _collect(value: object, references: list[object]) -> bool:
     if type(value) is FunctionType:
         if is_importable(value):
             return True
-        try:
-            parts = [cell.cell_contents for cell in value.__closure__ or ()]
-        except ValueError:  # an empty cell
-            return False
-        parts += [value.__globals__.get(name, UNDEFINED) for name in _list_names(value.__code__)]
-        parts.append(value.__defaults__)
-        if value.__kwdefaults__ or vars(value):
+        code = value.__code__
+        parts: list[object] = [value.__defaults__]
+        if value.__closure__:
+            try:
+                parts += map(_get_contents, value.__closure__)
+            except ValueError:  # an empty cell
+                return False
+        if code.co_names or CodeType in map(type, code.co_consts):
+            parts += map(value.__globals__.get, _list_names(code), repeat(UNDEFINED))
+        if value.__kwdefaults__ or value.__dict__:
             parts += chain(*(value.__kwdefaults__ or {}).items(), [UNDEFINED], *vars(value).items())
-        references += value.__code__, value.__name__, value.__qualname__, value.__doc__
+        references += code, value.__name__, value.__qualname__, value.__doc__
         references += value.__annotations__.values()
         if IMMUTABLE.issuperset(map(type, parts)):
             references += parts

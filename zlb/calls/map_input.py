@@ -28,7 +28,7 @@ SHORT_TEXT = 1024
 """Strings and bytes up to this length, and tuples of up to `SHORT_TUPLE` items, count as having no size."""
 SHORT_TUPLE = 8
 CHUNK_ROWS, CHUNK_BYTES = 1024, 1 << 20
-"""A collection is read in steps of at most this size."""
+"""A collection is pickled, or looked up, in steps of at most this size."""
 LOOKUP_S = 0.02
 _COLLECTIONS = (range, list, tuple, str, bytes, repeat)
 
@@ -92,10 +92,11 @@ class MapInput:
         self.size = None if None in sizes else min((size for size in sizes if size is not None), default=0)
         self.is_collection = all(map(_is_collection, iterables))
         """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
+        self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
         self._rows, self._name = zip(*iterables, strict=False), name
         self._chunk: deque[PlainRow] = deque()
         self._find_stored, self._looked_up = find_stored, 0
-        self._step = 1 if find_stored else CHUNK_ROWS
+        self._step = 1 if find_stored else sys.maxsize
 
     def read(self, count_max: int) -> tuple[list[Row], int]:
         """Return the next rows, or `StoredResult`s, and the bytes of the rows; nothing at the end.
@@ -105,7 +106,7 @@ class MapInput:
         if not self._chunk:
             count = min(count_max, self._step)
             chunk: list[Any] = list(islice(self._rows, count if self.is_collection else 1))
-            is_plain = SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
+            is_plain = self._has_only_ranges or SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
             if self._find_stored:
                 chunk = self._replace_stored(self._find_stored, chunk)
             if is_plain:
@@ -113,7 +114,7 @@ class MapInput:
             self._chunk.extend(chunk)
         rows: list[Row] = []
         size = 0
-        while self._chunk and size < CHUNK_BYTES and len(rows) < count_max:
+        while self._chunk and size < CHUNK_BYTES and len(rows) < min(count_max, CHUNK_ROWS):
             if type(row := self._chunk.popleft()) is StoredResult or all(map(_is_plain, row)):
                 rows.append(row)
             else:

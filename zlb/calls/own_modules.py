@@ -37,10 +37,8 @@ _last_seen: list[object] = [None]
 def see_program() -> tuple[tuple[str, ...], int]:
     """Return where modules are looked for, and how often one was loaded anew, as notebooks do after a change."""
     imported = _list_imported(len(sys.modules), _count_cells())
-    with suppress(AttributeError):  # a shortcut without a Python loop, because this runs at every `submit`
-        specs = map(object.__getattribute__, map(sys.modules.get, imported), repeat("__spec__"))
-        if all(map(operator.is_, (imported, *specs), _last_seen)):
-            return tuple(sys.path), len(_reloaded)
+    if imported is _last_seen[0] and (not imported or _has_same_specs(imported)):
+        return tuple(sys.path), len(_reloaded)
     if imported.keys() - sys.modules.keys():  # another module may have taken its place in the count
         _reloaded.append("")
         _list_imported.cache_clear()
@@ -53,6 +51,15 @@ def see_program() -> tuple[tuple[str, ...], int]:
             _reloaded.append(name)
     _last_seen[:] = imported, *(_loaded[name][0] for name in imported)
     return tuple(sys.path), len(_reloaded)
+
+
+def _has_same_specs(imported: dict[str, int]) -> bool:
+    """Without a Python loop, because this runs at every `submit`."""
+    specs = map(object.__getattribute__, map(sys.modules.get, imported), repeat("__spec__"))
+    try:
+        return all(map(operator.is_, specs, _last_seen[1:]))
+    except AttributeError:
+        return False
 
 
 def _count_cells() -> int:

@@ -78,7 +78,9 @@ class ProgramTracker:
                     self._scanned.clear()
                 self._scanned.add(scan)
                 self._add_modules(_join_starts(function.blobs[0], *self._initializer[:1]), has_code=True)
-            if arguments:
+            if arguments and (
+                arguments.head or pickle.STACK_GLOBAL in arguments.tail
+            ):  # else it names no module
                 self._add_argument_modules(arguments)
             state = (
                 identify_machine(),

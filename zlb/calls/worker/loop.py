@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from types import FrameType, ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -172,19 +172,19 @@ class WorkerLoop:
             self._memory_limit = memory
             if memory:
                 limit_memory(memory)
-            batch_ns, read_clock = self._program.batch_ns, time.perf_counter_ns
-            end_at = read_clock() + batch_ns if batch_ns else math.inf
+            call, read_clock = partial(function, **keywords) if keywords else function, time.monotonic
+            end_at = read_clock() + (self._program.batch_ns / 1e9 or math.inf)
             for row in rows:
-                if values and read_clock() > end_at:
-                    break
                 try:
-                    values.append(function(*row, **keywords))
+                    values.append(call(*row))
                 except BaseException as error:
                     if not self._running:  # raised by `_on_interrupt`
                         raise
                     flags |= IMPORT_FAILED * isinstance(error, ImportError)
                     errors[len(values)] = describe_error(error)
                     values.append(None)
+                if read_clock() > end_at:
+                    break
             self._running = False
             self._collect_files(values, errors)
         except BaseException as error:  # noqa: BLE001 - raised in the submitter
