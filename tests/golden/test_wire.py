@@ -232,6 +232,9 @@ SAMPLES: list[Message] = [
     calls.DataHeld(b"\x02" * 32, (0, 2)),
     calls.DataHeld(b"\x02" * 32, (), b"\x03" * 64, ("p-1",)),
     m.Hello("p1", 1, "tcp://127.0.0.1:7001", "", "", accepts_circuits=True, wants_circuits=True),
+    m.Hello("p1", 1, "tcp://127.0.0.1:7001", "", "", accepts_circuits=True, is_spare=True),
+    m.Welcome("p1", 1, "probe 1", "", "", (), full_at=1024),
+    m.ErrorReply(5, "full", ("tcp://127.0.0.1:7002",)),
     m.Welcome("p2", 2, "", "", "", (), relayed=(f"relay://{'A' * 43}@p2/p3",)),
     m.TaskReport("j", 1, 2, (Lease(3, True, (Span(0, 9),), (), 5, "", subworkers=(m.SubworkerInterval(2, 4, "p3"),)),)),
     transport.Fragment(7, 65, 7, 20_000, 0, b"head", b"data"),
@@ -297,8 +300,9 @@ def test_the_table_of_roles_has_every_kind() -> None:
 
 
 SHORTER = {
-    m.Hello: "cluster, history, software, founders, accepts_circuits, wants_circuits",
-    m.Welcome: "cluster, history, software, founders, relayed",
+    m.Hello: "cluster, history, software, founders, accepts_circuits, wants_circuits, is_spare",
+    m.Welcome: "cluster, history, software, founders, relayed, full_at",
+    m.ErrorReply: "elsewhere",
     m.JobAdvert: "epoch, priority, ancestors",
     m.TaskRequest: "epoch, slots, rtt_ns",
     m.TaskReport: "epoch",

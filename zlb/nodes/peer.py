@@ -24,7 +24,7 @@ from zlb.core.events import (
     RosterKnown,
     Stopped,
 )
-from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId
+from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId, is_endpoint
 from zlb.core.limits import (
     COORDINATORS_DIALLED_MAX,
     LOAD_NS_MAX,
@@ -58,6 +58,7 @@ from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
+from zlb.protocols.membership.permissions import Operation
 from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.tracker import commands
@@ -87,6 +88,7 @@ from zlb.wire.function_messages import (
 )
 from zlb.wire.messages import (
     ErrorReply,
+    Hello,
     JobAdvert,
     JobClosed,
     LoadUpdate,
@@ -146,8 +148,9 @@ class Peer(MonitoredNode):
         self.neighbours = Links(
             me, incarnation, listen, publish, endpoints, config.neighbours, rng, hints=hints
         )
-        self.neighbours.accepts_circuits = True
+        self.neighbours.accepts_circuits = self.neighbours.has_quota = True
         self.gossip = Gossip(me, incarnation, config.gossip)
+        self.neighbours.is_working = self.gossip.is_working
         self.capacity = Capacity(config.worker.slots, config.memory)
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
@@ -202,6 +205,10 @@ class Peer(MonitoredNode):
         """Call frames bypass the other parts, which would cost more than a short call does."""
         node = NodeId(src)
         if type(message) is not CallFrame or self._stop_at != NEVER or not self.neighbours.is_linked(node):
+            if type(message) is Hello and not (
+                message.accepts_circuits or self.neighbours.is_linked(NodeId(message.node))
+            ):
+                self.gossip.wake(now)  # a command or program has come, and waits for our load
             return super().on_message(now, src, message)
         self.neighbours.on_heard(now, node, message)
         effects = self.calls.on_message(now, node, message)
@@ -422,6 +429,13 @@ class Peer(MonitoredNode):
         if not message.cluster:
             self.view.hear_of(now, message.neighbours)
 
+    def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
+        super()._on_refused(now, src, message)
+        if message.code == ErrorCode.FULL and is_endpoint(src):  # not whoever has connected to us
+            self.view.on_full(now, Endpoint(src), message.elsewhere)
+        if message.code == ErrorCode.DENIED and Operation.COORDINATE.value in message.detail:
+            self.worker.subleasing.on_denied(NodeId(src))
+
     def _on_goodbye(self, now: int, src: NodeId) -> None:
         self._absorb(now, self.worker.on_goodbye(now, src))
 
@@ -517,6 +531,8 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)
+                if not self.neighbours.has_peers:
+                    self.view.retry_full(now)
                 self._absorb(now, self.calls.on_link(now, node, is_up=False))
                 if reason in ENDED_FOR_GOOD:
                     self._absorb(now, self.calls.on_gone(node))

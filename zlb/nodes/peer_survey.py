@@ -35,6 +35,8 @@ class PeerSeen:
     answers: int = 1
     load: Load | None = None
     is_tracker: bool = False
+    full_at: int = 0
+    """Its limit of links, if it has reached it."""
 
     @property
     def is_complete(self) -> bool:
@@ -114,6 +116,7 @@ class Survey(Core):
             known = self.seen[endpoint] = PeerSeen(
                 endpoint, node, rtt_ns, bool(answer.publish), is_tracker=bool(answer.cluster)
             )
+            known.full_at = answer.full_at
             self._out.append(Link(node, endpoint, answer.publish))  # to hear what it publishes
             if self._needs_link(known):
                 self._send(endpoint, Hello(self.me, self.incarnation, endpoint, "", "", software=CURRENT))

@@ -36,6 +36,8 @@ class Hello(Message, frozen=True):
     """The receiver may relay circuits to the sender."""
     wants_circuits: bool = False
     """The WELCOME should name relayed endpoints."""
+    is_spare: bool = False
+    """The sender has a link that it prefers, with a peer that subleases: a crowded receiver may refuse this one."""
 
 
 class Welcome(Message, frozen=True):
@@ -53,6 +55,8 @@ class Welcome(Message, frozen=True):
     founders: FounderList = ()
     relayed: Annotated[tuple[Where, ...], Meta(max_length=limits.NEIGHBOURS_TOLD_MAX)] = ()
     """Neighbours that can be reached through the sender. The bus fills this in, because it knows their keys."""
+    full_at: Count = 0
+    """In the answer to a probe: the sender's limit of links, if it has reached it."""
 
 
 class Goodbye(Message, frozen=True):
@@ -66,6 +70,8 @@ class ErrorReply(Message, frozen=True):
 
     code: Annotated[int, Meta(ge=0, le=255)]
     detail: Text
+    elsewhere: Annotated[tuple[Where, ...], Meta(max_length=limits.NEIGHBOURS_TOLD_MAX)] = ()
+    """If a link is refused as FULL: endpoints of other peers to try."""
 
 
 class Hearsay(Struct, array_like=True, frozen=True, gc=False):

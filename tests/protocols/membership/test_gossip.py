@@ -144,3 +144,20 @@ def test_loads_take_less_than_20_kb_a_second_each_way() -> None:
     largest = LoadUpdate(name, now, 1 << 20, LOAD_NS_MAX, 2.5e7, 1 << 16, 64, LOAD_NS_MAX, heard)
     a_second = SECOND / GossipConfig().period_ns * PeerConfig().links
     assert a_second * len(encode(largest)) < 20_000
+
+
+def test_idle_gossip_is_a_heartbeat_until_the_load_changes_or_tasks_appear() -> None:
+    core, idle = Gossip(NodeId("me"), 1, GossipConfig()), Load(0, 1.0, 0, 1)
+    core.on_start(0)
+
+    def tick(half_seconds: int, load: Load = idle, their_tasks_ns: int = 0) -> int | None:
+        """Return how many loads of others were passed on; None if nothing was published."""
+        now = half_seconds * SECOND // 2
+        core.on_load_update(now, LoadUpdate("a", 1, half_seconds, 0, 1.0, 0, 1, their_tasks_ns))
+        return next((len(effect.message.hearsay) for effect in core.on_tick(now, load)), None)
+
+    assert [tick(number) for number in range(24)] == [1] * 20 + [None, 0, None, 0]
+    assert tick(24, idle._replace(slots=0)) == 0
+    assert [tick(25, idle._replace(queue=1)), tick(26, idle._replace(queue=1))] == [0, 0]
+    assert [tick(27, their_tasks_ns=1), tick(28)] == [1, 1]
+    assert [tick(60), tick(61, idle._replace(tasks_ns=1))] == [0, 1]

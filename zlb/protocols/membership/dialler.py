@@ -70,6 +70,8 @@ class DialState(Struct):
     node: NodeId | None = None
     refusal: str = ""
     """Why it refused us, as was last reported."""
+    is_put_off: bool = False
+    """Whether it is dialled rarely, because another link does as well."""
 
 
 class Dialler(Subcore):
@@ -150,6 +152,18 @@ class Dialler(Subcore):
             if (not call.reasons or endpoint in self._relayed) and reason != RESTARTED:
                 self.give_up(endpoint)
 
+    def put_off(self, now: int, endpoint: Endpoint, wait_ns: int) -> None:
+        """Close the connection, and dial it again after about `wait_ns`, or at `resume`."""
+        call = self.calls[endpoint]
+        call.is_put_off, call.hello_at = True, now + wait_ns + self._rng.randrange(wait_ns)
+        self._out.append(HangUp(endpoint))
+
+    def resume(self, now: int) -> None:
+        """Dial the endpoints that were put off, with jitter: many members may have lost the same link."""
+        for call in self.calls.values():
+            if call.is_put_off:
+                call.is_put_off, call.hello_at = False, now + self._rng.randrange(self.config.hello_ns_max)
+
     def try_dialling(self, now: int, endpoint: Endpoint) -> None:
         told = (dialled for dialled, call in self.calls.items() if Reason.TOLD in call.reasons)
         explored = sum(dialled not in self._relayed for dialled in told)
@@ -191,7 +205,7 @@ class Dialler(Subcore):
                 self._say_hello(now, endpoint, call)
 
     def _say_hello(self, now: int, endpoint: Endpoint, call: DialState) -> None:
-        longest_ns = self.config.hello_ns_max
+        longest_ns, call.is_put_off = self.config.hello_ns_max, False
         if call.node is None and call.tries and call.wait_ns >= longest_ns:
             self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
         self._send_hello(now, endpoint, call.node is not None)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from msgspec import Struct
 
@@ -32,6 +33,7 @@ from zlb.core.limits import NEIGHBOURS_TOLD_MAX
 from zlb.core.message import Advert, Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
+from zlb.protocols.membership import link_quota
 from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentity, explain_conflict
 from zlb.protocols.membership.dialler import HELLO_NS_MIN, Dialler, DialState, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
@@ -49,6 +51,7 @@ from zlb.wire.capabilities import (
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 
 ABOUT_JOBS = (ErrorCode.NOT_YOURS, ErrorCode.NOT_A_COORDINATOR, ErrorCode.STALE_EPOCH)
+CROWDED = "this link is spare, and others need the room"
 KEEP_ALIVES = 3
 """HELLOs to a tracker, and between nodes of a feed, within one silence: neither side may have anything else to say for
 long. Others get one, so that a link that only its dialler still believes in is mended."""
@@ -97,6 +100,10 @@ class Links(Core):
         """The role of a neighbour, as its connection has proved it. A driver with real sockets replaces this."""
         self.accepts_circuits = False
         """Whether others may reach us through the nodes that we dial."""
+        self.has_quota = False
+        """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
+        self.is_working: Callable[[NodeId], bool] = lambda node: False
+        """Whether a neighbour is a peer that is not resting, and so would pass jobs on if its role allows that."""
         self.sought: frozenset[str] = frozenset()
         """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
         self._dialler = Dialler(
@@ -112,6 +119,11 @@ class Links(Core):
     def linked(self) -> list[NodeId]:
         """The linked nodes, in the order in which they came."""
         return list(self._linked)
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether any neighbour is a peer that is not resting."""
+        return any(map(self.is_working, self._linked))
 
     @property
     def awaits_relayed(self) -> bool:
@@ -222,7 +234,8 @@ class Links(Core):
         node = NodeId(message.node)
         known, theirs = self._linked.get(node), ClusterIdentity(message.cluster, message.history)
         if is_probe(message):
-            self._welcome(connection, message, ())
+            limit = self.config.neighbours_max
+            self._welcome(connection, message, (), limit if len(self._linked) >= limit else 0)
         elif why := explain_incompatibility(self.me, f"the connecting node {node}", message.software):
             self._send(connection, ErrorReply(ErrorCode.VERSION, why))
             self._dialler.report_refusal(node, ErrorCode.VERSION, why)
@@ -230,12 +243,13 @@ class Links(Core):
             self._refuse_cluster(now, node, connection, message.incarnation, why)
         elif node == self.me:
             self._resolve_name_conflict(connection, message)
-        elif known is None and len(self._linked) >= self.config.neighbours_max:
-            self._send(
-                connection, ErrorReply(ErrorCode.FULL, f"{self.config.neighbours_max} neighbours already")
-            )
+        elif known is None and (why := self._explain_no_room(node, message)):
+            self._send(connection, ErrorReply(ErrorCode.FULL, why, self._choose_mentions(message.listen)))
         elif known is not None and message.incarnation < known.incarnation:
             self._refuse_older_process(now, node, known)
+        elif known is not None and known.route == connection and self._is_dispensable(node, message):
+            self._send(node, Goodbye(CROWDED))
+            self._lose(now, node, CROWDED)
         elif known is None and not self._distance_limit.admits(now, connection, message):
             self._out += self._distance_limit.flush()
         else:
@@ -243,6 +257,40 @@ class Links(Core):
             self._welcome(connection, message, self._choose_mentions(message.listen))
             self._remember(now, node, connection, message, message.listen)
         return self.flush()
+
+    def _explain_no_room(self, node: NodeId, hello: Hello) -> str:
+        """Return why a further link is refused; empty if there is room for it."""
+        limit = self.config.neighbours_max
+        if self._is_dispensable(node, hello):
+            return CROWDED
+        if len(self._linked) < limit:
+            return ""
+        if not self.has_quota:
+            return f"it has reached its limit of {limit} links"
+        if len(self._linked) < limit + link_quota.count_reserved(self.role_of(node), hello):
+            return ""
+        return link_quota.explain_full(limit, is_tracker=bool(self.cluster.name))
+
+    @property
+    def _is_crowded(self) -> bool:
+        is_peer = self.has_quota and not self.cluster.name
+        return is_peer and len(self._linked) > self.config.neighbours_max // link_quota.CROWDED_SHARE
+
+    def _is_dispensable(self, node: NodeId, hello: Hello) -> bool:
+        return hello.is_spare and self._is_crowded and not self.permits(node, Operation.COORDINATE)
+
+    def _is_spare(self, endpoint: Endpoint) -> bool:
+        """Return whether we have a better link than that with `endpoint`, with a peer that can sublease."""
+        others = [
+            other
+            for other, call in self._dialler.calls.items()
+            if call.node is not None
+            and self.is_working(call.node)
+            and link_quota.is_backbone(self.role_of(call.node))
+            and not is_relayed(other)
+        ]
+        rank = partial(link_quota.rank_endpoint, self.me)
+        return bool(others) and max(map(rank, others)) > rank(endpoint)
 
     def on_welcome(self, now: int, message: Welcome) -> list[Effect]:
         """Link with the listener at the endpoint `message.dialled`, which has accepted us."""
@@ -318,6 +366,9 @@ class Links(Core):
             self._emit(NameTaken(message.detail))
         elif message.code in ABOUT_JOBS:  # they happen when jobs change hands, and mend themselves
             pass
+        elif message.detail == CROWDED:
+            if call is not None and call.node is None and self._is_spare(Endpoint(where)):
+                self._dialler.put_off(now, Endpoint(where), link_quota.SPARE_RETRY_NS)
         else:
             self._dialler.report_refusal(where, message.code, message.detail)
             if message.code == ErrorCode.WRONG_CLUSTER and where in self._linked:
@@ -341,9 +392,9 @@ class Links(Core):
     def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
         wants = self.config.uses_relays or not self.sought <= self._linked.keys()
-        hello = Hello(
-            *mine, *self.cluster, CURRENT, accepts_circuits=self.accepts_circuits, wants_circuits=wants
-        )
+        circuits = self.accepts_circuits, wants
+        is_spare = self.has_quota and self._is_spare(endpoint)
+        hello = Hello(*mine, *self.cluster, CURRENT, (), *circuits, is_spare)
         if is_linked or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
@@ -378,9 +429,11 @@ class Links(Core):
 
     # -- links
 
-    def _welcome(self, connection: Address, hello: Hello, mentions: tuple[str, ...]) -> None:
+    def _welcome(
+        self, connection: Address, hello: Hello, mentions: tuple[str, ...], full_at: int = 0
+    ) -> None:
         mine = self.me, self.incarnation, hello.dialled, self.listen, self.publish
-        self._send(connection, Welcome(*mine, mentions, *self.cluster, CURRENT))
+        self._send(connection, Welcome(*mine, mentions, *self.cluster, CURRENT, full_at=full_at))
 
     def _attach(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
         """Have the driver send to `node` over `connection`, unless the present one is to stay."""
@@ -432,12 +485,22 @@ class Links(Core):
             self._out.append(HangUp(node))
         self._emit(NeighbourLost(node, reason))
         self._dialler.on_lost(now, node, reason)
+        if reason != CROWDED:
+            self._dialler.resume(now)
 
     def _choose_mentions(self, asker: str) -> tuple[str, ...]:
         """Return some neighbours that others can dial, without the one that asks; different ones each time."""
         if self._dialable is None:
-            listens = [neighbour.listen for neighbour in self._linked.values()]
-            self._dialable = [listen for listen in listens if listen.startswith(("tcp://", "ipc://"))]
+            listens = {
+                node: neighbour.listen
+                for node, neighbour in self._linked.items()
+                if neighbour.listen.startswith(("tcp://", "ipc://"))
+            }
+            # A few reachable members would be lost among hundreds of volunteers.
+            useful = self._is_crowded and [
+                listen for node, listen in listens.items() if link_quota.is_backbone(self.role_of(node))
+            ]
+            self._dialable = useful or list(listens.values())
         count = min(len(self._dialable), NEIGHBOURS_TOLD_MAX + 1)
         chosen = [listen for listen in self._rng.sample(self._dialable, count) if listen != asker]
         return tuple(chosen[:NEIGHBOURS_TOLD_MAX])

@@ -8,12 +8,15 @@ from itertools import islice
 from zlb.core.config import GossipConfig
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
-from zlb.core.limits import NEIGHBOURS_MAX
+from zlb.core.limits import LINKS_RESERVED, NEIGHBOURS_MAX, SECOND
 from zlb.core.load import Load
 from zlb.core.message import Advert
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.wire.messages import Hearsay, LoadUpdate
+
+AWAKE_NS = 10 * SECOND
+"""How long gossip stays at its full rate and size after the last sign of single tasks, which are all that need it."""
 
 
 class AdvertFilter:
@@ -43,6 +46,8 @@ class Gossip(Core):
 
     With its own load it publishes the new reports of some neighbours, so that peers also know of nodes that they have
     no link with. A node that hears something false about itself ignores all hearsay of that neighbour from then on.
+
+    While no single tasks are near, there is no hearsay, and an idle node's unchanged load is only a heartbeat.
     """
 
     def __init__(self, me: NodeId, incarnation: int, config: GossipConfig) -> None:
@@ -58,6 +63,9 @@ class Gossip(Core):
         """Neighbours whose latest report was not passed on, those that wait longest first."""
         self._distrusted: set[NodeId] = set()
         self._own_tasks_ns = 0
+        self._published: Load | None = None
+        self._heartbeat_at = 0
+        self._awake_until = 0
 
     def deadline(self) -> int:
         """Return the time in ns at which the next advert is due."""
@@ -66,19 +74,30 @@ class Gossip(Core):
     def on_start(self, now: int) -> list[Effect]:
         """Publish the first advert at once."""
         self._publish_at = now
+        self.wake(now)
         return self.flush()
+
+    def wake(self, now: int) -> None:
+        """Gossip in full for a while: somebody has tasks, or may be about to submit some."""
+        self._awake_until = now + AWAKE_NS
 
     def on_tick(self, now: int, load: Load) -> list[Effect]:
         """Publish `load` if it is time."""
-        if now >= self._publish_at:
+        if now < self._publish_at:
+            return self.flush()
+        self._publish_at = now + self.config.period_ns
+        if load.tasks_ns:
+            self.wake(now)
+        is_awake = now < self._awake_until
+        if is_awake or load.queue or load != self._published or now >= self._heartbeat_at:
             self.sequence += 1
-            self._own_tasks_ns = load.tasks_ns
+            self._own_tasks_ns, self._published = load.tasks_ns, load
+            self._heartbeat_at = now + self.config.idle_period_ns
             fields = load.left_ns, load.rate, load.queue, load.slots, load.tasks_ns
-            hearsay = self._take_hearsay(now)
+            hearsay = self._take_hearsay(now) if is_awake else ()
             self._publish(
                 LoadUpdate(self.me, self.incarnation, self.sequence, *fields, hearsay, load.busy_slots)
             )
-            self._publish_at = now + self.config.period_ns
         return self.flush()
 
     def on_load_update(self, now: int, message: LoadUpdate) -> Sequence[Hearsay]:
@@ -86,11 +105,13 @@ class Gossip(Core):
         node = NodeId(message.node)
         former = self._view.get(node)
         if former is None:
-            if node == self.me or len(self._view) >= NEIGHBOURS_MAX:
+            if node == self.me or len(self._view) >= NEIGHBOURS_MAX + LINKS_RESERVED:
                 return ()
         elif not _is_newer(message, former):
             return ()
         self._view[node], self._heard_at[node] = message, now
+        if message.tasks_ns:
+            self.wake(now)
         if message.slots:
             self._untold[node] = None
         else:
@@ -106,6 +127,10 @@ class Gossip(Core):
         self._heard_at.pop(node, None)
         self._untold.pop(node, None)
         self._distrusted.discard(node)
+
+    def is_working(self, node: NodeId) -> bool:
+        """Return whether a neighbour has reported a load, and is not resting."""
+        return node in self._view and self._view[node].slots > 0
 
     def view(self, now: int) -> dict[NodeId, Load]:
         """Return the loads that were heard within `forget_ns`."""

@@ -40,6 +40,7 @@ class _Known:
 
     failures: int = 0
     try_at: int = 0
+    was_full: bool = False
 
 
 class PartialView:
@@ -67,6 +68,18 @@ class PartialView:
                     del self._known[self._rng.choice(list(self._known))]
                 self._known[endpoint] = _Known()
                 self._choose_at = now
+
+    def on_full(self, now: int, endpoint: Endpoint, elsewhere: Iterable[str]) -> None:
+        """Note that the peer at `endpoint` has no room for us, and whom it names instead."""
+        if endpoint in self._known:
+            self._known[endpoint].was_full = True
+        self.hear_of(now, elsewhere)
+
+    def retry_full(self, now: int) -> None:
+        """Try at once those that had no room: our last link is lost, and they may have refused only a spare one."""
+        for known in self._known.values():
+            if known.was_full:
+                known.was_full, known.try_at, self._choose_at = False, now, now
 
     def choose(self, now: int, linked: Collection[str]) -> list[Endpoint]:
         """Return the endpoints to dial, or to stay linked with. Our neighbours listen at `linked`."""

@@ -99,6 +99,10 @@ class Subleasing(Core):
             if self._is_offered(now, job):
                 self._send(node, self._advert(job))
 
+    def on_denied(self, node: NodeId) -> None:
+        """Stop advertising for the sake of a neighbour that has said that our role may not sublease."""
+        self._neighbours.pop(node, None)
+
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
         for server in self._servers.values():
             server.on_progress(now, src, progress)

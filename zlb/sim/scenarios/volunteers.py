@@ -237,7 +237,8 @@ class Volunteers:
         self.volunteers: dict[NodeId, _Volunteer] = {}
         self.submitter: Submitter
         """The node that owns the job. It is set when the simulation starts."""
-        self._peer_config, config = scale_configuration(fleet)
+        self.peer_config, config = scale_configuration(fleet)
+        """The configuration of machines that start from now on."""
         self._delays: dict[NodeId, int] = {}
         self._listens: dict[NodeId, Endpoint] = {}
         """The endpoints of the reachable machines."""
@@ -262,7 +263,10 @@ class Volunteers:
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
             dialled = [] if listen == HUB else [HUB]
-            peer = Peer(name, incarnation, listen or "", listen or "", dialled, self._peer_config, rng, rates)
+            config = self.peer_config
+            if fleet.is_invited and not listen:  # neighbours deny the first advert of its role
+                config = replace(config, worker=replace(config.worker, subleases=False))
+            peer = Peer(name, incarnation, listen or "", "", dialled, config, rng, rates)
             if fleet.is_invited:
                 peer.neighbours.role_of = self._get_role
             return peer
