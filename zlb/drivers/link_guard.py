@@ -509,7 +509,9 @@ class Guard:
 
     def _deny(self, visitor: Visitor, message: Message, why: str) -> None:
         kind = type(message).__name__
-        self._count("denied", visitor.key.hex() + kind, f"{kind} denied: {why}")
+        sender = visitor.connection.host if visitor.connection else "a neighbour"
+        # `why` is addressed to the sender: in it, "this machine" is not ours.
+        self._count("denied", visitor.key.hex() + kind, f'{kind} denied; {sender} was told: "{why}"')
         raise RemoteProtocolError(ErrorCode.DENIED, why)
 
     def _count(self, what: str, who: str, line: str) -> None:

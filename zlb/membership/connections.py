@@ -8,7 +8,9 @@ this is where a bus gets `upkeep`, so that no service can forget to follow revoc
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
+from functools import cache
 from pathlib import Path
 
 import zmq
@@ -21,7 +23,11 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.dns import resolve_now
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_node_id
+from zlb.membership.grid_files import GRID_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.protocols.membership.permissions import Operation, explain_denial
+
+log = logging.getLogger(__name__)
 
 
 def open_bus(
@@ -35,12 +41,14 @@ def open_bus(
     queue_max: int = SEND_QUEUE_MAX,
     insecure: bool = False,
     is_tracker: bool = False,
+    offers: Operation | None = None,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
     In a grid the node is called `bus.me` instead of `me`, unless it `is_tracker`: Raft knows those by name.
     A node that must flush its last messages passes a `context` of its own, which is terminated if opening fails.
     With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
+    A service names the operation that it `offers` at `listen`, and gets a warning if other members would refuse it.
     Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
     """
     try:
@@ -49,6 +57,10 @@ def open_bus(
             not endpoint.startswith("inproc://") for endpoint in (*dialled, listen) if endpoint
         )
         grid = find_grid(state_dir) if uses_sockets else None
+        if uses_sockets and grid is None:
+            _warn_if_inaccessible(state_dir)
+        if grid is not None and offers is not None and listen and endpoints.needs_key(listen):
+            _warn_if_refused(grid, offers)
         keys = None if grid is None else _follow_grid(grid, dialled)
         _require_keys(dialled, keys)
         if grid is not None and not is_tracker:
@@ -58,6 +70,21 @@ def open_bus(
         if context is not None:
             context.term()
         raise
+
+
+@cache  # once per process
+def _warn_if_inaccessible(state_dir: Path) -> None:
+    try:
+        (state_dir / GRID_FILE).stat()
+    except PermissionError:
+        log.warning("state directory %s is not accessible: running outside any grid, without keys", state_dir)
+    except (FileNotFoundError, NotADirectoryError):  # the usual case outside a grid
+        pass
+
+
+def _warn_if_refused(grid: GridMembership, operation: Operation) -> None:
+    if why := explain_denial(grid.role, operation):
+        log.warning("other machines will refuse this service, because %s", why)
 
 
 def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:

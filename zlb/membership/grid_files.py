@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -52,14 +53,20 @@ class GridRecord(Struct):
 
 
 def read_record(path: Path, kind: type[Content]) -> Content | None:
-    """Read a file. Return None if there is none. Raise `ZlbError` (USAGE) if it is damaged or too new."""
+    """Read a file. Return None if there is none. Raise `ZlbError` (USAGE) if it is unreadable, damaged or too new."""
     check_directory(path.parent, STATE_FORMAT)
     try:
         text = path.read_bytes()
         FORMAT.check_json(text, path)
         return msgspec.json.decode(text, type=kind)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
-        return None  # a machine without a state directory, or whose user may not enter it, belongs to no grid
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except PermissionError:
+        if not os.path.lexists(path):  # the user may not enter the directory, as with another account's HOME
+            return None
+        # Treating this as "no grid" would start a member's services without keys.
+        remedy = "if zlb was run with sudo, chown the state directory back to your account"
+        raise ZlbError(f"{path} is not readable: {remedy}", ExitCode.USAGE) from None
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -20,6 +20,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Collection
+from functools import cache
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -102,6 +103,8 @@ class Upkeep:
         self._hosts.update(self._grid.list_host_keys())
         if record.revocation is not None:
             self._rules.on_revoked(record.revocation)
+        if self._rules.is_revoked(self._grid.curve.public):
+            _report_removal(self._grid.curve.public)
         member = self._grid.read_membership()
         if member is not None:  # else it is for a new key, which this process does not have
             self._member, self._rules.certificate = member, record.certificate
@@ -118,6 +121,12 @@ class Upkeep:
             return
         if self._rules.find_role(key, int(time.time())) > GridRole.GUEST:
             self._addresses.note(time.monotonic(), self._grid, greeting.listen)
+
+
+@cache  # once per process, however many buses it opens
+def _report_removal(_key: bytes) -> None:
+    """Without this, a follower or a dashboard would only fall silent, and jobs would only get slower."""
+    log.warning("this machine was removed from the grid: other members refuse its connections")
 
 
 class _Contact:

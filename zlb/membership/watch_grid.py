@@ -12,7 +12,9 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, TypeVar
 
+from zlb.core import endpoints
 from zlb.core.effects import Effect
+from zlb.core.events import Event, NeighbourRefused
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
@@ -52,7 +54,9 @@ class GridWatch:
         self._observer = (
             DashboardNode(*common, partial(may_coordinate, bus), {}) if polls else Observer(*common)
         )
-        self._reactor = Reactor(self._observer, bus, lambda _event: None)
+        self.refusal = ""
+        """Who last refused a link, and why."""
+        self._reactor = Reactor(self._observer, bus, self._on_event)
         self._thread = ReactorThread(self._reactor, "observer")
 
     def list_peers(self) -> list[PeerWatched]:
@@ -79,6 +83,10 @@ class GridWatch:
     def close(self) -> None:
         """Leave the grid."""
         self._thread.join()
+
+    def _on_event(self, event: Event) -> None:
+        if isinstance(event, NeighbourRefused):
+            self.refusal = f"{endpoints.shown(event.where)} refused: {event.detail}"
 
     def _ask(self, question: Callable[[int], T]) -> T:
         """Return the answer of the observer, in whose thread it is asked."""

@@ -1,0 +1,70 @@
+"""A machine that cannot act as the member it was asked to be says so."""
+
+import os
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.accounts import NOBODY, needs_root
+from zlb.core.errors import ZlbError
+from zlb.membership.connections import open_bus
+from zlb.membership.upkeep import Upkeep
+from zlb.protocols.membership.permissions import GridRole, Operation
+
+LOOPBACK, PUBLIC = "tcp://127.0.0.1:*", "tcp://*:*"
+
+
+def open_as_nobody(state_dir, monkeypatch):
+    open_bus("imports", state_dir / "none", listen=LOOPBACK).close()  # nobody may not read Python's files
+    state_dir.parent.chmod(0o755)
+    monkeypatch.chdir(state_dir.parent)
+    os.seteuid(NOBODY)
+    try:
+        open_bus("files", Path(state_dir.name), listen=LOOPBACK).close()
+    finally:
+        os.seteuid(0)
+
+
+@needs_root
+def test_a_member_that_cannot_read_its_grid_file_does_not_listen_without_keys(offline, monkeypatch):
+    state_dir = offline.join("lab").state_dir
+    for path in (state_dir, *state_dir.iterdir()):
+        os.chown(path, 0 if path.name == "grid.json" else NOBODY, -1)
+    with pytest.raises(ZlbError, match=r"grid\.json is not readable.*chown"):
+        open_as_nobody(state_dir, monkeypatch)
+
+
+@needs_root
+def test_the_state_directory_of_another_account_is_reported(offline, monkeypatch, caplog):
+    state_dir = offline.join("private").state_dir
+    state_dir.chmod(0o700)
+    open_as_nobody(state_dir, monkeypatch)
+    assert caplog.messages == [
+        "state directory private is not accessible: running outside any grid, without keys"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("role", "listen", "is_warned"),
+    [
+        (GridRole.WORKER, PUBLIC, True),
+        (GridRole.WORKER, LOOPBACK, False),
+        (GridRole.SUBMITTER, PUBLIC, False),
+    ],
+)
+def test_a_service_that_other_members_would_refuse_warns(offline, caplog, role, listen, is_warned):
+    member = offline.join("lab", offline.invite(role))
+    with closing(open_bus("feed", member.state_dir, listen=listen, offers=Operation.PUBLISH_FEEDS)):
+        assert ("a worker may not publish" in caplog.text) == is_warned
+
+
+def test_a_running_process_reports_its_own_removal_once(offline, caplog):
+    member = offline.join("lab")
+    offline.join("other")
+    buses = [Upkeep(member, member.peers, open_contact=None) for _ in range(2)]
+    for name, expected in (("other", 0), ("lab", 1)):
+        member.save_revocation(offline.revoke(name))
+        for bus in buses:
+            bus.refresh()
+        assert caplog.text.count("this machine was removed from the grid") == expected
