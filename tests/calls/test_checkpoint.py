@@ -132,11 +132,66 @@ def test_files_count_by_their_contents(grid):
     assert run(grid, Path.read_text, map(zlb.File, "ab")) == (["a", "B"], ["b"])
 
 
-def test_common_files_count_by_their_contents():
+def test_common_files_count_by_their_contents(caplog):
     for content, expected in (("1", ["rate"]), ("1", []), ("2", ["rate"])):
+        assert not caplog.text
         Path("rate").write_text(content)
         with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, files=["rate"]) as grid:
             assert run(grid, Path.read_text, [Path("rate")]) == ([content], expected)
+    assert "a file that all calls get has changed" in caplog.text
+
+
+def test_an_output_that_was_replaced_is_made_again(grid, caplog):
+    def convert(path):
+        Path("out").write_text(path.read_text().upper())
+
+    grid = grid.options(outputs="out")
+    for content, computed in (("a", ["in"]), ("b", ["in"]), ("a", ["in"]), ("a", [])):
+        Path("in").write_text(content)
+        assert run(grid, convert, [zlb.File("in")])[1] == computed
+        assert Path("out").read_text() == content.upper()
+        os.utime("out", (1, 1))  # as a copy of the directory would
+    assert "out has other contents now" in caplog.text
+
+
+def test_calls_that_write_one_file_are_reported_and_resume(grid, caplog):
+    for computed in (["a", "b", "c"], []):
+        assert run(grid.options(outputs="last"), Path("last").write_text, "abc")[1] == computed
+    assert caplog.text.count("several calls") == 1 and "last" in caplog.text
+
+
+@pytest.mark.parametrize("sent", ["data/text", "data"])
+def test_a_call_that_changes_its_input_is_not_applied_twice(grid, sent):
+    def append(_):
+        with open("data/text", "a") as file:
+            file.write("!")
+
+    Path("data").mkdir()
+    for content in ("one", "two"):
+        Path("data/text").write_text(content)
+        for computed in ([sent], []):
+            assert run(grid.options(outputs="data/*"), append, [zlb.File(sent)])[1] == computed
+            assert Path("data/text").read_text() == f"{content}!"
+
+
+def test_a_result_does_not_count_for_an_input_that_was_edited_during_the_call(grid):
+    Path("data").mkdir()
+    (original := Path("data/in").absolute()).write_text("old")
+
+    def read(folder):
+        (folder / "out").touch()
+        original.write_text("edited")
+        return (folder / "in").read_text()
+
+    for expected in ("old", "edited"):
+        assert run(grid.options(outputs="data/out"), read, [zlb.File("data")])[0] == [expected]
+
+
+def test_a_reordered_dict_among_the_arguments_is_reported(grid, caplog):
+    for table in ({"a": 1, "b": 2}, {"a": 1, "b": 2}, {"b": 2, "a": 1}):
+        assert not caplog.text
+        run(grid, list, [table])
+    assert "a dict among the arguments has another order" in caplog.text
 
 
 def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, monkeypatch, caplog):
@@ -424,7 +479,9 @@ def make_distinct_values():
 
 
 def test_different_values_have_different_keys_and_equal_ones_the_same():
-    first, second = ([digest_row((value,), Cache()) for value in make_distinct_values()] for _ in range(2))
+    first, second = (
+        [digest_row((value,), Cache()).key for value in make_distinct_values()] for _ in range(2)
+    )
     assert first == second
     assert len(set(first)) == len(first)
 
@@ -440,7 +497,7 @@ def test_different_values_have_different_keys_and_equal_ones_the_same():
     ],
 )
 def test_order_identity_and_layout_do_not_count(one, other):
-    assert digest_row((one,), Cache()) == digest_row((other,), Cache())
+    assert digest_row((one,), Cache()).key == digest_row((other,), Cache()).key
 
 
 def test_a_reordered_dict_of_the_function_is_reported(grid, caplog):

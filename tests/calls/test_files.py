@@ -132,6 +132,13 @@ def test_only_declared_outputs_that_the_call_wrote_come_back(grid):
 
 
 @slow
+def test_an_absolute_path_below_the_working_directory_keeps_its_outputs_beside_it(grid, directory):
+    source = write(directory / "data/a.txt")
+    grid.options(outputs="data/*.out").submit(lambda path: path.with_suffix(".out").touch(), source).result()
+    assert list_files() == ["data/a.out", "data/a.txt"]
+
+
+@slow
 def test_an_input_that_is_changed_in_place_is_an_output(grid):
     file = write("secret", b"old", 0o600)
     grid.options(outputs="secret").submit(

@@ -13,7 +13,8 @@ import pickle
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path, PurePath
@@ -37,8 +38,8 @@ _pickling = threading.local()
 class File(os.PathLike[str]):
     """A file or directory for calls. Wherever it is among the arguments, the call gets a `pathlib.Path` to a copy.
 
-    A path below the working directory stays the same. Calls share one copy of a large file, and must not change it
-    unless it is `writable`. Raises `OSError` if there is no such file.
+    A path below the working directory arrives relative to it. Calls share one copy of a large file, and must not change
+    it unless it is `writable`. Raises `OSError` if there is no such file.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, writable: bool = False) -> None:
@@ -46,6 +47,8 @@ class File(os.PathLike[str]):
         self._absolute = os.path.abspath(self.path)
         os.stat(self.path)
         relative = to_relative(self.path)
+        if relative is None and PurePath(self._absolute).is_relative_to(here := os.getcwd()):
+            relative = to_relative(os.path.relpath(self._absolute, here))
         if relative is None:
             folder, name = os.path.split(self._absolute)
             relative = f"{OUTSIDE}/{sha256(os.fsencode(folder)).hexdigest()[:16]}/{name}"
@@ -60,6 +63,14 @@ class File(os.PathLike[str]):
         if known is None or not known.is_settled or known.signature != signature:
             known = _snapshots[key] = FileSnapshot(found, signature, self.writable)
         return known
+
+    def renew(self, old: FileSnapshot, written: Collection[str]) -> FileSnapshot:
+        """Return a new snapshot if it differs from `old` only in the files `written`; otherwise `old`."""
+        if any(not self.name or self.name in (name, *_list_parents(name)) for name in written):
+            with suppress(OSError):  # then it has changed in other ways too
+                if (new := self.snapshot()).sign_others(written) == old.sign_others(written):
+                    return new
+        return old
 
     def __fspath__(self) -> str:
         return self.path
@@ -132,7 +143,10 @@ class FileSnapshot:
     """The contents of one `File`. Small files share blobs, as a directory may have more than a message can list."""
 
     def __init__(
-        self, found: Sequence[tuple[str, str, os.stat_result]], signature: Sequence[object], writable: bool
+        self,
+        found: Sequence[tuple[str, str, os.stat_result]],
+        signature: Sequence[tuple[str, object]],
+        writable: bool,
     ) -> None:
         self.signature = signature
         newest_ns = max((max(status.st_mtime_ns, status.st_ctime_ns) for *_, status in found), default=0)
@@ -164,6 +178,11 @@ class FileSnapshot:
         for entry, data in files:
             self.entries.append(entry._replace(blob=len(self.blobs), offset=offset, size=len(data)))
             offset += len(data)
+
+    def sign_others(self, names: Collection[str]) -> list[tuple[str, object]]:
+        """Return the signature without these files, and without directories, which change with their entries."""
+        others = {entry.name for entry in self.entries if entry.blob}.difference(names)
+        return [pair for pair in self.signature if pair[0] in others]
 
     @cached_property
     def digest(self) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -51,6 +52,9 @@ class MapCalls:
         """Those that have left the mapping and have not ended."""
         self._ready: deque[_MapCall] = deque()
         """Of these, the ones that wait for a slot. They go before new rows."""
+        self._written: set[str] = set()
+        """The output files so far. Only the thread that writes them uses this."""
+        self._has_shared_outputs = False
         self._cancels_running: bool | None = None
         """The argument of `cancel`, once that was called."""
         self.mapping.is_alone = bool(
@@ -146,10 +150,21 @@ class MapCalls:
             call.cancel(self._cancels_running)
 
     def deliver(self, first: int, delivery: Delivery, outputs: Sequence[str] = ()) -> None:
+        shared = self._find_shared(outputs) if outputs else ()
         if self._checkpoint:
-            self._checkpoint.add(first, delivery, outputs)
+            self._checkpoint.add(first, delivery, outputs, shared)
         else:
             self.mapping.deliver(first, delivery)
+
+    def _find_shared(self, outputs: Sequence[str]) -> Sequence[str]:
+        """Return the outputs of a call that have replaced those of another."""
+        shared = [name for name in outputs if name in self._written]
+        self._written.update(outputs)
+        if shared and not self._has_shared_outputs:
+            self._has_shared_outputs = True
+            text = "several calls have written %r, and only the last version is kept: give each a file of its own"
+            logging.getLogger("zlb").warning(text, shared[0])
+        return shared
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)

@@ -13,14 +13,14 @@ import copyreg
 import pickle
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property
 from hashlib import sha256
 from types import CodeType, FunctionType, MappingProxyType, ModuleType, NoneType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from zlb.calls.checkpoint.own_code import digest_code, digest_sources, is_own, list_imports, list_names
@@ -30,6 +30,7 @@ from zlb.calls.shared import Shared
 
 KEY_BYTES = 24
 """Also, encodings up to this length are not hashed."""
+ORDER_BYTES = 8
 FUNCTION = "the function"
 _SCALARS = frozenset((NoneType, bool, int, float, complex, str, bytes))
 _REFLECTION = frozenset(("globals", "eval", "exec"))
@@ -41,13 +42,37 @@ Cache = WeakKeyDictionary[Any, bytes]
 """Digests of classes and `put` handles, which would otherwise be walked again for each row."""
 
 
-def digest_row(row: Sequence[object], cache: Cache, salt: bytes = b"") -> bytes:
-    """Return the key of a call's arguments, with the contents of the files among them."""
+class RowDigest(NamedTuple):
+    """Of the arguments of one call."""
+
+    values: bytes
+    order: bytes = b""
+    """See `ValueWalk.order`."""
+    files: tuple[tuple[File, FileSnapshot], ...] = ()
+
+    @property
+    def key(self) -> bytes:
+        """Of the values, and of the contents of the files among them."""
+        if not self.files:
+            return self.values
+        return sha256(self.values + digest_files(self.files)).digest()[:KEY_BYTES]
+
+    def after(self, outputs: Collection[str]) -> RowDigest:
+        """Return what the next run will see, if the call has changed its input or written into an input directory."""
+        return self._replace(files=tuple((file, file.renew(old, outputs)) for file, old in self.files))
+
+
+def digest_files(files: Iterable[tuple[File, FileSnapshot]]) -> bytes:
+    return b"".join(sorted({snapshot.digest for _, snapshot in files}))
+
+
+def digest_row(row: Sequence[object], cache: Cache, salt: bytes = b"") -> RowDigest:
     if _SCALARS.issuperset(map(type, row)):
         with suppress(ValueError):  # an integer with too many digits
-            return sha256(salt + ascii(row).encode()).digest()[:KEY_BYTES]
+            return RowDigest(sha256(salt + ascii(row).encode()).digest()[:KEY_BYTES])
     walk = ValueWalk(cache)
-    return sha256(salt + b"#" + walk.digest_whole(row) + walk.digest_files()).digest()[:KEY_BYTES]
+    values = sha256(salt + b"#" + walk.digest_whole(row)).digest()[:KEY_BYTES]
+    return RowDigest(values, walk.order.digest()[:ORDER_BYTES], tuple(walk.files))
 
 
 def _shorten(encoded: bytes) -> bytes:
@@ -66,7 +91,7 @@ class ValueWalk:
 
     def __init__(self, cache: Cache | None = None) -> None:
         self.parts: dict[str, bytes] = {}
-        self.files: list[FileSnapshot] = []
+        self.files: list[tuple[File, FileSnapshot]] = []
         self.classes: dict[str, type | None] = {}
         """The program's classes by name; None if several have that name."""
         self.order = sha256()
@@ -88,9 +113,6 @@ class ValueWalk:
     def digest_whole(self, value: object) -> bytes:
         self.add("", value)
         return _join("parts", sorted(name.encode() + digest for name, digest in self.parts.items()))
-
-    def digest_files(self) -> bytes:
-        return b"".join(sorted({snapshot.digest for snapshot in self.files}))
 
     def _encode(self, value: Any) -> bytes:
         kind = type(value)
@@ -127,7 +149,7 @@ class ValueWalk:
             self._add_module(value.__name__, ())
             return self._encode_all("module", [value.__name__])
         if kind is File:
-            self.files.append(value.snapshot())
+            self.files.append((value, value.snapshot()))
             return self._encode_all("file", [value.name])
         if isinstance(value, Future):
             return self._encode(value.result())

@@ -13,26 +13,28 @@ import os
 import pickle
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from hashlib import sha256
-from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from zlb.calls.call_queue import Options
-from zlb.calls.checkpoint.digests import FUNCTION, Cache, ValueWalk, digest_row
+from zlb.calls.checkpoint.digests import FUNCTION, Cache, RowDigest, ValueWalk, digest_files, digest_row
 from zlb.calls.checkpoint.store import ResultStore, StoredRow
+from zlb.calls.checkpoint.stored_outputs import check_output, describe_output
 from zlb.calls.deliveries import Delivery
 from zlb.calls.map_input import StoredResult
 from zlb.calls.output_files import sync_outputs
 from zlb.calls.program import ProgramTracker
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.humanize import escape_controls
 from zlb.drivers.system.this_process import DirectoryReader
 
 COMMIT_S = 0.5
 NAMED_MAX = 5
-ORDER = "the order of a dict"
+ORDER, CONTENTS = "the order of a dict", "the contents of common files"
+"""Parts whose change is only reported."""
 
 log = logging.getLogger("zlb")
 
@@ -50,6 +52,7 @@ class _Arrival(NamedTuple):
     first: int
     delivery: Delivery
     outputs: Sequence[str]
+    shared: Collection[str]
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
@@ -72,18 +75,20 @@ class MapCheckpoint:
         for name, value in code.items():
             walk.add(name, value)
         self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
-        self._salt = sha256(walk.digest_files()).digest()
+        self._salt = sha256(digest_files(walk.files)).digest()
         """Files that all calls read count as arguments: results of other contents are kept, but not found."""
         self._cache = Cache()
         self._directory = DirectoryReader().read()
-        self._keys: dict[int, bytes] = {}
+        self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
         self._arrivals: SimpleQueue[_Arrival | None] = SimpleQueue()
         self._lock = threading.RLock()
-        self._is_finishing = self._has_warned = False
+        self._is_finishing = False
+        self._warned: set[str] = set()
         self._store = ResultStore(path)
         try:
-            self._compare(walk.parts | {ORDER: walk.order.digest()}, if_changed)
+            self._compare(walk.parts | {ORDER: walk.order.digest(), CONTENTS: self._salt}, if_changed)
+            self._shared_outputs = self._store.read_shared_outputs()
         except BaseException:
             self._store.close()
             raise
@@ -95,7 +100,13 @@ class MapCheckpoint:
         changed = sorted(name for name in parts.keys() & known.keys() if parts[name] != known[name])
         if changed == [ORDER]:
             log.warning("reusing %s, although a dict that the function uses has another order", store.name)
-        changed = sorted((name for name in changed if name != ORDER), key=lambda name: name != FUNCTION)
+        elif CONTENTS in changed and {*changed} <= {ORDER, CONTENTS}:
+            log.warning(
+                "%s: a file that all calls get has changed since the last run, whose results are therefore not used. "
+                "Keep outputs and the checkpoint out of directories that all calls get",
+                store.name,
+            )
+        changed = sorted({*changed} - {ORDER, CONTENTS}, key=lambda name: (name != FUNCTION, name))
         if changed and if_changed == "error":
             more = f" and {len(changed) - NAMED_MAX} more" if len(changed) > NAMED_MAX else ""
             raise CodeChanged(
@@ -121,44 +132,55 @@ class MapCheckpoint:
 
     def find(self, first: int, rows: Sequence[Sequence[object]]) -> list[StoredResult | None]:
         """Return the stored result of each row, or None if the call has to run."""
-        keys = [self._digest(number, row) for number, row in enumerate(rows, first)]
-        found = [stored and self._load(stored) for stored in self._store.take(keys)]
-        self._keys |= {first + index: key for index, key in enumerate(keys) if key and not found[index]}
+        digests = [self._digest(number, row) for number, row in enumerate(rows, first)]
+        taken = self._store.take([digest.key if digest else None for digest in digests])
+        found: list[StoredResult | None] = []
+        for number, (digest, stored) in enumerate(zip(digests, taken, strict=True), first):
+            found.append(result := self._load(stored) if stored else None)
+            if digest and not result:
+                self._digests[number] = digest
+            elif digest and stored and stored.order != digest.order:
+                self._warn(
+                    "reusing results although a dict among the arguments has another order", f"call {number}"
+                )
         return found
 
-    def _digest(self, number: int, row: Sequence[object]) -> bytes | None:
+    def _digest(self, number: int, row: Sequence[object]) -> RowDigest | None:
         try:
             return digest_row(row, self._cache, self._salt)
         except Exception as error:  # noqa: BLE001 - a missing file or a failed future also fails the call
-            self._warn(f"call {number} is not stored, because its arguments cannot be compared: {error!r}")
+            self._warn(
+                "calls are not stored if their arguments cannot be compared", f"call {number}: {error!r}"
+            )
             return None
 
     def _load(self, stored: StoredRow) -> StoredResult | None:
         try:
-            for name in stored.outputs:
-                Path(self._directory, name).stat()
+            for output in stored.outputs:
+                check_output(self._directory, output, output.name in self._shared_outputs)
             data = stored.data
             value = _LocalUnpickler(data, self._classes).load() if self._classes else pickle.loads(data)
         except Exception as error:  # noqa: BLE001 - a class was renamed, for example
             self._warn(
-                f"calls whose results cannot be loaded, or whose output files are missing, run again: {error}"
+                "calls run again if their output files are missing or changed, or their results cannot be loaded",
+                str(error),
             )
             self._store.remove(stored.row)
             return None
         return StoredResult(value, len(data))
 
-    def _warn(self, text: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning("%s: %s", self._store.name, text)
+    def _warn(self, text: str, example: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            log.warning("%s: %s (%s)", self._store.name, text, escape_controls(example))
 
     # -- writing
 
-    def add(self, first: int, delivery: Delivery, outputs: Sequence[str] = ()) -> None:
-        """Store the results that are no failures, and then deliver all."""
+    def add(self, first: int, delivery: Delivery, outputs: Sequence[str], shared: Collection[str]) -> None:
+        """Store the results that are no failures, and then deliver all. Other calls have written `shared` too."""
         with self._lock:
             if not self._is_finishing:
-                self._arrivals.put(_Arrival(first, delivery, outputs))
+                self._arrivals.put(_Arrival(first, delivery, outputs, shared))
                 return
         self._deliver(first, delivery)
 
@@ -204,16 +226,22 @@ class MapCheckpoint:
                 commit_at, unsynced = None, []
 
     def _store_arrival(self, arrival: _Arrival) -> None:
-        first, delivery, outputs = arrival
+        first, delivery, outputs, shared = arrival
         unpacked = delivery.unpack()
         try:
-            keys = [self._keys.pop(first + index, None) for index in range(delivery.calls)]
+            digests = [self._digests.pop(first + index, None) for index in range(delivery.calls)]
             results = [
-                (first + index, key, self._dump(value))
-                for index, (key, value) in enumerate(zip(keys, unpacked.values, strict=True))
-                if key and index not in unpacked.errors
+                (
+                    first + index,
+                    (digest.after(outputs) if outputs else digest).key + digest.order,
+                    self._dump(value),
+                )
+                for index, (digest, value) in enumerate(zip(digests, unpacked.values, strict=True))
+                if digest and index not in unpacked.errors
             ]
-            self._store.add(results, outputs)
+            self._store.add(results, [describe_output(self._directory, name) for name in outputs])
+            if shared:
+                self._store.add_shared_outputs(shared)
         finally:
             self._deliver(first, delivery._replace(results=unpacked))
 

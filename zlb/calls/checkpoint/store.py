@@ -16,11 +16,12 @@ import struct
 import threading
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zlb.calls.checkpoint.stored_outputs import StoredOutput
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.drivers.system.private_files import is_own_temporary
@@ -37,18 +38,21 @@ SCHEMA = (
     f"PRAGMA application_id = {APPLICATION_ID}",
     f"PRAGMA user_version = {FORMAT.version}",
     "CREATE TABLE IF NOT EXISTS code (part TEXT PRIMARY KEY, digest BLOB NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS shared_outputs (name BLOB PRIMARY KEY)",
     """CREATE TABLE IF NOT EXISTS results (
         id INTEGER PRIMARY KEY,
         tag INTEGER,     -- the first 8 bytes of the key; NULL in the further pieces of a result, which follow it
         number INTEGER,  -- of the call in its map, which orders the results of equal arguments
-        key BLOB, pieces INTEGER, outputs TEXT, pickle BLOB NOT NULL)""",
+        key BLOB,        -- followed by a digest of the order of dicts, if the arguments are not all scalars
+        pieces INTEGER, outputs TEXT, pickle BLOB NOT NULL)""",
 )
 
 
 class StoredRow(NamedTuple):
     row: int
     data: bytes
-    outputs: Sequence[str]
+    outputs: Sequence[StoredOutput]
+    order: bytes
 
 
 _open_paths: set[Path] = set()
@@ -71,7 +75,7 @@ class ResultStore:
         with _closed:
             if not _closed.wait_for(lambda: self._path not in _open_paths, BUSY_S):
                 raise self._refuse(
-                    "is in use by another map of this program: give each map a file of its own"
+                    "is in use by another map of this program: close() its results, or choose another file"
                 )
             _open_paths.add(self._path)
         try:
@@ -124,6 +128,7 @@ class ResultStore:
         with self._using("written"):
             if not keeps_results:
                 self._db.execute("DELETE FROM results")
+                self._db.execute("DELETE FROM shared_outputs")
                 del self._tags[:]
             self._db.execute("DELETE FROM code")
             self._db.executemany("INSERT INTO code VALUES (?, ?)", parts.items())
@@ -147,7 +152,18 @@ class ResultStore:
         if pieces > 1:
             query = "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?"
             data = b"".join(piece for (piece,) in self._db.execute(query, (row, pieces)))
-        return StoredRow(row, data, json.loads(outputs) if outputs else ()) if whole_key == key else None
+        files = [StoredOutput(*output) for output in json.loads(outputs)] if outputs else ()
+        return StoredRow(row, data, files, whole_key[len(key) :]) if whole_key.startswith(key) else None
+
+    def read_shared_outputs(self) -> set[str]:
+        """Return the names of the files that several calls of one map have written."""
+        with self._using("read"):
+            return {os.fsdecode(name) for (name,) in self._db.execute("SELECT name FROM shared_outputs")}
+
+    def add_shared_outputs(self, names: Iterable[str]) -> None:
+        with self._using("written"):
+            rows = [(os.fsencode(name),) for name in names]
+            self._db.executemany("INSERT OR IGNORE INTO shared_outputs VALUES (?)", rows)
 
     def remove(self, row: int) -> None:
         with self._using("written"):
@@ -157,7 +173,7 @@ class ResultStore:
                 )
                 self._db.execute(query, (row, row, row))
 
-    def add(self, results: Sequence[tuple[int, bytes, bytes]], outputs: Sequence[str]) -> None:
+    def add(self, results: Sequence[tuple[int, bytes, bytes]], outputs: Sequence[StoredOutput]) -> None:
         """Append results, each with the number and key of its call."""
         names = json.dumps(outputs) if outputs else None
         rows: list[tuple[object, ...]] = []

@@ -1,0 +1,42 @@
+"""Tells whether an output file is still the one that a stored call wrote.
+
+That it exists is not enough: a run with another version of the input, or another command, may have replaced it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+
+class StoredOutput(NamedTuple):
+    name: str
+    signature: str
+    """Its size and times. While they are the same, the file is not read."""
+    digest: str
+
+
+def describe_output(directory: str, name: str) -> StoredOutput:
+    path = Path(directory, name)
+    try:
+        return StoredOutput(name, _sign(path.stat()), _digest(path))
+    except FileNotFoundError:  # the program has moved it already
+        return StoredOutput(name, "", "")
+
+
+def check_output(directory: str, output: StoredOutput, is_shared: bool) -> None:
+    """Raise `OSError` unless the file is unchanged. One that several calls have written only has to exist."""
+    path = Path(directory, output.name)
+    if _sign(path.stat()) != output.signature and not is_shared and _digest(path) != output.digest:
+        raise OSError(f"{output.name} has other contents now")
+
+
+def _sign(status: os.stat_result) -> str:
+    return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
+
+
+def _digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
