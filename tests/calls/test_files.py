@@ -1,5 +1,6 @@
 """Input and output files give the same directory afterwards, wherever the calls run."""
 
+import errno
 import json
 import os
 import stat
@@ -17,6 +18,7 @@ import zlb
 from tests.support.nodes import RunningNode
 from zlb.calls import input_files, pickled_calls
 from zlb.calls.output_files import write_outputs
+from zlb.calls.worker import work_directory
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
 from zlb.calls.worker.file_patterns import matches
 from zlb.core.limits import READ_FILE_BYTES_MAX
@@ -136,6 +138,13 @@ def test_an_absolute_path_below_the_working_directory_keeps_its_outputs_beside_i
     source = write(directory / "data/a.txt")
     grid.options(outputs="data/*.out").submit(lambda path: path.with_suffix(".out").touch(), source).result()
     assert list_files() == ["data/a.out", "data/a.txt"]
+
+
+@slow
+def test_a_file_that_was_not_sent_is_explained(grid):
+    write("forgotten")
+    error = grid.options(outputs="out").submit(Path("forgotten").read_text).exception()
+    assert type(error) is FileNotFoundError and "zlb.File(path)" in error.__notes__[0]
 
 
 @slow
@@ -288,6 +297,18 @@ def test_bad_files_and_patterns_are_refused_at_once(tmp_path):
 )
 def test_patterns_match_as_globs_do(name, pattern, expected):
     assert matches(name, [pattern]) is expected
+
+
+def test_a_full_temporary_directory_is_named(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left")
+
+    monkeypatch.setattr(work_directory, "_copy", fail)
+    blobs = input_files.CallFiles((write("big").snapshot(),)).pack("")
+    with pytest.raises(OSError, match="big does not fit into TMPDIR"):
+        work_directory.WorkDirectory(str(tmp_path / "call")).enter(
+            [bytes(blob.read(0, blob.size)) for blob in blobs]
+        )
 
 
 def make_container(*names):

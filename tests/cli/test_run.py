@@ -191,10 +191,16 @@ def test_failures_are_listed_and_only_they_run_again():
 
 @slow
 def test_retries_count_all_tries_of_failures_and_timeouts():
-    command = "echo {} >> log; case {} in fail) exit 1;; hang) sleep 600;; esac"
-    _, err = run("--retries", "2", "--timeout", "2", command, ":::", "good", "fail", "hang", code=6)
+    command = "echo {} >> log; case {} in fail) exit 1;; hang) echo so far; sleep 600;; esac"
+    out, err = run("--retries", "2", "--timeout", "2", command, ":::", "good", "fail", "hang", code=6)
     assert sorted(Path("log").read_text().split()) == ["fail", "fail", "good", "hang", "hang"]
-    assert "killed by --timeout" in err
+    assert "killed by --timeout" in err and out == "so far\n"
+
+
+@slow
+def test_a_command_that_fits_no_machine_is_not_said_to_have_run():
+    err = run("--cores", "500", "echo", ":::", "a", code=6)[1]
+    assert "echo a: the command was not run: " in err and ", on this machine" not in err
 
 
 @slow

@@ -37,6 +37,7 @@ from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.call_queue import CallQueue, Options
 from zlb.calls.data_setup import ask_for_data
+from zlb.calls.deliveries import Delivery
 from zlb.calls.file_blobs import FileBlob
 from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.output_files import has_outputs, write_outputs
@@ -292,7 +293,7 @@ class Call(ABC):
         self._conclude(batch, end._replace(results=b"", failed=len(answer.errors)), answer=answer)
 
     def _conclude(
-        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: Answer | None = None
+        self, batch: Batch, end: BatchEnd, error: BaseException | None = None, answer: Answer | None = None
     ) -> None:
         if error:
             is_repeated = False
@@ -322,7 +323,11 @@ class Call(ABC):
         elif not error and _has_results(end, batch):
             self._on_returned(batch, end)
         else:
-            self._on_failed(error or _explain_failure(self._describe(), self._spec.options, batch, end))
+            error = error or _explain_failure(self._describe(), self._spec.options, batch, end)
+            if batch.expired and type(end) is Returned and end.interrupted and end.results and not self._poll:
+                # What the interrupt has raised shows where the call was stuck, or has a command's output.
+                error.__cause__ = Delivery(1, end.results, batch.where).unpack().errors.get(0)
+            self._on_failed(error)
         self._release()
 
     def _make_failure(self, batch: Batch, end: BatchEnd) -> Answer:

@@ -36,6 +36,9 @@ DEPTH_MAX = 4
 NO_FILE = ", where your files are not: pass them as zlb.File(path)"
 ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
+NOT_SENT = (
+    "this file exists here, but a call with files or outputs sees only its own: pass it as zlb.File(path)"
+)
 
 Reducers = dict[Any, Callable[[Any], Any]]
 """Replaces `__reduce__` for exactly these types."""
@@ -433,6 +436,12 @@ def _revive(packed: bytes, trace: str, where: str) -> BaseException:
     error.__cause__ = RemoteTraceback(trace)
     if where:
         error.add_note(f"raised on {where}{ADVICE.get(type(error), '')}")
+    elif (
+        type(error) is FileNotFoundError
+        and isinstance(error.filename, str)
+        and os.path.exists(error.filename)
+    ):
+        error.add_note(NOT_SENT)
     return error  # type: ignore[no-any-return]
 
 

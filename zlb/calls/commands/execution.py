@@ -8,10 +8,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
+from subprocess import DEVNULL, PIPE
 from typing import Any
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of a shell."""
+DRAIN_S = 0.1
+"""How long to read from a killed command, whose children may keep its pipes open."""
 
 
 class CommandFailed(Exception):
@@ -44,15 +47,13 @@ class Command:
         if problem:
             raise CommandFailed(problem, None, b"", b"")
         try:
-            ended = subprocess.run(
-                self._list_arguments(values), stdin=subprocess.DEVNULL, capture_output=True, check=False
-            )
+            process = subprocess.Popen(self._list_arguments(values), stdin=DEVNULL, stdout=PIPE, stderr=PIPE)
         except FileNotFoundError as error:
             raise CommandNotFound(f"{error.filename}: command not found", NOT_FOUND, b"", b"") from None
         except OSError as error:
             raise CommandFailed(f"cannot start it: {error.strerror}", NOT_EXECUTABLE, b"", b"") from None
-        output = ended.stdout, ended.stderr
-        if code := ended.returncode:
+        output = _read_output(process)
+        if code := process.returncode:
             kind = CommandNotFound if code == NOT_FOUND else CommandFailed
             why = f"exit code {code}" if code > 0 else f"killed by signal {-code} ({signal.strsignal(-code)})"
             raise kind(why, code if code > 0 else 128 - code, *output)
@@ -70,6 +71,22 @@ class Command:
         if sys.platform == "win32" and (shutil.which(arguments[0]) or "").lower().endswith((".bat", ".cmd")):
             raise OSError(0, "cmd would read the item of a batch file as a command")
         return arguments
+
+
+def _read_output(process: subprocess.Popen[bytes]) -> tuple[bytes, bytes]:
+    """Wait for a command. If a timeout interrupts that, its output so far may tell the user why it hung."""
+    try:
+        return process.communicate()
+    except KeyboardInterrupt:
+        process.kill()
+    except BaseException:
+        process.kill()
+        raise
+    try:
+        output = process.communicate(timeout=DRAIN_S)
+    except subprocess.TimeoutExpired as expired:
+        output = expired.stdout or b"", expired.stderr or b""
+    raise CommandFailed("interrupted", None, *output)
 
 
 def _load(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> Command:

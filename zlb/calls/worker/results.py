@@ -48,10 +48,8 @@ notices, result_format = Notices(), ResultFormat()
 
 
 def report_discarded(name: str) -> None:
-    text = (
-        f"files that calls write, such as {name}, are discarded unless grid.options(outputs=...) names them"
-    )
-    notices.add(text, DISCARDED_TOPIC)
+    remedy = "name them in grid.options(outputs=...), or with zlb run --return"
+    notices.add(f"files that calls write, such as {name}, are discarded: {remedy}", DISCARDED_TOPIC)
 
 
 def pack_values(

@@ -10,6 +10,7 @@ A list of files is a manifest followed by the blobs that it points into; `calls/
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import pickle
@@ -102,7 +103,14 @@ class WorkDirectory:
         self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
         missing = [pair for name, pair in self._common.items() if name not in self._placed]
         for entry, source in (*missing, *own):
-            self._place(entry, source)
+            try:
+                self._place(entry, source)
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                raise OSError(
+                    error.errno, f"{entry.name} does not fit into TMPDIR: {error.strerror}"
+                ) from None
 
     def keep_written(self) -> None:
         """Let all later calls find what has been written since `enter`."""

@@ -55,8 +55,11 @@ class RunReport:
     def add(self, item: Item, outcome: CallOutcome) -> None:
         number, ending = outcome.number + 1, _read_ending(outcome)
         if ending.error:
-            where = f"on {outcome.where}" if outcome.where else "on this machine"
-            self._failures.append((number, f"{self._show(item, number)}: {ending.error}, {where}"))
+            here = "" if ending.exit_code is None else ", on this machine"  # else it may have run nowhere
+            where = f", on {outcome.where}" if outcome.where else here
+            # The line names the command already, and calls are numbered from 0 but items from 1.
+            error = ending.error.replace(f"call {outcome.number} of {self._command.text}", "the command")
+            self._failures.append((number, f"{self._show(item, number)}: {error}{where}"))
         else:
             self._done += 1
             self._resumed += outcome.is_resumed
@@ -130,7 +133,8 @@ def _read_ending(outcome: CallOutcome) -> _Ending:
     if isinstance(error, CommandFailed):
         return _Ending(*error.args)
     if isinstance(error, TimeoutError):
-        return _Ending("killed by --timeout", None)
+        output = error.__cause__.args[2:] if isinstance(error.__cause__, CommandFailed) else ()
+        return _Ending("killed by --timeout", None, *output)
     if isinstance(error, ModuleNotFoundError) and "zlb." in str(error):
         return _Ending("commands need zlb 0.3.0 or newer there", None)
     return _Ending(str(error).partition("\n")[0] or type(error).__name__, None)
