@@ -43,7 +43,7 @@ def test_what_one_copy_could_have_answered_is_linearizable(check: Check, tmp_pat
     [
         LISTED._replace(result=()),
         LISTED._replace(result=("x-1", "x-1")),
-        SUBMITTED._replace(result="there is a job of that id already"),
+        SUBMITTED._replace(result="a job with that id already exists"),
         READ._replace(result=5),
         READ._replace(result=9),
     ],

@@ -34,7 +34,7 @@ def test_an_engine_that_fails_is_told():
         pool.shutdown()
         with pytest.raises(zlb.JobFailed, match="after shutdown"):
             grid.submit(abs, -1).result(DEADLINE_S)
-    with pytest.raises(TypeError, match="an engine has a method submit"):
+    with pytest.raises(TypeError, match="engine must have a submit method"):
         zlb.Grid(engine="dask")
 
 

@@ -370,10 +370,10 @@ def test_bad_arguments_are_refused():
         ("priority", 10),
         ("memory", "1G"),
     ):
-        with pytest.raises(ValueError, match=f"^{name} is a number"):
+        with pytest.raises(ValueError, match=f"^{name} must be a number"):
             zlb.Grid().options(**{name: value})
     for wrong in ("4", 2.5, True):
-        with pytest.raises(TypeError, match="max_workers is a number of processes, not "):
+        with pytest.raises(TypeError, match="max_workers must be an integer, not "):
             zlb.Grid(max_workers=wrong)
     with pytest.raises(ValueError, match="buffersize"):
         zlb.Grid().map(abs, [], buffersize=0)
@@ -502,7 +502,7 @@ def test_a_fork_neither_uses_a_grid_nor_ends_it(state_dir):
             try:
                 grid.submit(abs, 1)
             except RuntimeError as error:
-                status = 0 if "belongs to the process that was forked" in str(error) else 2
+                status = 0 if "belongs to the parent process" in str(error) else 2
             grid.shutdown()
             os._exit(status)
         assert os.waitpid(child, 0)[1] == 0

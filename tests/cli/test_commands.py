@@ -247,7 +247,7 @@ def test_a_machine_without_a_grid_is_told_how_to_get_one(tmp_path: Path) -> None
         result = CliRunner().invoke(group, ["grid", name, "--state-dir", str(tmp_path)])
         assert (result.exit_code, result.stderr) == (
             2,
-            f"zlb grid {name}: this machine is in no grid: see zlb grid create and zlb grid join\n",
+            f"zlb grid {name}: this machine is not in a grid: see zlb grid create and zlb grid join\n",
         )
 
 

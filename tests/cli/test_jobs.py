@@ -186,7 +186,10 @@ def test_wait_leaves_in_time(call: Call, tracked: Any) -> None:
     tracked.job("j-1")
     result = call("wait", "j-1", "--timeout", "50ms")
     assert (result.exit_code, result.stdout) == (4, "")
-    assert result.stderr == "j-1 goes on. To come back to it: zlb wait j-1; to end it: zlb cancel j-1\n"
+    assert (
+        result.stderr
+        == "j-1 is still running. To come back to it: zlb wait j-1; to cancel it: zlb cancel j-1\n"
+    )
     assert tracked.registry.open_jobs
 
 
@@ -202,7 +205,7 @@ def test_wait_outlives_the_trackers(call: Call, tracked: Any) -> None:
     result = call("wait", "j-1")
     assert (result.exit_code, result.stdout) == (0, HIT)
     assert result.stderr.splitlines()[:2] == [
-        f"{why}; j-1 goes on, and is asked for again",
+        f"{why}; j-1 is still running; retrying",
         "the trackers answer again",
     ]
 
@@ -429,7 +432,7 @@ def test_a_submitted_job_is_certified_when_it_has_ended(call: Call, tracked: Any
     result = call(*asked, "--certificate", str(file), "--state-dir", str(tmp_path))
     assert result.exit_code == 0 and result.stderr.endswith(f"to check the certificate: zlb verify {file}\n")
     verified = call("verify", str(file), "--state-dir", str(tmp_path))
-    assert verified.exit_code == 0 and "but for 100 % of it there is the peers' word alone" in verified.stdout
+    assert verified.exit_code == 0 and "but 100 % of it rests only on the peers' claims" in verified.stdout
 
 
 def test_a_detached_job_is_certified_later(call: Call, tracked: Any, tmp_path: Path) -> None:
@@ -493,10 +496,10 @@ def test_the_job_need_not_be_named_if_it_is_clear_which(call: Call, tracked: Any
     assert "there is no job yet" in call("wait").stderr
     tracked.job("j-1")
     assert call("status").stdout.startswith("job     j-1\n")
-    assert "j-1 goes on" in call("wait", "--timeout", "50ms").stderr
+    assert "j-1 is still running" in call("wait", "--timeout", "50ms").stderr
     tracked.job("j-2")
     refused = call("wait")
-    assert (refused.exit_code, "which of these jobs: j-1 j-2?" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "several jobs are open; name one of: j-1 j-2" in refused.stderr) == (2, True)
     for job in ("j-1", "j-2"):
         tracked.work(job)
         tracked.finish(job, "failed", "why")

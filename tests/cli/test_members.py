@@ -93,8 +93,8 @@ def test_add(call: Call, tracked: Any) -> None:
     result = call("tracker", "add", "d=tcp://127.0.0.1:7103")
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout.splitlines() == [
-        "d is to be a member",
-        "d is a member, and gets the log",
+        "d is being added",
+        "d is a member and is receiving the log",
         "d votes: 4 voters, a, b, c, d",
     ]
     assert tracked.steered == [admin.Add("d", "tcp://127.0.0.1:7103")]
@@ -118,16 +118,16 @@ def test_add_somebody_who_is_not_there(call: Call, tracked: Any) -> None:
     tracked.states = [state(), state("a", "d", down="d")]
     result = call("tracker", "add", "d=tcp://127.0.0.1:7103", "--timeout", "50ms")
     assert result.exit_code == 4
-    why = "d is a member, but has not got the log: does it run, and listen on tcp://127.0.0.1:7103?"
-    assert result.stderr == f"zlb tracker add: {why} Given up after 50 ms\n"
+    why = "d is a member, but has not received the log: is it running and listening on tcp://127.0.0.1:7103?"
+    assert result.stderr == f"zlb tracker add: {why} Gave up after 50 ms\n"
 
 
 def test_add_somebody_who_does_not_answer(call: Call, tracked: Any) -> None:
     tracked.states = [state()]
     tracked.steer = lambda asked: (_ for _ in ()).throw(ZlbError(admin.NOT_REACHED, ExitCode.FAILED))
     result = call("tracker", "add", "d=tcp://127.0.0.1:7103", "--timeout", "50ms")
-    why = "no tracker d answers at tcp://127.0.0.1:7103: does it run, with --id d?"
-    assert (result.exit_code, result.stderr) == (4, f"zlb tracker add: {why} Given up after 50 ms\n")
+    why = "no tracker d answers at tcp://127.0.0.1:7103: is it running with --id d?"
+    assert (result.exit_code, result.stderr) == (4, f"zlb tracker add: {why} Gave up after 50 ms\n")
 
 
 def test_a_change_waits_for_another(call: Call, tracked: Any) -> None:
@@ -145,14 +145,14 @@ def test_a_change_waits_for_another(call: Call, tracked: Any) -> None:
     tracked.steer = steer
     result = call("tracker", "remove", "c")
     assert (result.exit_code, result.stderr) == (0, "")
-    assert result.stdout.splitlines() == ["c is being removed", "c is out: 2 voters, a, b"]
+    assert result.stdout.splitlines() == ["c is being removed", "c was removed: 2 voters, a, b"]
     assert tracked.steered == [admin.Remove("c")]
 
 
 def test_remove_the_leader(call: Call, tracked: Any) -> None:
     tracked.states = [state("a"), state(""), state("b"), state("b", voters="bc")]
     result = call("tracker", "remove", "a")
-    assert (result.exit_code, result.stdout.splitlines()[-1]) == (0, "a is out: 2 voters, b, c")
+    assert (result.exit_code, result.stdout.splitlines()[-1]) == (0, "a was removed: 2 voters, b, c")
     assert tracked.steered == [admin.Transfer("b"), admin.Remove("a")]
 
 
@@ -160,7 +160,7 @@ def test_transfer(call: Call, tracked: Any) -> None:
     tracked.states = [state("a"), state(""), state("b")]
     result = call("tracker", "transfer", "b")
     assert (result.exit_code, result.stderr) == (0, "")
-    assert result.stdout == "a is to hand over to b\nb leads, term 3\n"
+    assert result.stdout == "a is transferring leadership to b\nb leads, term 3\n"
     assert tracked.steered == [admin.Transfer("b")]
     assert call("tracker", "transfer", "b").stdout == "b leads, term 3\n"
 
@@ -169,7 +169,10 @@ def test_transfer_that_fails(call: Call, tracked: Any) -> None:
     tracked.states = [state("a", "d")]
     result = call("tracker", "transfer", "b", "--timeout", "20ms")
     assert result.exit_code == 4
-    assert result.stderr == "zlb tracker transfer: b does not lead: is it there? Given up after 20 ms\n"
+    assert (
+        result.stderr
+        == "zlb tracker transfer: b has not become the leader: is it running? Gave up after 20 ms\n"
+    )
     assert "d does not vote yet" in call("tracker", "transfer", "d").stderr
 
 

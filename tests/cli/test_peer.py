@@ -211,7 +211,7 @@ def test_a_second_interrupt(call: Call, serve: FakeServe) -> None:
     [
         ("--listen 127.0.0.1", "is not a valid endpoint"),
         ("--listen tcp://127.0.0.1:99999", "port 99999 of"),
-        ("--peer tcp://*:1", "to dial, name the host and the port"),
+        ("--peer tcp://*:1", "a specific host and port are needed to connect"),
         ("--slots 0", "'0' is not a number from 1 to 512"),
         ("--slots -1", "'-1' is not a number from 1 to 512"),
         ("--slots many", "'many' is not a number from 1 to 512"),
@@ -221,13 +221,13 @@ def test_a_second_interrupt(call: Call, serve: FakeServe) -> None:
         ("--max-cpu -1", "'-1' is not a number from 1 to 100"),
         ("--nice -5", "'-5' is not a number from 0 to 19"),
         ("--nice 20", "'20' is not a number from 0 to 19"),
-        ("--max-rtt 0", "a duration of nothing"),
+        ("--max-rtt 0", "the duration must be positive"),
         ("--max-rtt near", "'near' is not a duration"),
         ("--quiet-hours 9-17", "'9-17' is not HH:MM-HH:MM"),
         ("--quiet-hours always", "'always' is not HH:MM-HH:MM"),
-        ("--quiet-hours 22:00-25:00", "a day has no 25:00"),
-        ("--quiet-hours 22:60-23:00", "a day has no 22:60"),
-        ("--quiet-hours 22:00-24:01", "a day has no 24:01"),
+        ("--quiet-hours 22:00-25:00", "25:00 is not a valid time"),
+        ("--quiet-hours 22:60-23:00", "22:60 is not a valid time"),
+        ("--quiet-hours 22:00-24:01", "24:01 is not a valid time"),
         ("--quiet-hours 09:00-09:00", "ends when it begins; all day is 00:00-24:00"),
         ("--quiet-hours 24:00-00:00", "ends when it begins"),
     ],
@@ -256,11 +256,11 @@ def test_a_second_peer_takes_the_next_port_and_finds_the_first(
 
 def test_a_peer_that_nobody_knows_says_how_to_use_it(call: Call, serve: FakeServe) -> None:
     assert call("peer", "--listen", "ipc://a").stderr == (
-        "it waits for work from this computer: zlb submit --peer tcp://127.0.0.1:7001 …; "
-        "from others: zlb grid create\n"
+        "waiting for work; submit from this computer with zlb submit --peer tcp://127.0.0.1:7001 …; "
+        "for other computers: zlb grid create\n"
     )
     assert call("peer", "--listen", "ipc://a", "--json").stderr == ""
 
 
 def test_verbose_also_timestamps_stderr(call: Call, serve: FakeServe) -> None:
-    assert re.match(r"[\d-]+T[\d:]+Z it waits", call("peer", "--listen", "ipc://a", "-v").stderr)
+    assert re.match(r"[\d-]+T[\d:]+Z waiting for work", call("peer", "--listen", "ipc://a", "-v").stderr)

@@ -146,7 +146,7 @@ def test_items_of_a_slow_pipe_are_yielded_as_they_arrive():
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ([":::", "a"], "a command is needed"),
+        ([":::", "a"], "no command was given"),
         (["echo {2}", ":::", "a"], "{2} needs 2 lists"),
         (["echo {%}", ":::", "a"], "{%} is not supported"),
         (["echo '{}", ":::", "a"], "lacks a closing '"),

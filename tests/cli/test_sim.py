@@ -224,7 +224,7 @@ def test_gateways_are_simulated_as_told() -> None:
     assert (talking["messages"] > 0, silent["messages"]) == (True, 0)
     table = call(*small).stdout
     assert re.search(r"^p99 +\d+ ms$", table, re.MULTILINE)
-    assert "take a longer --duration" in call("gateways", "--duration", "1ms").stderr
+    assert "use a longer --duration" in call("gateways", "--duration", "1ms").stderr
 
 
 def test_balance_compares_policies_and_writes_one_page(tmp_path: Path) -> None:
@@ -263,7 +263,7 @@ def test_very_many_peers_are_modelled_by_rounds(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["--peers", "20000", "--topology", "regular", "--policy", "bidding"], "so many peers know only"),
+        (["--peers", "20000", "--topology", "regular", "--policy", "bidding"], "the supported policies are"),
         (["--policy", "fastest"], "unknown policy 'fastest'"),
         (["--topology", "star"], "unknown topology 'star'"),
         (["--topology", "hypercube", "--peers", "6"], "a hypercube has"),

@@ -132,7 +132,8 @@ def test_after_a_signal_the_job_goes_on(call: Call, tracked: Any, number: signal
     (job,) = tracked.registry.open_jobs
     assert (result.exit_code, result.stdout) == (130, "")
     assert (
-        result.stderr == f"{job} goes on. To come back to it: zlb wait {job}; to end it: zlb cancel {job}\n"
+        result.stderr
+        == f"{job} is still running. To come back to it: zlb wait {job}; to cancel it: zlb cancel {job}\n"
     )
 
 
@@ -165,7 +166,7 @@ def test_a_job_that_cannot_be_cancelled(call: Call, tracked: Any) -> None:
     assert result.exit_code == 5
     assert (
         result.stderr
-        == f"zlb submit: {why}; {job} could not be cancelled and goes on; to try again: zlb cancel {job}\n"
+        == f"zlb submit: {why}; {job} could not be cancelled and is still running; to try again: zlb cancel {job}\n"
     )
 
 

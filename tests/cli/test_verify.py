@@ -142,7 +142,7 @@ def test_who_signed_is_said(call: Call, file: Path, tmp_path: Path) -> None:
     unknown = call("verify", str(file), "--state-dir", elsewhere)
     assert unknown.exit_code == 0 and "signed  by a key not known here, " in unknown.stdout
     assert unknown.stdout.endswith("verdict good, signed by a key not known here\n")
-    assert "anyone can sign with a key of their own" in unknown.stderr and "--key PUBLIC" in unknown.stderr
+    assert "anyone can sign with their own key" in unknown.stderr and "--key PUBLIC" in unknown.stderr
     assert not Path(elsewhere).exists()  # to look is not to make a key
     other = own_key(Path(elsewhere)).public.hex()
     wrong = call("verify", str(file), "--key", other)
@@ -153,7 +153,7 @@ def test_who_signed_is_said(call: Call, file: Path, tmp_path: Path) -> None:
 def test_a_key_of_this_machine_that_is_no_good_does_not_matter(call: Call, file: Path) -> None:
     (file.parent / FILE).chmod(0o644)
     done = call("verify", str(file))
-    assert done.exit_code == 0 and "whether this machine has signed is not known: key " in done.stderr
+    assert done.exit_code == 0 and "cannot tell whether this machine signed it: key " in done.stderr
 
 
 def test_the_signature_of_another_certificate_is_refused(call: Call, file: Path) -> None:
@@ -162,7 +162,7 @@ def test_the_signature_of_another_certificate_is_refused(call: Call, file: Path)
     other = file.read_bytes()
     file.write_bytes(data[: data.rindex(b"{")] + other[other.rindex(b"{") :])
     assert call("verify", str(file)).stderr.endswith(
-        "the signature does not fit: the file is not what was signed\n"
+        "the signature does not match: the file was changed after signing\n"
     )
     assert verdict(call, str(file))["signature"] is False
 
@@ -189,7 +189,7 @@ def test_a_kernel_that_is_not_here_leaves_it_open(call: Call, tmp_path: Path) ->
     done = call("verify", str(written(tmp_path, job=there)))
     assert done.exit_code == 6 and done.stdout.endswith("verdict unchecked\n")
     assert (
-        "zlb verify: neither good nor bad: no share and no hit was recomputed: kernel elsewhere"
+        "zlb verify: could not be checked: no share and no hit was recomputed: kernel elsewhere"
         in done.stderr
     )
     assert "no kernel is named 'elsewhere'; installed kernels: " in done.stderr
@@ -234,9 +234,7 @@ def test_a_header_with_its_versions_is_understood(call: Call, tmp_path: Path) ->
     assert "range   [0, 1000)\n" in done.stdout
     assert "shares  none were asked for\n" in done.stdout
     whose = "signed by this machine's key"
-    assert done.stdout.endswith(
-        f"verdict good, {whose}, but for 100 % of it there is the peers' word alone\n"
-    )
+    assert done.stdout.endswith(f"verdict good, {whose}, but 100 % of it rests only on the peers' claims\n")
 
 
 # -- the key
@@ -304,7 +302,7 @@ def test_a_path_that_cannot_be_written_is_told_in_one_line(tmp_path: Path) -> No
         (tmp_path, "Is a directory"),
         (tmp_path / "pipe", "not a regular file"),
         (tmp_path / ("x" * 300), "File name too long"),
-        (tmp_path / "a\0b", "not a possible file name"),
+        (tmp_path / "a\0b", "not a valid file name"),
     ):
         with pytest.raises(ZlbError) as caught:
             certificate_writer.require_writable(path)

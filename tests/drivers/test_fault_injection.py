@@ -57,7 +57,7 @@ def test_what_is_understood(text: str, cheat: Cheat) -> None:
     ["skip", "skip=", "skip=2", "skip=-1", "skip=nan", "forge=0.5", "lie=1", "skip=0,skip=0", ",", "\x1b[2J"],
 )
 def test_what_is_not(text: str) -> None:
-    with pytest.raises(ZlbError, match=r"ZLB_CHEAT: .* is not understood; it takes skip") as refusal:
+    with pytest.raises(ZlbError, match=r"ZLB_CHEAT: .* is not valid; expected skip") as refusal:
         parse_cheat(text)
     assert refusal.value.exit_code == ExitCode.USAGE
     assert str(refusal.value).isprintable()

@@ -150,7 +150,7 @@ def test_closing_ends_what_hangs() -> None:
         (raising(MemoryError()), "kernel wild failed: MemoryError: "),
         (raising(SystemExit(3)), "kernel wild failed: SystemExit: 3"),
         (raising(KeyboardInterrupt()), "kernel wild failed: KeyboardInterrupt: "),
-        (raising(Mute()), "kernel wild failed: Mute: it cannot say why"),
+        (raising(Mute()), "kernel wild failed: Mute: no reason given"),
         (raising(OSError("two\nlines \udcff")), "kernel wild failed: OSError: two lines ?"),
         (lambda: None, "kernel wild failed: AttributeError: "),
         (lambda: Found(8, (1,)), "kernel wild failed: TypeError: "),  # type: ignore[arg-type]

@@ -51,7 +51,7 @@ def test_three_die_and_the_answer_is_right(demo: Process, tmp_path: Path) -> Non
     assert len(set(deaths)) == 3
     answer = int(demo.wait_for(r"printf %s (\d+) \| sha256sum")[1])
     assert answer < size and hashlib.sha256(b"%d" % answer).hexdigest() == digest
-    demo.wait_for("cost of the deaths: .* twice")
+    demo.wait_for("cost of the crashes: .* twice")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])

@@ -88,7 +88,7 @@ def test_what_cannot_be_published_is_refused_and_harms_nobody(
     options: FeedOptions, publisher: FeedPublisher
 ) -> None:
     publisher.publish("good")
-    with pytest.raises(ValueError, match="more than the 262144 bytes"):
+    with pytest.raises(ValueError, match="exceeds the feed limit of 262144 bytes"):
         publisher.publish(b"x" * (FEED_VALUE_BYTES_MAX + 1))
     with pytest.raises(ValueError, match="object is not a plain value"):
         publisher.publish(object())
@@ -113,7 +113,7 @@ def test_who_publishes_a_name_later_elsewhere_is_told_so(
 def test_a_feed_that_is_not_there_is_missed_in_one_line(
     options: FeedOptions, publisher: FeedPublisher
 ) -> None:
-    with pytest.raises(ZlbError, match="this machine publishes no feed called x: name a node that knows it"):
+    with pytest.raises(ZlbError, match="this machine publishes no feed called x: give a node that has it"):
         FeedFollower(replace(options, feed="x"))
     assert publisher.endpoint is not None
     with pytest.raises(
@@ -170,7 +170,7 @@ def test_when_a_server_is_killed_another_one_goes_on(
     ("words", "code", "why"),
     [
         ("--table log", ExitCode.USAGE, "--table log needs --tracker, or ZLB_TRACKERS"),
-        ("--tracker tcp://127.0.0.1:1", ExitCode.USAGE, "--tracker goes with --table log"),
+        ("--tracker tcp://127.0.0.1:1", ExitCode.USAGE, "--tracker needs --table log"),
         (
             "--table log --tracker tcp://127.0.0.1:1",
             ExitCode.UNREACHABLE,

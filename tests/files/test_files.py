@@ -110,7 +110,7 @@ def test_names_from_a_hostile_server_lead_nowhere(
         for name in (b"../f", b"/etc/f", b"..", b""):
             listing = Listing((NamedFile(name, found),), False)
             monkeypatch.setattr(client.connection, "ask", lambda *_, listing=listing: listing)
-            with pytest.raises(OSError, match="cannot be in a directory"):
+            with pytest.raises(OSError, match="invalid file names"):
                 list(client.list(""))
 
 

@@ -76,13 +76,15 @@ def test_a_feed_brings_the_list_of_servers(
         while get(one) != servers[1].address:
             pause()
     listed.write_text("nonsense\n")
-    gateway.wait_for(f"^feed {name}:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; nothing changes$")
+    gateway.wait_for(
+        f"^feed {name}:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; keeping the previous one$"
+    )
     assert get(place) == servers[1].address
 
 
 def test_a_feed_that_nobody_publishes_is_refused(zlb: Callable[..., object]) -> None:
     answer = str(zlb("gateway", "--backends-feed", "nobodys"))
-    assert "no feed called nobodys: name a node that knows it by --feed-peer" in answer and "code=5" in answer
+    assert "no feed called nobodys: give a node that has it with --feed-peer" in answer and "code=5" in answer
 
 
 def test_without_servers_that_can_answer_clients_are_told_so(
@@ -127,7 +129,7 @@ def test_a_server_comes_with_its_agent_which_tells_how_busy_it_is(
         get(place)
     caught.value.close()
     agent = spawn(Process, "zlb.cli.commands.agent", servers[0].address, "--peer", endpoint, "-v")
-    agent.wait_for(f"^telling g-.* how busy {servers[0].address} is")
+    agent.wait_for(f"^reporting the load of {servers[0].address} to g-")
     while not json.loads(get(status))["servers"]:
         pause()
     assert get(place) == servers[0].address

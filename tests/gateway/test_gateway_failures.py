@@ -183,5 +183,5 @@ def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> Non
 
     assert (
         asyncio.run(run())
-        == "another running node is called g-1, too: start this one again, or others mix them up"
+        == "another running node is called g-1, too: restart this gateway, or others will confuse the two"
     )

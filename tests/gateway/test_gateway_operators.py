@@ -102,9 +102,9 @@ def test_a_session_stays_at_its_server_also_while_that_drains(
     assert '"GET / HTTP/1.1" 200 ' in log.read_text()
 
     listed.write_text("nonsense\n")
-    gateway.wait_for("servers:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; nothing changes$")
+    gateway.wait_for("servers:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; keeping the previous one$")
     listed.write_text("")
-    gateway.wait_for("^the list of servers is empty; nothing changes$")
+    gateway.wait_for("^the list of servers is empty; keeping the previous one$")
     assert len(json.loads(get(status))["servers"]) == 2
 
 

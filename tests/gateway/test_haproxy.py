@@ -138,7 +138,7 @@ def test_weights_of_equal_servers_stay_equal_under_steady_load(
 
 def test_a_backend_that_haproxy_lacks_is_refused(zlb: Callable[..., object], haproxy: RunningHaproxy) -> None:
     answer = zlb("gateway", "--haproxy", str(haproxy.socket), "--haproxy-backend", "none")
-    assert "choose one of HAProxy's backends by --haproxy-backend: app" in str(answer)
+    assert "choose one of HAProxy's backends with --haproxy-backend: app" in str(answer)
     assert "code=2" in str(answer)
 
 

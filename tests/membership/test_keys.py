@@ -108,7 +108,7 @@ def test_a_key_that_others_may_use_is_refused(tmp_path: Path, mode: int) -> None
 def test_a_damaged_key_is_refused_and_left_as_it_is(tmp_path: Path, content: bytes) -> None:
     (tmp_path / FILE).write_bytes(content)
     (tmp_path / FILE).chmod(0o600)
-    assert said(tmp_path).startswith("damaged, or no key")
+    assert said(tmp_path).startswith("damaged or not a key")
     assert (tmp_path / FILE).read_bytes() == content
 
 
@@ -117,7 +117,7 @@ def test_every_cut_key_is_refused(tmp_path: Path) -> None:
     whole = (tmp_path / FILE).read_bytes()
     for length in range(0, len(whole) - 26, 7):  # without its last line it is still whole
         (tmp_path / FILE).write_bytes(whole[:length])
-        assert said(tmp_path).startswith("damaged, or no key")
+        assert said(tmp_path).startswith("damaged or not a key")
 
 
 def test_a_key_with_a_password_is_refused(tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_a_key_with_a_password_is_refused(tmp_path: Path) -> None:
     )
     (tmp_path / FILE).write_bytes(text)
     (tmp_path / FILE).chmod(0o600)
-    assert said(tmp_path).startswith("damaged, or no key")
+    assert said(tmp_path).startswith("damaged or not a key")
 
 
 def test_a_key_of_another_kind_is_refused(tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ def test_a_key_of_another_kind_is_refused(tmp_path: Path) -> None:
     )
     (tmp_path / FILE).write_bytes(text)
     (tmp_path / FILE).chmod(0o600)
-    assert said(tmp_path) == "not of Ed25519"
+    assert said(tmp_path) == "not an Ed25519 key"
 
 
 def test_what_is_no_file_is_refused_and_not_waited_for(tmp_path: Path) -> None:

@@ -101,7 +101,7 @@ def test_add_of_a_tracker_with_another_log_is_refused_and_says_what_to_do() -> N
     room.run(100 * MS)
     reply = room.steer(leader, admin.Add("x", at("x")))
     assert reply.outcome == AskOutcome.IMPOSSIBLE
-    assert "x has to start with a new --data" in reply.payload.decode()
+    assert "start x with a new --data" in reply.payload.decode()
     assert "x" not in room.nodes[leader].replica.configuration.learners
 
 

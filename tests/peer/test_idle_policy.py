@@ -168,8 +168,8 @@ def test_others_are_watched_while_there_are_other_reasons() -> None:
     one.look(0, NOON, IDLE)
     rest = one.look(10 * SECOND, NIGHT, busy(0.62))
     assert rest is not None and rest.kind == "quiet"
-    assert one.look(11 * SECOND, NOON, busy(0.62)) == ("others", "others use 62 % of the processor")
-    assert one.look(12 * SECOND, NOON, busy(0.2)) == ("others", "others have just used the processor")
+    assert one.look(11 * SECOND, NOON, busy(0.62)) == ("others", "other programs use 62 % of the CPU")
+    assert one.look(12 * SECOND, NOON, busy(0.2)) == ("others", "other programs have just used the CPU")
 
 
 def test_two_peers_of_a_machine_do_not_rest_and_wake_in_step() -> None:
@@ -223,10 +223,10 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def test_each_change_is_told_once(tmp_path: Path, utc: None) -> None:
     play = Play(tmp_path, LendingPolicy(idle_only=True))
-    assert play.at(0) == ["looking whether the machine is idle"]
+    assert play.at(0) == ["checking whether the machine is idle"]
     assert [play.at(1), play.at(FIRST_S), play.at(FIRST_S + 1)] == [[], ["resume"], []]
     os.utime(play.terminal, (1e6 + 100, 1e6 + 100))
-    assert play.at(100) == ["somebody uses the keyboard, the mouse or a terminal"]
+    assert play.at(100) == ["the keyboard, the mouse or a terminal is in use"]
     assert [play.at(101), play.at(280)] == [[], ["resume"]]
 
 
@@ -241,7 +241,7 @@ def test_another_reason_is_told(tmp_path: Path, utc: None) -> None:
     at = minute_of_day(1e6 + 120)
     play = Play(tmp_path, LendingPolicy(idle_only=True, quiet=(QuietHours(at, at + 1),)))
     os.utime(play.terminal, (1e6, 1e6))
-    assert play.at(0) == ["somebody uses the keyboard, the mouse or a terminal"]
+    assert play.at(0) == ["the keyboard, the mouse or a terminal is in use"]
     assert play.at(120)[0].startswith("quiet hours until")
 
 
@@ -257,7 +257,7 @@ def test_minutes_are_of_the_local_day(
 def test_a_watch_looks_before_its_block_and_ends_with_it(tmp_path: Path) -> None:
     play = Play(tmp_path, LendingPolicy(idle_only=True))
     with play.watch as watch:
-        assert play.told == ["looking whether the machine is idle"]
+        assert play.told == ["checking whether the machine is idle"]
         assert watch._thread.is_alive()
     assert not watch._thread.is_alive()
 
@@ -265,12 +265,11 @@ def test_a_watch_looks_before_its_block_and_ends_with_it(tmp_path: Path) -> None
 def test_what_is_watched_is_told(tmp_path: Path) -> None:
     nothing = Machine(proc=tmp_path, sys=tmp_path, dev=tmp_path)
     assert describe_idle_detection(nothing).startswith(
-        "idle only: this system tells nothing of who else uses it"
+        "idle only: activity cannot be detected on this system"
     )
     (tmp_path / "tty1").touch()
     assert describe_idle_detection(nothing) == (
-        "idle only: watching terminals; "
-        "this system does not tell of processor use, input devices and batteries"
+        "idle only: watching terminals; this system cannot monitor processor use, input devices and batteries"
     )
     assert join_words(["a", "b"]) == "a and b"
 

@@ -67,7 +67,7 @@ def test_a_job_can_be_cancelled_and_limited_in_time(grid):
     assert job.outcome == "cancelled"
     with pytest.raises(CancelledError):
         job.result()
-    with pytest.raises(TimeoutError, match="took longer"):
+    with pytest.raises(TimeoutError, match="exceeded its timeout"):
         grid.search("sleep", range(10**6), timeout=0.1, seconds=1.0).result(DEADLINE_S)
 
 
@@ -81,7 +81,7 @@ def test_a_job_can_be_cancelled_and_limited_in_time(grid):
         ({"verify": "much"}, "verify is 'none'"),
         ({"kernel": "sha257"}, "no kernel is named 'sha257'"),
         ({"kernel": abs}, "abs is not a kernel: put @zlb.kernel above its definition"),
-        ({"timeout": "1 h"}, "timeout is a number of seconds"),
+        ({"timeout": "1 h"}, "timeout must be a number of seconds"),
         ({"difficulty": "hard"}, "difficulty"),
     ],
 )
@@ -107,7 +107,7 @@ def test_trackers_keep_jobs_and_know_peers_that_run_functions(start_node, start_
     tracker = start_node("tracker", "--data", str(tmp_path / "log"), "--bootstrap")
     with (
         zlb.Grid(tracker.endpoint) as grid,
-        pytest.raises(zlb.Unreachable, match="the trackers know no peer"),
+        pytest.raises(zlb.Unreachable, match="no peer is registered with the trackers"),
     ):
         grid.submit(abs, -1)
     peer = start_peer("--slots", "1", "--tracker", tracker.endpoint)

@@ -31,10 +31,14 @@ class Ask:
     [
         ({}, 2, ""),
         ({}, 30, ""),
-        ({}, 61, "no result for over a minute: can other peers reach p-1? zlb doctor there tells"),
+        ({}, 61, "no result for over a minute: can other peers reach p-1? Run zlb doctor there"),
         ({"coordinator": ""}, 2, ""),
         ({"coordinator": ""}, 4, "no peer works on it yet"),
-        ({"kernel": "task:count"}, 4, "no result for some seconds: is the task count installed on any peer?"),
+        (
+            {"kernel": "task:count"},
+            4,
+            "no result for several seconds: is the task count installed on any peer?",
+        ),
         ({"priority": 3}, 4, "waits for j-2, which has priority 4"),
         ({"status": Status.PAUSED}, 61, ""),
     ],

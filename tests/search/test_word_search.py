@@ -76,7 +76,7 @@ def test_a_search_of_words_is_cancelled_and_limited_in_time(grid, words):
     job = grid.search(wait, words=words)
     job.cancel()
     assert job.outcome == "cancelled"
-    with pytest.raises(TimeoutError, match="took longer"):
+    with pytest.raises(TimeoutError, match="exceeded its timeout"):
         grid.search(wait, words=words, timeout=0.1).result(DEADLINE_S)
 
 

@@ -112,7 +112,11 @@ def test_the_model_by_rounds_loses_no_task(policy: str) -> None:
 
 @pytest.mark.parametrize(
     ("policy", "burst", "why"),
-    [("bidding", 0, "know only"), ("random+two-choices", 0, "know only"), ("random", 5, "burst")],
+    [
+        ("bidding", 0, "supported policies"),
+        ("random+two-choices", 0, "supported policies"),
+        ("random", 5, "burst"),
+    ],
 )
 def test_what_the_model_by_rounds_lacks_is_refused(policy: str, burst: int, why: str) -> None:
     with pytest.raises(ValueError, match=why):

@@ -67,5 +67,5 @@ def test_a_follower_says_which_parent_claims_to_be_below_it() -> None:
     below_us = TreePlace(1, (Hop("source", at), Hop("me", "inproc://me")))
     node.on_message(0, liar, FeedValue("t", 1, 1, 0, b"false", False, 0, below_us))
     events = [effect.event for effect in node.on_tick(4 * SECOND) if isinstance(effect, Emit)]
-    why = "liar claims to have t from this follower: name another node by --peer"
+    why = "liar claims to have t from this follower: give another node with --peer"
     assert FeedMissing("t", why) in events

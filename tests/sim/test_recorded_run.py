@@ -75,7 +75,7 @@ def test_a_peer_that_died_does_nothing_afterwards() -> None:
     [
         ([], "no tasks"),
         (write_run()[:3], "no peers"),
-        (["nonsense"], "line 1 is not of a recorded run"),
+        (["nonsense"], "line 1 is not part of a recorded run"),
         (['{"event":"task","at_s":0,"line":3,"worker":"a","busy_s":1}'], "task 3 was never submitted"),
         (['{"event":"submitted","at_s":-1,"line":3,"cost_s":1}'], ">= 0"),
         (list(reversed(write_run()[-70:])), "line"),

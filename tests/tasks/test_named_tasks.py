@@ -42,7 +42,9 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
     grid = zlb.Grid(1, state_dir=state_dir)
     with pytest.raises(KernelError, match="no task is named 'nought'; installed tasks: count_words, die"):
         grid.map("nought", [1])
-    with pytest.raises(TypeError, match="cannot call the task shift with that: object is not a plain value"):
+    with pytest.raises(
+        TypeError, match="cannot call the task shift with these arguments: object is not a plain value"
+    ):
         grid.submit("shift", object())
     with pytest.raises(TypeError, match="at most 163840 are allowed"):
         grid.submit("shift", bytes(200_000))
@@ -50,9 +52,9 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
         grid.map("shift", range(10**9))
     with pytest.raises(ValueError, match="needs peers on 2 machines"):
         grid.options(verify="quorum:2").submit(abs, 1)
-    with pytest.raises(ValueError, match="only priority and verify are"):
+    with pytest.raises(ValueError, match="support only priority and verify"):
         grid.options(timeout=1).submit("shift", 1)
-    with pytest.raises(TypeError, match="a function with a name, not <class 'int'>"):
+    with pytest.raises(TypeError, match="a named function, not <class 'int'>"):
         zlb.task(int)
     grid.shutdown()
     with pytest.raises(RuntimeError, match="after shutdown"):
@@ -73,7 +75,7 @@ def test_a_task_that_no_peer_has_waits_says_so_and_runs_once_one_has_it(
     with zlb.Grid(without.endpoint, state_dir=tmp_path) as grid:
         future = grid.submit("count_words", "three little words")
         assert said.wait(DEADLINE_S)
-        assert "no peer that is free has the task count_words installed" in caplog.text
+        assert "no free peer has the task count_words installed" in caplog.text
         monkeypatch.setenv("PYTHONPATH", words_package)
         start_peer("--peer", without.endpoint)
         assert future.result(DEADLINE_S) == 3

@@ -75,7 +75,7 @@ def test_steering(cluster: Any) -> None:
     left = cluster("wait", job, "--timeout", "100ms")
     assert (left.code, left.err) == (
         4,
-        f"{job} goes on. To come back to it: zlb wait {job}; to end it: zlb cancel {job}\n",
+        f"{job} is still running. To come back to it: zlb wait {job}; to cancel it: zlb cancel {job}\n",
     )
     offered = ShellComplete(command, {}, "zlb", "_ZLB_COMPLETE").get_completions
     assert [item.value for item in offered(["cancel", *cluster.at], "")] == [job]
@@ -98,7 +98,7 @@ def test_the_cluster_changes(cluster: Any) -> None:
     assert said["node"] == "a"
     assert int(said["entry"]) > 0
     removed = cluster("tracker", "remove", "b")
-    assert (removed.code, removed.out.splitlines()[-1]) == (0, "b is out: 3 voters, a, c, d")
+    assert (removed.code, removed.out.splitlines()[-1]) == (0, "b was removed: 3 voters, a, c, d")
     assert cluster.trackers["b"].popen.wait(60) == 0
     assert [member["node"] for member in cluster.state()["members"]] == ["a", "c", "d"]
     assert cluster.job(job)["status"] == "running"

@@ -64,7 +64,7 @@ def test_add_refuses_a_tracker_with_a_log_of_its_own(
     other = started(spawn, "d", cluster.directory / "d", where, "--bootstrap")
     theirs = zlb("submit", *JOB, "--detach", "--tracker", where).out.strip()
     refused = cluster("tracker", "add", f"d={where}")
-    assert refused.code == 6 and "d has to start with a new --data" in refused.err
+    assert refused.code == 6 and "start d with a new --data" in refused.err
     assert [line["job"] for line in cluster("jobs", "--json").events] == [ours]
     assert [line["job"] for line in zlb("jobs", "--json", "--tracker", where).events] == [theirs]
     other.end(signal.SIGTERM)
@@ -113,10 +113,10 @@ def test_a_new_cluster_goes_on_from_one_surviving_directory(
     said = "--data", str(cluster.directory / "new"), "--new-cluster-from", str(cluster.directory / "b")
     cluster.kill("b")
     refused = zlb("tracker", *said)
-    assert refused.code == 2 and "start that as before" in refused.err
+    assert refused.code == 2 and "start that tracker as before" in refused.err
     cluster.kill("a", "c")
     tracker = started(spawn, "b", Path(said[1]), where, *said[2:])
-    tracker.wait_for("a new cluster that goes on with 1 job")
+    tracker.wait_for("a new cluster that continues with 1 job")
     tracker.wait_for("^b leads")
     assert [line["job"] for line in zlb("jobs", "--json", "--tracker", where).events] == [job]
     tracker.end(signal.SIGKILL)

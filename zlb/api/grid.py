@@ -90,7 +90,7 @@ class Grid(Executor):
                 raise TypeError("max_workers was given twice")
             (max_workers,), where = where, ()  # type: ignore[assignment]
         if max_workers is not None and type(max_workers) is not int:
-            raise TypeError(f"max_workers is a number of processes, not {max_workers!r}")
+            raise TypeError(f"max_workers must be an integer, not {max_workers!r}")
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
@@ -348,7 +348,7 @@ class Grid(Executor):
                 )
             )
         if numbers is None:
-            raise ValueError("what is searched? Give a range of integers, or words=FILE")
+            raise ValueError("search() needs a range of integers or words=FILE")
         target = self._find_target()
         if target.engine is not None:  # a cluster may have grown or shrunk
             target = target._replace(slots=self.count_slots())
@@ -447,7 +447,7 @@ class Grid(Executor):
                 # Named trackers have answered already, or they would not be known as trackers.
                 if target.trackers and isinstance(error, Unreachable) and target.is_named:
                     raise Unreachable(
-                        "the trackers know no peer: start one with zlb-peer --tracker"
+                        "no peer is registered with the trackers: start one with zlb-peer --tracker"
                     ) from None
                 if target.is_named:
                     raise
@@ -493,7 +493,7 @@ class Grid(Executor):
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
-            raise RuntimeError("this grid belongs to the process that was forked; make a new one here")
+            raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
 
 
 def open_grid(

@@ -83,7 +83,7 @@ class Options(NamedTuple):
             except TypeError:  # text, for instance
                 fits = False
             if not fits:
-                raise ValueError(f"{name} is {what}, not {changed[name]!r}")
+                raise ValueError(f"{name} must be {what}, not {changed[name]!r}")
             changed[name] = kind(changed[name])
         return self._replace(**changed)
 
@@ -96,7 +96,7 @@ class Options(NamedTuple):
 DEFAULT_OPTIONS = Options()
 RULES: dict[str, tuple[type, float, float, str]] = {
     "timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
-    "retries": (int, 0, sys.maxsize, "a number from 0 on"),
+    "retries": (int, 0, sys.maxsize, "a number of at least 0"),
     "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),
     "memory": (int, 1, 1 << 50, "a number of bytes above 0"),
     "cores": (int, 1, SLOTS_MAX, f"a number from 1 to {SLOTS_MAX}"),

@@ -28,7 +28,7 @@ def adapt_engine(engine: object) -> Any:
     is_ray_context = type(engine).__name__ in ("RayContext", "ClientContext")
     if (ray := sys.modules.get("ray")) and (engine is ray or is_ray_context):
         return RayEngine(ray)
-    raise TypeError(f"an engine has a method submit, or is what ray.init() returns; got {engine!r}")
+    raise TypeError(f"engine must have a submit method or be the result of ray.init(), not {engine!r}")
 
 
 class DaskEngine:

@@ -53,7 +53,7 @@ def task(function: Callable[..., Any]) -> NamedTask:
     Its package needs an entry point: `zlb.tasks: NAME = MODULE:NAME`.
     """
     if not isinstance(function, FunctionType) or function.__name__ == "<lambda>":
-        raise TypeError(f"a task is a function with a name, not {function!r}")
+        raise TypeError(f"a task must be a named function, not {function!r}")
     return NamedTask(function)
 
 
@@ -81,7 +81,7 @@ def load_task(name: str) -> Callable[..., Any]:
     except Exception as error:  # whatever importing somebody's module raises
         raise KernelError(f"task {name} cannot be imported: {type(error).__name__}: {error}") from error
     if not callable(function):
-        raise KernelError(f"task {name} is {type(function).__name__}, and no function")
+        raise KernelError(f"task {name} is not callable (got {type(function).__name__})")
     return function  # type: ignore[no-any-return]
 
 
@@ -127,7 +127,9 @@ def _read_column(column: object) -> Sequence[Any]:
             short = range(start, stop, step)
             if (stop - start) // step <= HITS_PER_JOB_MAX:
                 return short
-    raise KernelError(f"a column of arguments is a list, or a range of at most {HITS_PER_JOB_MAX:,} integers")
+    raise KernelError(
+        f"a column of arguments must be a list, or a range of at most {HITS_PER_JOB_MAX:,} integers"
+    )
 
 
 class TaskKernel:
@@ -192,7 +194,7 @@ class TaskSearch:
             packed = values.pack({"value": self._function(*arguments, **keywords)})
             if len(packed) > TASK_RESULT_BYTES_MAX:
                 raise ValueError(
-                    f"a result of {len(packed):,} bytes, at most {TASK_RESULT_BYTES_MAX:,} are kept"
+                    f"a result has {len(packed):,} bytes; the limit is {TASK_RESULT_BYTES_MAX:,}"
                 )
         except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the caller's
             return values.pack({"error": f"{type(error).__name__}: {error}"[:TEXT_MAX]})

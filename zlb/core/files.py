@@ -272,9 +272,9 @@ def split_names(path: bytes) -> list[bytes]:
     """Return the names of a path, which may include `..`. Raises `OSError` for invalid ones."""
     names = [name for name in path.split(b"/") if name not in (b"", b".")]
     if b"\0" in path:
-        raise OSError(errno.EINVAL, "a name with an octet 0")
+        raise OSError(errno.EINVAL, "a name contains a zero byte")
     if any(len(name) > limits.FILE_NAME_BYTES_MAX for name in names):
-        raise OSError(errno.ENAMETOOLONG, "a name too long")
+        raise OSError(errno.ENAMETOOLONG, "a name is too long")
     return names
 
 

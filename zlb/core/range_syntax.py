@@ -88,10 +88,10 @@ def parse_range(text: str) -> Span:
     stop_at = parser.next.position
     stop = parser.sum("count" if counted else "end") + (start if counted else 0)
     if parser.next.sign != END:
-        raise parser.error("the range should end here")
+        raise parser.error("unexpected text after the range")
     _within_64_bits(stop, "end", text, stop_at)
     if start == stop:
-        raise RangeError("the range is empty: its end is not part of it", text, stop_at)
+        raise RangeError("the range is empty: its end is exclusive", text, stop_at)
     if start > stop:
         raise RangeError(f"the range is reversed: it starts at {start} and ends at {stop}", text, stop_at)
     return start, stop
@@ -103,7 +103,7 @@ def parse_integer(text: str) -> int:
     value_at = parser.next.position
     value = parser.sum("integer")
     if parser.next.sign != END:
-        raise parser.error("the integer should end here")
+        raise parser.error("unexpected text after the integer")
     _within_64_bits(value, "integer", text, value_at)
     return value
 
@@ -161,17 +161,17 @@ class _Parser:
             return base
         self.take()
         if self.next.value > EXPONENT_MAX:
-            raise self.error(f"an exponent is at most {EXPONENT_MAX}")
+            raise self.error(f"an exponent must be at most {EXPONENT_MAX}")
         value: int = base ** self._number("exponent")
         if self.next.sign in ("**", "^"):
-            raise self.error("a power of a power: write one")
+            raise self.error("nested powers are not supported")
         return value
 
     def _number(self, what: str) -> int:
         if self.next.sign == "-":
-            raise self.error("there are no negative numbers here")
+            raise self.error("negative numbers are not allowed")
         if self.next.sign:
-            raise self.error(f"here should be a number, the {what}" if what else "here should be a number")
+            raise self.error(f"expected a number for the {what}" if what else "expected a number")
         return self.take().value
 
 
@@ -187,7 +187,7 @@ def _tokens(text: str) -> Iterator[Token]:
             return
         found = _TOKEN.match(text, position)
         if found is None:
-            raise RangeError(f"{_shown(text[position])} belongs to no number", text, position)
+            raise RangeError(f"unexpected character {_shown(text[position])}", text, position)
         if found["sign"]:
             yield Token(found["sign"], 0, position)
         else:
@@ -203,7 +203,7 @@ def _value(found: re.Match[str], text: str, position: int) -> int:
     part = (found["part"] or "").replace("_", "")
     exponent = int(found["exponent"] or 0)
     if exponent > EXPONENT_MAX:
-        raise RangeError(f"an exponent is at most {EXPONENT_MAX}", text, found.start("exponent"))
+        raise RangeError(f"an exponent must be at most {EXPONENT_MAX}", text, found.start("exponent"))
     factor = SUFFIXES[found["suffix"]] if found["suffix"] else 1
     scaled: int = int(found["whole"].replace("_", "") + part) * 10**exponent * factor
     if scaled % 10 ** len(part):

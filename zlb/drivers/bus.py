@@ -511,7 +511,7 @@ class Bus:
 
     def _on_keys(self, route: Route, message: Message) -> Iterator[Arrival]:
         """Answer questions about membership. Pass revocations on, and report a GOODBYE for each revoked neighbour."""
-        assert self.keys is not None, "else there is no such message"
+        assert self.keys is not None, "no such message type"
         if answer := self.guard.answer_question(route, message):
             self._transmit(route, codec.encode_keyed(answer))
         elif isinstance(message, Revoked) and self.keys.rules.on_revoked(message.revocation):

@@ -49,7 +49,7 @@ def own_curve_key(state_dir: Path) -> CurveKey:
             raise ValueError
         return _pair(text)
     except (ValueError, KeyError, zmq.ZMQError):
-        why = "damaged, or no key; restore it from a backup, or rename it to get a new key and join the grid again"
+        why = "damaged or not a key; restore it from a backup, or rename it to get a new key and join the grid again"
         raise ZlbError(f"key {path}: {why}", ExitCode.USAGE) from None
 
 

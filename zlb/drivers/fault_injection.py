@@ -68,7 +68,7 @@ def parse_cheat(text: str) -> Cheat:
         )
         if not fits or name in rates:
             known = "skip and thin (0 to 1), forge and withhold (0 or 1), each once"
-            raise ZlbError(f"{VARIABLE}: {part[:60]!a} is not understood; it takes {known}", ExitCode.USAGE)
+            raise ZlbError(f"{VARIABLE}: {part[:60]!a} is not valid; expected {known}", ExitCode.USAGE)
         rates[name] = rate
     switches = bool(rates.get("forge")), bool(rates.get("withhold"))
     return Cheat(rates.get("skip", 0.0), rates.get("thin", 0.0), *switches)

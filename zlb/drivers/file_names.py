@@ -24,7 +24,7 @@ def check_name(name: bytes, siblings: set[str] | None = None, *, windows: bool =
     For a case-insensitive directory, pass the same `siblings` set with each of its names.
     """
     if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
-        raise OSError(errno.EINVAL, "this name cannot be in a directory", name)
+        raise OSError(errno.EINVAL, "not a valid file name", name)
     if windows:
         text = name.decode(errors="replace")
         if text.encode() != name or _WINDOWS_UNSAFE.search(text):

@@ -208,7 +208,7 @@ def _describe_error(error: BaseException) -> str:
     try:
         return " ".join(str(error).encode(errors="replace").decode().split())
     except Exception:  # noqa: BLE001 - the same stranger's
-        return "it cannot say why"
+        return "no reason given"
 
 
 def _search_with_samples(prepared: Prepared, search: SearchRange, flag: Any) -> Found:

@@ -64,5 +64,5 @@ def create_secret(path: Path, make: Callable[[], bytes]) -> bytes:
         raise ZlbError(f"key {path}: {error.strerror}", ExitCode.USAGE) from None
     made = read_secret(path)
     if made is None:
-        raise ZlbError(f"key {path}: gone as soon as it was made", ExitCode.USAGE)
+        raise ZlbError(f"key {path}: was deleted while it was being created", ExitCode.USAGE)
     return made

@@ -216,7 +216,7 @@ class FeedReplica(_FeedProcess):
         record = claim_slot(options.feed, options.state_dir)
         if record is None:
             text = (
-                f"{FEED_SERVERS_MAX} processes of this machine serve {options.feed} already: end one of them"
+                f"{FEED_SERVERS_MAX} processes of this machine serve {options.feed} already: stop one of them"
             )
             raise ZlbError(text, ExitCode.BIND)
         self._record = record
@@ -289,8 +289,8 @@ class FeedFollower(_FeedProcess):
         peers = peers or self._find_locally(is_pushed=False)
         if not peers:
             text = (
-                f"this machine publishes no feed called {options.feed}: name a node that knows it by --peer, "
-                f"in Python by feed({options.feed!r}, 'tcp://HOST:PORT')"
+                f"this machine publishes no feed called {options.feed}: give a node that has it with --peer, "
+                f"or in Python as feed({options.feed!r}, 'tcp://HOST:PORT')"
             )
             raise ZlbError(text, ExitCode.UNREACHABLE)
         self.node = self._subscribe(peers) if is_pushed else self._join_tree(peers)
@@ -427,7 +427,7 @@ def pack_value(value: object) -> tuple[bytes, bool]:
     if not isinstance(data, bytes):
         data = values.pack({VALUE: data})
     if len(data) > FEED_VALUE_BYTES_MAX:
-        raise ValueError(f"the value has more than the {FEED_VALUE_BYTES_MAX} bytes that a feed takes")
+        raise ValueError(f"the value exceeds the feed limit of {FEED_VALUE_BYTES_MAX} bytes")
     return data, packed
 
 

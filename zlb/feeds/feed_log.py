@@ -84,7 +84,7 @@ class FeedLog:
             except ZlbError as error:
                 if why != str(error) and not self._is_closing:
                     why = str(error)
-                    self._on_event(Notice(f"who serves whom is not in the log: {why}"))
+                    self._on_event(Notice(f"follower assignments were not saved in the log: {why}"))
 
     def _write(self, unwritten: dict[str, Subscription]) -> None:
         """Put rows into the log, and take them out of `unwritten`."""

@@ -96,9 +96,7 @@ class FileClient:
                 for entry in listing.entries:
                     check_name(entry.name, windows=False)  # nothing is stored under it yet
             except OSError:
-                raise OSError(
-                    errno.EPROTO, "the server names files that cannot be in a directory", path
-                ) from None
+                raise OSError(errno.EPROTO, "the server listed invalid file names", path) from None
             yield from listing.entries
             more = listing.more and bool(listing.entries)
             after = listing.entries[-1].name if listing.entries else b""

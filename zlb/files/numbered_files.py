@@ -45,7 +45,7 @@ class NumberedFiles(FileContents):
         self._numbers = count(max((number for number, _ in found), default=0) + 1)
         first = [generation for number, generation in found if number == FIRST]
         if found and not first:
-            raise OSError(errno.EIO, f"file {FIRST} is missing, where all directories begin")
+            raise OSError(errno.EIO, f"file {FIRST} is missing, which holds the root directory")
         self._first = Handle(self.server, FIRST, first[0]) if first else self._create().handle
 
     def close(self) -> None:
@@ -111,7 +111,9 @@ class NumberedFiles(FileContents):
         if not path.exists():
             partial = path.with_suffix(".part")
             if set(os.listdir(root)) - {partial.name}:
-                raise OSError(errno.ENOTEMPTY, "it has other files; numbered ones need an empty directory")
+                raise OSError(
+                    errno.ENOTEMPTY, "it contains other files; serve-blocks needs an empty directory"
+                )
             with partial.open("w") as file:
                 file.write(f"{secrets.randbits(64):016x}\n")
                 file.flush()

@@ -66,7 +66,7 @@ def run_agent(
     def on_event(event: Event) -> None:
         match event:
             case NeighbourUp(node):
-                say(f"telling {node} how busy {address} is")
+                say(f"reporting the load of {address} to {node}")
             case NeighbourLost(node, reason):
                 say(f"{node} is gone: {reason}")
             case NeighbourRefused(where, _, why):

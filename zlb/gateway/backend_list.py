@@ -40,7 +40,7 @@ class BackendsFeed:
         except ZlbError as error:
             if peers or error.exit_code != ExitCode.UNREACHABLE:
                 raise
-            text = f"this machine publishes no feed called {name}: name a node that knows it by --feed-peer"
+            text = f"this machine publishes no feed called {name}: give a node that has it with --feed-peer"
             raise ZlbError(text, ExitCode.UNREACHABLE) from None
         self._follower.start()
         self._news.wait(FIRST_LIST_S)

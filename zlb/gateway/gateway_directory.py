@@ -73,7 +73,7 @@ class GatewayDirectory:
                 complain("")
             except ZlbError as error:
                 if not self._is_closing.is_set():
-                    complain(f"{error}; other gateways are as before")
+                    complain(f"{error}; keeping the known gateways")
 
     def _look(self) -> None:
         """Report the other gateways, newest first. Enter ourselves, unless the log has us."""

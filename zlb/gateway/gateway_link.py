@@ -84,7 +84,7 @@ class GatewayLink:
             case EndpointSilent(endpoint):
                 self._say(f"no gateway answers at {endpoint}; still trying")
             case NameTaken(why):
-                self._say(f"{why}: start this one again, or others mix them up")
+                self._say(f"{why}: restart this gateway, or others will confuse the two")
 
     def _hear(self, event: GatewayHeard) -> None:
         now = time.monotonic_ns()

@@ -63,7 +63,7 @@ class Haproxy:
             self.backend = names[0]
         if self.backend not in names:
             raise ZlbError(
-                f"choose one of HAProxy's backends by --haproxy-backend: {', '.join(names)}", ExitCode.USAGE
+                f"choose one of HAProxy's backends with --haproxy-backend: {', '.join(names)}", ExitCode.USAGE
             )
         await self.update(time.monotonic_ns())
 

@@ -205,7 +205,7 @@ class Proxy:
             except WSServerHandshakeError as error:
                 return _refuse(error.status, "the server refuses the WebSocket")
             except BrokenUpload:
-                return _refuse(408, "the request did not arrive as a whole")
+                return _refuse(408, "the request is incomplete")
             except (ServerUnreachable, ClientConnectorError, ConnectionTimeoutError):
                 # Nothing was sent and the body is still unread, so any request can go elsewhere.
                 failure = _refuse(502, "the server cannot be reached")
@@ -214,7 +214,7 @@ class Proxy:
             except TimeoutError:
                 return _refuse(504, "the server did not answer")
             except ClientError:
-                failure = _refuse(502, "the server broke off")
+                failure = _refuse(502, "the server closed the connection early")
                 if request.body_exists or request.method not in REPEATABLE or not self.router.may_retry():
                     return failure
 
@@ -296,7 +296,7 @@ def _check(request: web.BaseRequest) -> web.Response | None:
         return _refuse(400, "the Host header is malformed")
     _, target = _split_target(request)
     if not target.startswith("/") and (request.method, target) != ("OPTIONS", "*"):
-        return _refuse(400, "ask for a path that begins with /")
+        return _refuse(400, "the request path must begin with /")
     return None
 
 

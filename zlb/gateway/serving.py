@@ -169,7 +169,7 @@ class Gateway:
                 self._say(f"new certificate from {self.certificate.path}")
             self._complain("")
         except ZlbError as error:
-            self._complain(f"{error}; nothing changes")
+            self._complain(f"{error}; keeping the previous one")
 
 
 async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say) -> None:
@@ -237,7 +237,7 @@ async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say
             runner = web.ServerRunner(web.Server(gateway.show_status))
             stack.push_async_callback(runner.cleanup)
             say(f"status at {await _listen(runner, *options.status)}")
-        say(f"other gateways join by --peer {link.endpoint}")
+        say(f"other gateways join with --peer {link.endpoint}")
         if options.check is not None:
             tasks.append(partial(check_servers, router, proxy.session, options.check, stopped))
         await asyncio.gather(*(task() for task in tasks))
@@ -278,7 +278,7 @@ def _stop_on_signals() -> asyncio.Event:
 
 async def _finish_requests(runner: web.ServerRunner, say: Say) -> None:
     """Accept no more connections, and wait for requests under way; say so if it takes time."""
-    text = f"requests under way may take up to {DRAIN_S:.0f} s; Ctrl-C again ends them"
+    text = f"waiting up to {DRAIN_S:.0f} s for open requests; press Ctrl-C again to abort them"
     told = asyncio.get_running_loop().call_later(LOOK_S, say, text)
     await runner.cleanup()
     told.cancel()

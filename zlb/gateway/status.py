@@ -136,16 +136,22 @@ def _list_metrics(router: Router, counts: AnswerCounts, now: int) -> Iterator[st
     for name, kind, about, key, scale in (
         ("served_total", "counter", "Requests that the server has answered.", "served", 1),
         ("failed_total", "counter", "Requests that the server has failed.", "failed", 1),
-        ("requests", "gauge", "Requests that it has from this gateway.", "requests", 1),
-        ("work_seconds", "gauge", "What they will take.", "work_ms", 1e-3),
+        ("requests", "gauge", "Open requests from this gateway.", "requests", 1),
+        (
+            "work_seconds",
+            "gauge",
+            "Expected duration of the open requests from this gateway.",
+            "work_ms",
+            1e-3,
+        ),
         (
             "others_work_seconds",
             "gauge",
-            "What its requests from elsewhere will take.",
+            "Expected duration of the server's requests from other sources.",
             "work_of_others_ms",
             1e-3,
         ),
-        ("slowness", "gauge", "How many times as long as expected its answers take.", "slowness", 1),
+        ("slowness", "gauge", "Ratio of actual to expected response time.", "slowness", 1),
     ):
         yield f"# HELP zlb_gateway_server_{name} {about}"
         yield f"# TYPE zlb_gateway_server_{name} {kind}"

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from zlb.wire.membership_messages import Membership, SignedByGrid
 
 log = logging.getLogger(__name__)
-NO_GRID = "this machine is in no grid: see zlb grid create and zlb grid join"
+NO_GRID = "this machine is not in a grid: see zlb grid create and zlb grid join"
 JOIN_S = 10.0
 """How long a machine that joins waits for an answer."""
 
@@ -126,7 +126,7 @@ class GridMembership(Struct, frozen=True):
         except ZlbError as error:
             if must_save:
                 raise
-            log.warning("%s: what has changed in the grid is forgotten when this process ends", error)
+            log.warning("%s: changes to the grid will be lost when this process exits", error)
 
     def read_certificate(self, signed: SignedByGrid | None) -> Membership | None:
         """Return the content of a certificate; None unless our grid has signed it for this machine."""
@@ -186,7 +186,7 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
         change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
         return grid
     if grid.record.grid != invitation.grid:
-        why = "this machine is in another grid: leave that with zlb grid leave, or name another --state-dir"
+        why = "this machine is in another grid: run zlb grid leave, or use another --state-dir"
         raise ZlbError(why, ExitCode.USAGE)
     if grid.role == GridRole.OWNER:
         log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
@@ -217,7 +217,7 @@ def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[
     if member is None:
         why = answer.detail if isinstance(answer, ErrorReply) else "its answer is not signed by the grid"
         if not invitation.is_open or grid.read_membership() is not None:
-            raise ZlbError(f"not let in: {why}", ExitCode.FAILED)
+            raise ZlbError(f"the grid refused this machine: {why}", ExitCode.FAILED)
         log.warning("this machine is only a guest of the open grid, and cannot submit jobs: %s", why)
 
     def change(record: GridRecord) -> None:

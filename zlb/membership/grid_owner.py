@@ -59,7 +59,7 @@ def create_grid(
 ) -> GridMembership:
     """Found a grid whose key is on this machine. Its peer will listen at `listen`. Raise `ZlbError` if it has one."""
     if find_grid(state_dir) is not None:
-        why = "this machine is in a grid already: zlb grid invite lets others in, zlb-peer runs its peer"
+        why = "this machine is in a grid already: use zlb grid invite to add machines, or zlb-peer to run its peer"
         raise ZlbError(why, ExitCode.USAGE)
     key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
     name = name or draw_machine_name()

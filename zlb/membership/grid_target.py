@@ -64,5 +64,5 @@ def parse_endpoint(text: object) -> Endpoint:
     from zlb.core import endpoints
 
     if not isinstance(text, str):
-        raise ValueError(f"a peer is named by an endpoint like tcp://host:7001, not {text!r}")
+        raise ValueError(f"a peer must be an endpoint like tcp://host:7001, not {text!r}")
     return endpoints.read(text)

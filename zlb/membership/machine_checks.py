@@ -113,7 +113,7 @@ def _check_files(state_dir: Path) -> Finding:
     return Finding(
         "keys",
         f"others may read {which}",
-        f"{'; '.join(wrong.values())}; replace keys that somebody has read",
+        f"{'; '.join(wrong.values())}; replace any key that may have been read",
         True,
     )
 
@@ -202,7 +202,7 @@ def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:
     try:
         socket.create_connection((parts.host.strip("[]"), int(parts.port)), PROBE_S).close()
     except ConnectionRefusedError:
-        return f"{where}: nobody listens there", "start zlb-peer on that machine"
+        return f"{where}: nothing is listening there", "start zlb-peer on that machine"
     except OSError:
         moved = "if its address has changed, run its peer with --beacon, or join with a new invitation"
         return f"{where} cannot be reached", f"open port {parts.port} in the firewall and NAT there; {moved}"

@@ -44,15 +44,15 @@ def admit(state_dir: Path, curve: bytes, request: JoinRequest) -> JoinReply | st
     try:
         return change_members(state_dir, lambda authority: authority.admit(int(time.time()), curve, request))
     except ZlbError as error:
-        log.warning("%s was not let in: %s", request.name, error)
-        return "the owner's machine cannot save its list of members: its peer says why"
+        log.warning("%s was refused: %s", request.name, error)
+        return "the owner's machine cannot save its list of members: see its peer's log"
 
 
 def find_grid_key(state_dir: Path) -> Key:
     """Return the grid's key. Raise `ZlbError` unless this is the owner."""
     key = known_key(state_dir, GRID_KEY_FILE)
     if key is None:
-        why = "only the machine that has created the grid can do that: its key is there"
+        why = "only the machine that created the grid can do that, because it has the grid's key"
         raise ZlbError(why, ExitCode.USAGE)
     return key
 

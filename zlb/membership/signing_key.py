@@ -82,10 +82,10 @@ def _parse_key(path: Path, text: bytes) -> Ed25519PrivateKey:
     try:
         private = load_pem_private_key(decode_pem([text], str(path)), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
-        why = "damaged, or no key; restore it from a backup, or rename it to get a new key"
+        why = "damaged or not a key; restore it from a backup, or rename it to get a new key"
         raise ZlbError(f"key {path}: {why}", ExitCode.USAGE) from None
     if not isinstance(private, Ed25519PrivateKey):
-        raise ZlbError(f"key {path}: not of Ed25519", ExitCode.USAGE)
+        raise ZlbError(f"key {path}: not an Ed25519 key", ExitCode.USAGE)
     return private
 
 

@@ -117,7 +117,7 @@ class DirectoryServer:
             if not outcome.error:
                 self._waiting.append((CLEANING, self._directories.remove_nameless()))
                 return self._take_step(now, *self._waiting[0]) if len(self._waiting) == 1 else []
-            why = "shares a directory as it is; numbered files are served by zlb files serve-blocks"
+            why = "serves a plain directory; start it with zlb files serve-blocks instead"
             return [Emit(NeighbourRefused(self._calls.server, ErrorCode.KIND, why)), Emit(Stopped())]
         effects = [] if run_id == CLEANING else self._server.on_done(now, run_id, outcome)
         if self._waiting and self._waiting[0][0] == run_id:

@@ -190,7 +190,7 @@ class FeedNode(LinkedNode):
         if not self._find_peers():
             return f"nobody answers at {where}"
         if isinstance(self.tree, FeedSink) and self.tree.false_parent:
-            return f"{self.tree.false_parent} claims to have {feed} from this follower: name another node by --peer"
+            return f"{self.tree.false_parent} claims to have {feed} from this follower: give another node with --peer"
         if isinstance(self.tree, FeedSink) and self.tree.sources:
             return f"no node that serves {feed} has room for another one"
         return f"{where} knows no feed called {feed}; if zlb feed serve runs there, use --push"

@@ -87,13 +87,13 @@ class IdleDetector:
         if idle_only and reading.is_blind:
             return Rest("blind", "idleness cannot be detected here; drop --idle-only to compute anyway")
         if unplugged:
-            return Rest("battery", "the machine runs on its battery")
+            return Rest("battery", "the machine is on battery")
         if idle_only and reading.input_ns is not None and reading.input_ns < PRESENT_NS:
-            return Rest("input", "somebody uses the keyboard, the mouse or a terminal")
+            return Rest("input", "the keyboard, the mouse or a terminal is in use")
         if others is not None:
             return others
         if idle_only and now - begun < FIRST_NS:
-            return Rest("first", "looking whether the machine is idle")
+            return Rest("first", "checking whether the machine is idle")
         return None
 
     def _quiet_until(self, minute: int) -> int | None:
@@ -113,8 +113,8 @@ class IdleDetector:
         if not was_busy:
             self._calm_ns = CALM_NS + int(self._rng.random() * CALM_NS / 2)
         if not busy:
-            return Rest("others", "others have just used the processor")
-        return Rest("others", f"others use {share:.0%} of the processor".replace("%", " %"))
+            return Rest("others", "other programs have just used the CPU")
+        return Rest("others", f"other programs use {share:.0%} of the CPU".replace("%", " %"))
 
 
 class IdleMonitor:
@@ -182,9 +182,9 @@ def describe_idle_detection(machine: ActivitySource) -> str:
     """Return a line that says what `idle_only` goes by on this machine, and what it cannot see."""
     tells, silent = machine.describe_sources()
     if not tells:
-        return "idle only: this system tells nothing of who else uses it, so this peer will not compute"
+        return "idle only: activity cannot be detected on this system, so this peer will not compute"
     line = f"idle only: watching {join_words(tells)}"
-    return line + (f"; this system does not tell of {join_words(silent)}" if silent else "")
+    return line + (f"; this system cannot monitor {join_words(silent)}" if silent else "")
 
 
 def join_words(names: Sequence[str]) -> str:

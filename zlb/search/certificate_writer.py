@@ -63,7 +63,7 @@ class CertificateWriter:
             try:
                 rows = unify_patterns(rows, share_word(job.id, job.params), self._word)
             except Exception as error:  # noqa: BLE001 - a kernel is anybody's code, and rows may be, too
-                why = f"kernel {job.kernel} cannot tell shares: {error}"
+                why = f"kernel {job.kernel} cannot verify shares: {error}"
                 raise ZlbError(f"certificate {self.path}: {why}", ExitCode.FAILED) from None
         certificate = Certificate(
             job=job,
@@ -151,4 +151,4 @@ def _unusable(path: Path, why: str) -> ZlbError:
 
 
 def _why(error: OSError | ValueError) -> str:
-    return error.strerror or str(error) if isinstance(error, OSError) else "not a possible file name"
+    return error.strerror or str(error) if isinstance(error, OSError) else "not a valid file name"

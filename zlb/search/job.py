@@ -171,7 +171,7 @@ class Job:
         if self._failure is not None:
             raise self._failure
         if self._ended is not None and self._ended.outcome == "timeout":
-            raise TimeoutError(f"{self.id} took longer than it may")
+            raise TimeoutError(f"{self.id} exceeded its timeout")
         if self._ended is not None and self._ended.status == "cancelled":
             raise CancelledError(f"{self.id} was cancelled")
         if self._ended is not None and self._ended.status == "failed":
@@ -192,7 +192,7 @@ class Job:
                     done=ended.done, hits=ended.hits, elapsed_s=elapsed_s
                 )
             if ended is None and failure is None:
-                self._failure = CancelledError(f"{self.id} is not followed any more")
+                self._failure = CancelledError(f"{self.id} is no longer being followed")
             self._changed.notify_all()
             callbacks = self._callbacks
         for callback in callbacks:

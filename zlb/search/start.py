@@ -56,7 +56,7 @@ def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchReques
     if error.exit_code is not ExitCode.UNREACHABLE:
         return None
     if target.peers and not target.is_named:
-        reason = "no other peer of the grid answers: this machine does it alone"
+        reason = "no other peer of the grid answers: searching on this machine only"
         return request._replace(target=target._replace(peers=())), reason
     from zlb.drivers.state_dir import State
     from zlb.membership.peer_status import survey

@@ -220,9 +220,11 @@ class TrackedSearch(SearchRun):
             return UNCLAIMED
         family, _, task = line.kernel.partition(":")
         if family == TASK_FAMILY:  # only peers know which tasks they have
-            return f"no result for some seconds: is the task {task} installed on any peer?"
+            return f"no result for several seconds: is the task {task} installed on any peer?"
         if still_ns >= STUCK_NS:
-            return f"no result for over a minute: can other peers reach {line.coordinator}? zlb doctor there tells"
+            return (
+                f"no result for over a minute: can other peers reach {line.coordinator}? Run zlb doctor there"
+            )
         return ""
 
     def _try_poll(self, on_event: Listener) -> JobEnded | None:
@@ -233,7 +235,7 @@ class TrackedSearch(SearchRun):
                 raise
             if str(error) != self._outage and not self._has_left():
                 self._outage = str(error)
-                on_event(TrackerOutage(f"{error}; {self._job} goes on, and is asked for again"))
+                on_event(TrackerOutage(f"{error}; {self._job} is still running; retrying"))
             return None
         if self._outage:
             self._outage = ""

@@ -35,14 +35,14 @@ def check_call(target: GridTarget, name: str, params: dict[str, object], options
 
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
         raise ValueError(
-            "timeout, retries, memory and cores are not for named tasks: only priority and verify are"
+            "timeout, retries, memory and cores are not for named tasks, which support only priority and verify"
         )
     if not (target.endpoints or is_installed(name)):
         load_task(name)
     try:
         return values.pack(params)
     except ValueError as error:
-        raise TypeError(f"cannot call the task {name} with that: {error}") from None
+        raise TypeError(f"cannot call the task {name} with these arguments: {error}") from None
 
 
 def start_task(

@@ -42,7 +42,7 @@ def make_task(
     `name` must be unique. `cost_ns` estimates the run time on one slot.
     """
     if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
-        raise ValueError(f"hits is an integer from 1 to {HITS_PER_REPORT_MAX}")
+        raise ValueError(f"hits must be an integer from 1 to {HITS_PER_REPORT_MAX}")
     if not 0 <= span[0] <= span[1] or cost_ns < 0:
         raise ValueError("the start and size of span, and cost_ns, must not be negative")
     load_kernel(kernel).validate(params, [span])

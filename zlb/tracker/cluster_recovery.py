@@ -25,7 +25,7 @@ def first_records(
     records, jobs, former = continue_alone(saved, me, random.SystemRandom())
     if others := tuple(endpoint for endpoint in former if endpoint != listen):
         _require_lost(others, survivor, state_dir)
-    goes_on = f"a new cluster that goes on with {humanize.count(jobs, 'job')} of {survivor}"
+    goes_on = f"a new cluster that continues with {humanize.count(jobs, 'job')} from {survivor}"
     return records, f"{goes_on}; 'zlb tracker add' lets other trackers join"
 
 
@@ -36,7 +36,7 @@ def _read(survivor: Path, cluster: str) -> Saved:
         store.close()
         if saved != Saved():
             return saved
-    raise ZlbError(f"there is no log in {survivor}: nothing to go on from", ExitCode.USAGE)
+    raise ZlbError(f"there is no log in {survivor}: nothing to recover", ExitCode.USAGE)
 
 
 def _require_lost(endpoints: tuple[Endpoint, ...], survivor: Path, state_dir: Path) -> None:
@@ -51,5 +51,5 @@ def _require_lost(endpoints: tuple[Endpoint, ...], survivor: Path, state_dir: Pa
     voters = [member for member in state.members if member.votes]
     alive = sum(member.linked for member in voters)
     if state.leader or 2 * (alive + 1) > len(voters):
-        why = f"{state.node} still runs, and with the tracker of {survivor} there is a majority"
-        raise ZlbError(f"{why}: start that as before, with --data {survivor}", ExitCode.USAGE)
+        why = f"{state.node} is still running, and forms a majority with the tracker of {survivor}"
+        raise ZlbError(f"{why}: start that tracker as before, with --data {survivor}", ExitCode.USAGE)

@@ -131,7 +131,7 @@ class Store:
             self.close(f"a save failed: {reason}")
             raise StoreFailed(f"cannot save to {self._file}: {reason}") from None
         except BaseException:
-            self.close("a save was broken off")
+            self.close("a save was interrupted")
             raise
         self._state = state
 

@@ -166,10 +166,10 @@ def _require_role(me: NodeId, state_dir: Path) -> None:
         return
     member = grid.read_membership()
     if member is None or not permits(member.role, Operation.REPLICATE):
-        why = "this machine may run no tracker: ask the grid's owner for zlb grid invite --role tracker, and join again"
+        why = "this machine may not run a tracker: ask the owner for zlb grid invite --role tracker, and join again"
         raise ZlbError(why, ExitCode.USAGE)
     if me != member.name:
-        why = f"in a grid, a tracker has the name of its machine: {member.name}, not {me}"
+        why = f"in a grid, a tracker's id must be its machine's name: {member.name}, not {me}"
         raise ZlbError(why, ExitCode.USAGE)
 
 

@@ -42,8 +42,8 @@ TOO_LARGE = "it is too large: ranges and parameters together take 256 KiB at mos
 OUTCOMES = {
     AskOutcome.TOO_LARGE: TOO_LARGE,
     AskOutcome.EXPIRED: "our session has expired; try again",
-    AskOutcome.STALE: "our session has gone on; try again",
-    AskOutcome.MALFORMED: "the trackers do not know that: are they of another version?",
+    AskOutcome.STALE: "a later command has superseded this one; try again",
+    AskOutcome.MALFORMED: "the trackers do not support this request: upgrade them",
 }
 
 

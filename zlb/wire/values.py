@@ -50,7 +50,7 @@ def _check(value: object, depth: int) -> None:
     if isinstance(value, Mapping):
         for key, inner in value.items():
             if not isinstance(key, str):
-                raise ValueError(f"map keys are strings, not {type(key).__name__}")
+                raise ValueError(f"map keys must be strings, not {type(key).__name__}")
             _check(inner, depth - 1)
     elif isinstance(value, list | tuple) and type(value) in (list, tuple):
         for inner in value:

@@ -106,7 +106,7 @@ def test_a_child_that_falls_silent_loses_its_place() -> None:
 
 def test_a_value_that_is_too_long_is_refused_and_changes_nothing() -> None:
     node = source()
-    with pytest.raises(ValueError, match="more than the 262144 bytes"):
+    with pytest.raises(ValueError, match="exceeds the feed limit of 262144 bytes"):
         node.on_publish(0, b"x" * (FEED_VALUE_BYTES_MAX + 1), 2)
     assert node.update.value == b"42"
 

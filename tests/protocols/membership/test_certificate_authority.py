@@ -52,7 +52,7 @@ def test_nobody_else_can_invite(authority: CertificateAuthority, tmp_path) -> No
     stranger = own_key(tmp_path)
     other = CertificateAuthority(stranger.public, stranger.sign, is_signed)
     forged = other.invite(b"12345678", GridRole.TRACKER, 9, NOW + DAY)
-    assert "not from here" in str(authority.admit(NOW, A, ask(forged)))
+    assert "not issued by this machine" in str(authority.admit(NOW, A, ask(forged)))
 
 
 def test_no_invitation_makes_an_owner(authority: CertificateAuthority) -> None:
@@ -144,10 +144,10 @@ def test_a_damaged_invitation_is_refused(text: InvitationText) -> None:
         line[:90] + line[91:],
         line.replace(line[60], "Q" if line[60] != "Q" else "R"),
     ):
-        with pytest.raises(ValueError, match="not whole"):
+        with pytest.raises(ValueError, match="incomplete"):
             read_invitation(damaged)
     with pytest.raises(ValueError, match="made by a newer zlb"):
         read_invitation("zlb9:" + line[5:])
     for other in ("", "tcp://127.0.0.1:7001"):
-        with pytest.raises(ValueError, match="begins with zlb1:"):
+        with pytest.raises(ValueError, match="must begin with zlb1:"):
             read_invitation(other)

@@ -477,7 +477,7 @@ def test_a_worker_that_fails_three_times_in_a_row_gets_no_more() -> None:
     for number in range(1, 4):
         (held,) = lease(core, A, sequence=number)
         effects = core.on_task_report(1, A, report(failed(held[0]), sequence=number + 10))
-    why = "you failed 3 times in a row, at last: broken"
+    why = "you failed 3 times in a row, most recently: broken"
     assert sent(effects, JobClosed) == [JobClosed("j", why, banned=True)] and core.ended is None
     assert core.on_task_request(2, A, request(9)) == [Send(A, JobClosed("j", why, banned=True))]
     assert [lease(core, B, sequence=number)[0][1:] for number in (1, 2, 3)] == [(1, 11), (11, 21), (21, 31)]

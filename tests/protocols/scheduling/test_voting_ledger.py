@@ -41,7 +41,7 @@ def test_the_votes_of_a_banned_worker_do_not_count() -> None:
     assert report(ledger, B, "x").done == []
     assert (
         ledger.explain_wait([B])
-        == "all peers here have done all calls, and each needs 2 peers: waiting for more"
+        == "every connected peer has run all calls, but the quorum needs 2 peers: waiting for more"
     )
     assert report(ledger, C, "x").done == [(0, 1)]
 

@@ -153,27 +153,27 @@ def changed(line: int, **fields: object) -> bytes:
 
 
 WRONG = {
-    "no bytes": (b"", "line 1: cut off"),
+    "no bytes": (b"", "line 1: truncated"),
     "no text": (b"\xff\xfe\n", "line 1: is not a JSON object"),
     "no object": (b"[]\n", "line 1: is not a JSON object"),
     "deep": (b"[" * 100_000 + b"\n", "line 1: is not a JSON object"),
     "long number": (b'{"certificate":' + b"9" * 5000 + b"}\n", "line 1: is not a JSON object"),
-    "only a header": (LINES[0], "line 1: cut off"),
-    "no signature": (b"".join(LINES[:-1]), f"line {len(LINES) - 1}: cut off"),
-    "half a line": (b"".join(LINES)[:-1], f"line {len(LINES)}: cut off"),
+    "only a header": (LINES[0], "line 1: truncated"),
+    "no signature": (b"".join(LINES[:-1]), f"line {len(LINES) - 1}: truncated"),
+    "half a line": (b"".join(LINES)[:-1], f"line {len(LINES)}: truncated"),
     "more than the signature": (
         b"".join(LINES) + LINES[-1],
-        f"line {len(LINES)}: more comes after the signature",
+        f"line {len(LINES)}: unexpected data after the signature",
     ),
-    "another version": (changed(1, certificate=2), "line 1: certificates of version 2 are not known here"),
-    "version of text": (changed(1, certificate="1"), "line 1: certificates of version ? are"),
+    "another version": (changed(1, certificate=2), "line 1: certificate version 2 is not supported"),
+    "version of text": (changed(1, certificate="1"), "line 1: certificate version ? is"),
     "version true": (changed(1, certificate=True), "line 1: Expected `int`, got `bool` - at `$.certificate`"),
     "surrogate": (changed(1, **{"\ud800": 1}), "line 1: is not ASCII"),
     "no kernel": (changed(1, kernel=...), "line 1: Object missing required field `kernel`"),
-    "a new field": (changed(1, more=1), "line 1: is not written as certificates are"),
-    "rule": (changed(1, rule="some"), "line 1: rule is none of first, lowest, count, all"),
-    "status": (changed(1, status="fine"), "line 1: status is none of found,"),
-    "verify": (changed(1, verify="quorum:1"), "line 1: verify is none of none, shares, spot, quorum:2,"),
+    "a new field": (changed(1, more=1), "line 1: is not in canonical form"),
+    "rule": (changed(1, rule="some"), "line 1: rule must be one of first, lowest, count, all"),
+    "status": (changed(1, status="fine"), "line 1: status must be one of found,"),
+    "verify": (changed(1, verify="quorum:1"), "line 1: verify must be one of none, shares, spot, quorum:2,"),
     "no verify": (changed(1, verify=...), "line 1: Object missing required field `verify`"),
     "name": (changed(1, job="j 1"), r"line 1: Expected `str` matching regex '^[!-~]+\\Z' - at `$.job`"),
     "long name": (changed(1, job="j" * 65), "line 1: Expected `str` of length <= 64 - at `$.job`"),
@@ -217,12 +217,12 @@ WRONG = {
     ),
     "shares": (changed(2, shares="5"), "line 2: Expected `array`, got `str` - at `$.shares`"),
     "share": (changed(2, shares=[5]), "line 2: Expected `str`, got `int` - at `$.shares[0]`"),
-    "value alone": (changed(3, value="00000000"), "line 3: is not written as certificates are"),
+    "value alone": (changed(3, value="00000000"), "line 3: is not in canonical form"),
     "long digest": (changed(4, digest="00" * 129), "line 4: Expected `str` of length <= 256 - at `$.digest`"),
     "row after hits": (b"".join([*LINES[:-1], LINES[2], LINES[-1]]), f"line {len(LINES)}: hits come last"),
     "blank": (
         b"".join([LINES[0].replace(b'"key":', b'"key": '), *LINES[1:]]),
-        "line 1: is not written as certificates are",
+        "line 1: is not in canonical form",
     ),
     "twice": (b"".join([LINES[0], LINES[1][:-2] + b',"time":"x"}\n']), "line 2: "),
     "signature": (changed(len(LINES), signature="00"), f"line {len(LINES)}: Expected `str` matching"),
@@ -324,7 +324,7 @@ def test_a_share_that_is_none_is_found() -> None:
     wrong = next(n for n in range(1024, 2048) if n not in shares)
     forged = HONEST[1]._replace(shares=tuple(sorted((*shares, wrong))))
     assert fault(with_row(1, forged)) == (
-        f"row [1024, 2048) of p-1: 1 of {len(shares) + 1} shares are none, the first {wrong}"
+        f"row [1024, 2048) of p-1: 1 of {len(shares) + 1} shares are invalid, the first is {wrong}"
     )
 
 
@@ -334,7 +334,7 @@ def test_shares_are_ascending_each_once_and_in_their_row() -> None:
     assert fault(with_row(1, HONEST[1]._replace(shares=(*shares, shares[-1])))) == said
     assert said in verify(with_row(1, HONEST[1]._replace(shares=shares[::-1])), ORACLE).faults
     other = HONEST[1]._replace(shares=(HONEST[0].shares[-1], *shares))
-    assert fault(with_row(1, other)) == "row [1024, 2048) of p-1: a share lies outside of it"
+    assert fault(with_row(1, other)) == "row [1024, 2048) of p-1: a share lies outside it"
 
 
 @pytest.mark.parametrize("pattern", [(0xF, 1), (0xF0, 0), (0x8000000F, 0), (0xF, 0x10)])
@@ -366,7 +366,7 @@ def test_where_everything_is_a_share_everything_is_there() -> None:
 def test_rows_of_different_masks_are_found() -> None:
     word = share_word(JOB.id, JOB.params)
     mixed = with_row(1, row(1024, 2048, "p-1", share_pattern(word, 0x1F)))
-    assert fault(mixed) == "rows have 2 masks, from 0000000f to 0000001f, and are to have the same"
+    assert fault(mixed) == "rows have 2 masks, from 0000000f to 0000001f, but must all have the same"
     assert verify(mixed._replace(rows=unify_patterns(mixed.rows, word, WORD)), ORACLE).good
 
 
@@ -397,8 +397,10 @@ def test_hits_are_hashed_again() -> None:
         == f"hit {n} has another digest: {digest.hex()}"
     )
     none = next(n for n in range(SIZE) if ORACLE.check(n) is None and not matches(n, PATTERN))
-    assert fault(GOOD._replace(hits=(*HITS, Hit(none, digest)))) == f"hit {none} is none"
-    assert fault(GOOD._replace(hits=(*HITS, HITS[0]))) == f"hit {n} is there twice"
+    assert (
+        fault(GOOD._replace(hits=(*HITS, Hit(none, digest)))) == f"{none} is listed as a hit, but is not one"
+    )
+    assert fault(GOOD._replace(hits=(*HITS, HITS[0]))) == f"hit {n} is listed twice"
 
 
 def test_a_hit_that_was_kept_from_the_shares_is_found() -> None:
@@ -419,7 +421,7 @@ def test_too_few_shares_are_doubted() -> None:
     found = verify(GOOD._replace(rows=tuple(half)), ORACLE)
     assert not found.good and found.total.chance < DOUBT_BELOW
     assert found.faults[-1].startswith("all rows together have")
-    assert "256 are to be expected" in found.faults[-1]
+    assert "256 are expected" in found.faults[-1]
 
 
 def test_one_lazy_peer_among_honest_ones_is_named() -> None:
@@ -511,8 +513,8 @@ def test_a_kernel_that_fails_confirms_nothing() -> None:
 
     found = verify(GOOD._replace(rows=HONEST[:1], hits=HITS[:1], status="cancelled"), Oracle(fail, fail))  # type: ignore[arg-type]
     assert [line.partition(": ")[2] or line for line in found.faults] == [
-        f"hit {HITS[0].n} is none",
-        f"{len(HONEST[0].shares)} of {len(HONEST[0].shares)} shares are none, the first {HONEST[0].shares[0]}",
+        f"{HITS[0].n} is listed as a hit, but is not one",
+        f"{len(HONEST[0].shares)} of {len(HONEST[0].shares)} shares are invalid, the first is {HONEST[0].shares[0]}",
     ]
 
 

@@ -118,7 +118,7 @@ def test_many_shares_that_are_dropped_are_found(stop: int, bits: int, data: st.D
     every = data.draw(st.integers(8, 40))
     rows = tuple(row._replace(shares=row.shares[::every]) for row in whole.rows)
     found = verify(whole._replace(rows=rows), ORACLE)
-    assert any("to be expected" in line for line in found.faults)
+    assert any("are expected" in line for line in found.faults)
 
 
 @given(CUTS, st.data())
@@ -131,4 +131,4 @@ def test_a_share_that_was_made_up_is_found(cut: Cut, data: st.DataObject) -> Non
         return
     forged = row._replace(shares=tuple(sorted((*row.shares, data.draw(st.sampled_from(others))))))
     found = verify(whole._replace(rows=(*whole.rows[:at], forged, *whole.rows[at + 1 :])), ORACLE)
-    assert any("shares are none" in line for line in found.faults)
+    assert any("shares are invalid" in line for line in found.faults)

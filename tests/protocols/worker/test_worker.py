@@ -421,7 +421,7 @@ def test_a_silent_coordinator_is_given_up() -> None:
     bench.tick(10 * SECOND - 1)
     assert bench.core.jobs == ["j"]
     bench.tick(1)
-    assert bench.core.jobs == [] and bench.notices == ["job j dropped: no word from c"]
+    assert bench.core.jobs == [] and bench.notices == ["job j dropped: no response from c"]
 
 
 # -- stopping, load, bounds

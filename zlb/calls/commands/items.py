@@ -35,7 +35,7 @@ def split_sources(words: Sequence[str]) -> tuple[str, list[list[str]]]:
         else:
             groups[-1].append(word)
     if not (command := " ".join(groups[0])).strip():
-        raise ValueError("a command is needed, such as: zlb run 'xz -k {}' ::: *.log")
+        raise ValueError("no command was given; for example: zlb run 'xz -k {}' ::: *.log")
     return command, groups[1:]
 
 

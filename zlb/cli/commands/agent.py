@@ -47,7 +47,7 @@ def agent(
     and the number of requests in flight, including those of other clients.
     """
     if not peer and not tracker:
-        raise click.UsageError("name a gateway by --peer, or a tracker that gateways name by --tracker")
+        raise click.UsageError("give a gateway with --peer, or the gateways' tracker with --tracker")
 
     from zlb.gateway.agent import run_agent
 

@@ -45,8 +45,8 @@ START = (
     "do the work. The trackers t1, t2 and t3 remember what is to be done. Three of the six will be killed."
 )
 PUZZLE = (
-    "I think of a number below {size:,}. They only get its SHA-256 hash:\n[cyan]{digest}[/]\n"
-    "A hash cannot be turned back. The peers have to try number after number."
+    "The secret is a number below {size:,}. They only get its SHA-256 hash:\n[cyan]{digest}[/]\n"
+    "A hash cannot be reversed. The peers have to try number after number."
 )
 SEARCH = "[b]{coordinator}[/] is the coordinator, and tells each peer which numbers to try next."
 PEER_DIES = "[b red]✗ {peer} is killed.[/]"
@@ -60,10 +60,10 @@ COORDINATOR_IS_REPLACED = (
 LEADER_DIES = "[b red]✗ {leader} is killed,[/] the leader of the trackers."
 LEADER_IS_REPLACED = "[b green]✓ {leader} leads now.[/] The other two elected it. Both remember everything."
 ANSWER = "[b green]✓ The number is {answer:,}. That is right.[/] Check it yourself:\n[cyan]{command}[/]"
-COST = "The cost of the deaths: {share} of the numbers were tried twice."
+COST = "The cost of the crashes: {share} of the numbers were tried twice."
 
 WRONG = "the peers found {found}, but the number is {secret}"
-ENDED = "{name} ended by itself: {said}"
+ENDED = "{name} exited unexpectedly: {said}"
 
 TOGETHER_S, ALONE_S = 8, 14
 """How long all peers search, and how long the last one does."""

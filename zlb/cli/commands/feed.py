@@ -57,7 +57,7 @@ class PeriodType(types.DurationType):
         """The time in ns."""
         period_ns = super().parse(text)
         if period_ns < FEED_PERIOD_NS_MIN:
-            raise ValueError("10ms is the shortest period")
+            raise ValueError("the period must be at least 10ms")
         return period_ns
 
 
@@ -115,9 +115,9 @@ def feed() -> None:
 @click.argument("name", type=types.NodeNameType())
 @_value_options
 @_place_options(
-    "Where followers reach it; beyond this machine in a grid only.",
-    "A follower that waits for this feed, and others through it; repeatable.",
-    "a free port of this machine, the same each time",
+    "Endpoint for followers. A non-loopback address needs a grid.",
+    "A waiting follower to connect to; the others are discovered. Repeatable.",
+    "a free local port, the same each time",
 )
 @_children_option
 @shared.common_options(
@@ -151,8 +151,8 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
 @click.argument("name", type=types.NodeNameType())
 @_value_options
 @_place_options(
-    "Where followers and other servers reach it; beyond this machine in a grid only.",
-    "Another server of the feed; repeatable. It names the rest.",
+    "Endpoint for followers and other servers. A non-loopback address needs a grid.",
+    "Another server of the feed; the others are discovered. Repeatable.",
     "a free port of this machine",
 )
 @option(
@@ -197,11 +197,11 @@ def serve(
         raise click.UsageError("--table log needs --tracker, or ZLB_TRACKERS")
     source = click.get_current_context().get_parameter_source("tracker")
     if not is_logged and source is click.core.ParameterSource.COMMANDLINE:
-        raise click.UsageError("--tracker goes with --table log")
+        raise click.UsageError("--tracker needs --table log")
     push = PushConfig(heartbeat, table=TableMode(table))
     options = _make_options(given, FeedConfig(), push=push, trackers=tracker if is_logged else ())
     if command is None and file is None and FeedRecord(options.feed, options.state_dir).read() is None:
-        text = f"there is nothing to push: name a --command or a --file, or start zlb feed publish {options.feed}"
+        text = f"the feed has no source: give --command or --file, or start zlb feed publish {options.feed}"
         raise ZlbError(text, ExitCode.USAGE)
     with stop_on_signals() as stop:
         replica = FeedReplica(options, _tell_notices(given["verbose"]))
@@ -231,18 +231,18 @@ def serve(
     help="Poll at a random phase, phase-locked to the parent, or by long polling.",
 )
 @_place_options(
-    "Where others get the feed from this follower.",
+    "Endpoint on which this follower relays the feed.",
     "A node of the feed: its source, or another follower; repeatable.",
-    "a free port of this machine; nowhere if --peer is on another one",
+    "a free local port; none if --peer is remote",
 )
 @_children_option
 @option(
     "--push",
     heading=WHERE,
     is_flag=True,
-    help="--peer is a server of zlb feed serve. Needed for those of other machines only.",
+    help="Treat --peer as a server of zlb feed serve. Needed only for remote servers.",
 )
-@option("--once", heading=OUTPUT, is_flag=True, help="End after the first value.")
+@option("--once", heading=OUTPUT, is_flag=True, help="Exit after the first value.")
 @option(
     "--exec",
     "command",
@@ -312,7 +312,7 @@ def demo(what: str) -> None:
 
 def _check_input(command: str | None, file: Path | None) -> None:
     if command is not None and file is not None:
-        raise click.UsageError("--command and --file exclude each other")
+        raise click.UsageError("--command and --file cannot be combined")
 
 
 def _start_input(

@@ -50,7 +50,7 @@ def publish_output(command: str, every_ns: int, publish: Publish, complain: Say)
     atexit.register(tree.close)
     late_s = max(every_ns, COMMAND_NS) / SECOND
     late = (
-        f"the command still runs after {late_s:.0f} s, and is published when it ends; if it goes on for ever, use "
+        f"the command is still running after {late_s:.0f} s; it is published on exit; if it never does, use "
         "CMD | zlb feed publish NAME"
     )
     while True:

@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 DEFAULT_LISTEN = "tcp://127.0.0.1:7201"
 DEFAULT_BLOCKS = "tcp://127.0.0.1:7202"
 REASONS = {
-    errno.EROFS: "others may only read there, unless it is shared by zlb files serve --writable",
+    errno.EROFS: "the server is read-only unless started with zlb files serve --writable",
     errno.ELOOP: "a symbolic link, which the server does not follow",
-    errno.ENOTSUP: "a pipe, a device or the like, and no file",
+    errno.ENOTSUP: "not a regular file, but a pipe, device or socket",
 }
 """What a server means by an error, where the usual words for it would leave people guessing."""
 
@@ -62,7 +62,7 @@ def files() -> None:
     metavar="BYTES",
     help="With --writable: maximum total size of all files, such as 10G.",
 )
-@shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
+@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_LISTEN)
 @shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
@@ -73,7 +73,7 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
     from zlb.files.serving import serve_directory
 
     if quota is not None and not writable:
-        raise click.UsageError("--quota needs --writable: without, nobody writes")
+        raise click.UsageError("--quota needs --writable")
     may = "read and write" if writable else "read"
     with _show_serving(f"{directory} is {{}}, to {may}", quiet) as (on_event, stop):
         serve_directory(
@@ -83,7 +83,7 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
 
 @files.command("serve-blocks")
 @click.argument("directory", type=types.EXISTING_DIRECTORY, metavar="DIR")
-@shared.listen_options("Network", "Where to serve.", default=DEFAULT_BLOCKS)
+@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_BLOCKS)
 @shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
@@ -99,7 +99,7 @@ def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
 
 @files.command("serve-names")
 @click.argument("address", metavar="ZLB://HOST:PORT")
-@shared.listen_options("Network", "Where to serve.", default=DEFAULT_LISTEN)
+@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_LISTEN)
 @shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_names(address: str, quiet: bool, **given: Any) -> None:
@@ -167,7 +167,7 @@ def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
     from zlb.files import copying
 
     if len(addresses) > 1 and not target.is_dir():
-        raise click.UsageError(f"{target} is not a directory, and several files cannot have one name")
+        raise click.UsageError(f"{target} is not a directory, but there are several files to copy")
     if not target.parent.is_dir():
         raise ZlbError(f"there is no directory {target.parent}", ExitCode.USAGE)
     with _report_skipped() as on_skip:
@@ -192,7 +192,7 @@ def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
     with _report_skipped() as on_skip, _remote(address) as (client, path):
         into = path.endswith(b"/") or not path or _is_remote_directory(client, path)
         if len(sources) > 1 and not into:
-            raise click.UsageError(f"{address} is not a directory, and several files cannot have one name")
+            raise click.UsageError(f"{address} is not a directory, but there are several files to copy")
         for source in sources:
             with _progress(source.name, quiet) as on_progress:
                 copying.put(client, source, path, on_progress, on_skip, into=len(sources) > 1)
@@ -219,7 +219,9 @@ def remove(addresses: tuple[str, ...], recursive: bool) -> None:
             if not (recursive and _is_directory(found := client.stat(path))):
                 client.remove(path)
             elif found.handle == client.stat(b"").handle:
-                raise ZlbError(f"{address} is all that the server shares: name what is in it", ExitCode.USAGE)
+                raise ZlbError(
+                    f"{address} is the server's root: name a file or directory in it", ExitCode.USAGE
+                )
             else:
                 client.remove_tree(path)
 
@@ -235,7 +237,9 @@ def move(address: str, to: str) -> None:
     with _remote(address) as (client, path):
         endpoint, new = parse_address(to)
         if endpoint != client.endpoint:
-            raise ZlbError("both must be on one server: get the file, and put it there", ExitCode.USAGE)
+            raise ZlbError(
+                "source and target must be on the same server: use get and put instead", ExitCode.USAGE
+            )
         if new.endswith(b"/") or not new or _is_remote_directory(client, new):
             new = new.rstrip(b"/") + b"/" + path.rstrip(b"/").rpartition(b"/")[2]
         client.rename(path, new)

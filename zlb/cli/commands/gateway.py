@@ -75,8 +75,8 @@ Examples:
 )
 @shared.tracker_option(
     WHERE,
-    "A tracker that knows the other gateways, and tells agents of this one; repeatable. Without named servers, those "
-    "with agents get the requests.",
+    "A tracker through which gateways and agents find each other; repeatable. "
+    "If no backend is given, all that run an agent are used.",
     envvar=None,
 )
 @shared.keys_option(WHERE)
@@ -115,7 +115,7 @@ Examples:
     type=ip_network,
     multiple=True,
     metavar="ADDRESS[/BITS]",
-    help="A proxy or network in front whose X-Forwarded-For, -Proto and -Host headers are believed; repeatable.",
+    help="A proxy or network in front whose X-Forwarded-For, -Proto and -Host headers are trusted; repeatable.",
 )
 @option(
     "--share-port",
@@ -245,13 +245,15 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
 def _check(given: dict[str, Any]) -> None:
     """Refuse options that do not go together."""
     if not any(given[name] for name in (*SOURCES, "tracker")):
-        raise click.UsageError("name a server by --backend HOST:PORT, or several by --backends-file PATH")
+        raise click.UsageError("no backend was given: use --backend HOST:PORT or --backends-file PATH")
     if given["feed_peer"] and not given["backends_feed"]:
         raise click.UsageError("--feed-peer needs --backends-feed")
     if given["key"] and not given["cert"]:
         raise click.UsageError("--key needs --cert")
     if given["haproxy"] and given["policy"] != DEFAULT_POLICY:
-        raise click.UsageError("--policy does not go with --haproxy: HAProxy chooses by its own balance")
+        raise click.UsageError(
+            "--policy has no effect with --haproxy: set balance in HAProxy's configuration"
+        )
     if given["haproxy"] and given["trusted_proxy"]:
         raise click.UsageError("--trusted-proxy has no effect with --haproxy: configure it in HAProxy")
     if given["check"] is not None and not given["check"].startswith("/"):

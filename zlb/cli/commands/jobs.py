@@ -294,7 +294,7 @@ def _find_job(trackers: Trackers, open_only: bool = False) -> JobId:
     if not found:
         raise ZlbError("there is no open job" if lines else "there is no job yet", ExitCode.FAILED)
     if len(found) > 1:
-        raise click.UsageError(f"which of these jobs: {' '.join(found)}?")
+        raise click.UsageError(f"several jobs are open; name one of: {' '.join(found)}")
     return JobId(found[0])
 
 

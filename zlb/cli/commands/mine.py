@@ -42,7 +42,7 @@ Examples:
   zlb mine --rpc http://127.0.0.1:18443 --cookie node/regtest/.cookie --address bcrt1… --blocks 101
   zlb mine --pool stratum+tcp://127.0.0.1:3333 --user NAME
 
-Each option is also a variable, such as ZLB_MINE_PASSWORD. See docs/guides/mining.md.
+Options can also be environment variables, such as ZLB_MINE_PASSWORD. See docs/guides/mining.md.
 """
 
 
@@ -155,7 +155,7 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
     typed = _find_typed(ctx)
     if ctx.invoked_subcommand is not None:
         if typed:
-            raise click.UsageError("the options of grind go after its name")
+            raise click.UsageError("options must come after grind")
         return
     options = _choose_source(given, typed)
     target = None if given["serve_only"] and given["serve"] else _choose_target(ctx)

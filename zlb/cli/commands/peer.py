@@ -101,7 +101,7 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     heading=LENT,
     type=types.SlotsType(),
     show_default="one per core",
-    help="Number of worker threads.",
+    help="Number of searches, tasks and calls that run at once.",
 )
 @option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
 @option(
@@ -230,7 +230,7 @@ def warn_of_unused_name(name: str | None, grid: GridMembership | None) -> None:
     if name and grid is None:
         log.warning("--name has no effect outside a grid: give it with --join or zlb grid create")
     elif name and grid is not None and name != grid.record.name:
-        why = "a member keeps its name, and no two have the same"
+        why = "a member's name is fixed and must be unique"
         log.warning("--name %s has no effect (%s): this machine is %s", name, why, grid.record.name)
 
 
@@ -361,7 +361,9 @@ class PeerJournal(Journal):
                 self.write("listening", line, node=event.node, endpoint=event.endpoint, slots=event.slots)
                 if self._is_alone and not (self.as_json or self.quiet):
                     use, share = suggest("submit", "--peer", event.endpoint), suggest("grid", "create")
-                    self.say(f"it waits for work from this computer: {use} …; from others: {share}")
+                    self.say(
+                        f"waiting for work; submit from this computer with {use} …; for other computers: {share}"
+                    )
             case WorkerAccused(job, node, why, again):  # of a job that it coordinates
                 line = humanize.accusation(node, why, f"job {job}", again)
                 self.write("accused", line, job=job, peer=node, why=why, again=str(again))

@@ -99,10 +99,10 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 no peer answers, 6 some failed, 1
     heading=RESUME,
     type=click.Choice(["error", "restart", "reuse"]),
     default="error",
-    help="What to do if the checkpoint is of another command.",
+    help="What to do if the checkpoint was written for another command.",
 )
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
-@shared.peer_option(WHERE, "A peer to run on, with those that it knows; repeatable.")
+@shared.peer_option(WHERE, "A peer to run on; the others are discovered. Repeatable.")
 @shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
 @shared.keys_option(WHERE)
 @shared.option(
@@ -158,7 +158,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
                 report.add(item, outcome)
     except CodeChanged:
         raise ZlbError(
-            f"the checkpoint {flags['checkpoint']} is of another command, or of other files to send: "
+            f"the checkpoint {flags['checkpoint']} was written for another command or other --send files: "
             "pass --if-changed restart to start afresh, or --if-changed reuse to accept its results",
             ExitCode.USAGE,
         ) from None

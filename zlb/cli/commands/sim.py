@@ -30,22 +30,22 @@ if TYPE_CHECKING:
 
 FLEET, JOB, OUTPUT = "Nodes", "Job", "Output"
 STUDIES = {
-    "loss": "What does the death of one device cost?",
+    "loss": "How much work is lost when one device fails?",
     "chunks": "How large should subjobs be?",
-    "churn": "How much of what volunteers offer is used?",
-    "cheats": "How soon are peers found out that skip work?",
-    "tree": "How long does an update of a feed take to a leaf?",
-    "replicas": "How soon does another server push a feed when one dies?",
-    "files": "What do caches of files gain, and what do users notice?",
-    "gateways": "How well do gateways share requests?",
-    "balancer": "How well do peers without a centre share tasks?",
-    "queueing": "What is it worth to know the loads of others?",
+    "churn": "How much of the volunteers' capacity is used?",
+    "cheats": "How soon are peers that skip work detected?",
+    "tree": "How long does a feed update take to reach a leaf?",
+    "replicas": "How soon does a feed fail over when a server dies?",
+    "files": "What does file caching gain, and how stale are reads?",
+    "gateways": "How well do gateways balance requests?",
+    "balancer": "How well do peers balance tasks without a central scheduler?",
+    "queueing": "How much does load information help?",
     "thresholds": "How well do neighbours balance their loads?",
-    "membership": "How soon are peers one grid?",
-    "failures": "How soon is a dead peer noticed, and who is accused wrongly?",
-    "gossip": "How soon does news reach all?",
-    "trust": "What is it worth to avoid peers whose results are wrong?",
-    "experts": "How many tokens find no room at the experts of a model?",
+    "membership": "How soon do peers form a connected overlay?",
+    "failures": "How soon is a dead peer detected, and with how many false positives?",
+    "gossip": "How soon does gossip reach every peer?",
+    "trust": "How much does avoiding untrusted peers help?",
+    "experts": "How many tokens does a mixture of experts drop?",
 }
 """Name of a module in `zlb.sim.studies`: the question that it answers."""
 QUESTIONS = "\b\nQuestions:\n" + "\n".join(f"  {name:10}  {text}" for name, text in STUDIES.items())
@@ -64,7 +64,7 @@ VARIABLES = "ZLB_SIM"
 
 EPILOG = """\b
 Examples:
-  zlb-sim jobs --peers 10 --hours 0.1            some seconds; time grows with peers and hours
+  zlb-sim jobs --peers 10 --hours 0.1            a few seconds; time grows with peers and hours
   zlb-sim jobs --peers 100 --churn seti --disturbed --verify shares --json
   zlb-sim jobs --topology invitation --peers 100 --slots 8 --hours 0.01
   zlb-sim balance --peers 50 --load 0.9 --policy random --policy two-choices
@@ -142,7 +142,7 @@ def sim() -> None:
     "--verify",
     type=click.Choice([str(method) for method in Method if method is not Method.QUORUM]),
     default=str(Method.NONE),
-    help="How results are checked; samples are exact, so that each modelled integer then costs some 5 ns.",
+    help="How results are checked; samples are computed exactly, at about 5 ns per modelled integer.",
 )
 @option(
     "--report",
@@ -154,7 +154,7 @@ def sim() -> None:
     "--json",
     heading=OUTPUT,
     is_flag=True,
-    help="One JSON object; docs/internals/simulator.md tells its fields.",
+    help="One JSON object; docs/internals/simulator.md lists its fields.",
 )
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **given: Any) -> None:
@@ -230,7 +230,7 @@ def _check(fleet: Fleet, hours: float) -> None:
     if fastest > RATE_MAX:
         raise click.UsageError(f"the fastest of them would test {fastest:.2g} integers a second")
     if (size := fleet.estimate_tests(hours)) >= INTEGERS_MAX:
-        raise click.UsageError(f"that is a job of {size:.2g} integers, and they end at 2**64")
+        raise click.UsageError(f"that is a job of {size:.2g} integers; the limit is 2**64")
 
 
 def _describe_progress(room: Volunteers) -> str:

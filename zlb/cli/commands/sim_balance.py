@@ -90,9 +90,9 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     "--replay",
     type=click.File("rb"),
     metavar="FILE",
-    help="Take peers and tasks from a run that zlb tasks --record wrote down, and compare with that.",
+    help="Replay the peers and tasks recorded by zlb tasks --record, and compare the results.",
 )
-@option("--json", "as_json", heading=OUTPUT, is_flag=True, help="One JSON object a line for each policy.")
+@option("--json", "as_json", heading=OUTPUT, is_flag=True, help="One JSON object per policy.")
 @option(
     "--out",
     type=types.DIRECTORY,
@@ -174,7 +174,7 @@ def _set_up_replay(
     for name in RECORDED:
         if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise ValueError(
-                f"--{name.replace('_', '-')} does not go with --replay: the recorded run decides it"
+                f"--{name.replace('_', '-')} cannot be combined with --replay: the recording sets it"
             )
     source = name_input(file)
     try:
@@ -191,7 +191,7 @@ def _set_up_replay(
 
 def _check_neighbours(setting: BalancingSettings) -> None:
     if setting.topology == "complete" and setting.peers > DIALLED_MAX:
-        raise ValueError(f"a peer has at most {DIALLED_MAX} neighbours: take --topology regular")
+        raise ValueError(f"a peer has at most {DIALLED_MAX} neighbours: use --topology regular")
 
 
 def _run(room: BalancingSimulation | RoundsModel, quiet: bool) -> BalancingResult:

@@ -86,7 +86,9 @@ def gateways(
 
     work_ns = max(request, MS // 1000)
     if duration * servers * load < REQUESTS_MIN * work_ns:
-        raise click.UsageError(f"these are less than {REQUESTS_MIN} requests: take a longer --duration")
+        raise click.UsageError(
+            f"this would simulate fewer than {REQUESTS_MIN} requests: use a longer --duration"
+        )
     began = time.perf_counter()
     model = GatewayModel(gateways, servers, work_ns, not silent, every, seed, POLICIES[policy])
     model.run_evenly(duration / SECOND, load)

@@ -36,15 +36,15 @@ Examples:
   zlb-submit --range '0:2**32' --difficulty 20
   zlb-submit -r :4Gi -d 24 --lowest --prefix 'hello '
   zlb-submit --digest 7902699be42c8a8e46fbbb4501726517e86b22c56a189f7625a6da49081b2451
-  zlb-submit --digest e7b0... --lowest     the first integer whose digest begins so
+  zlb-submit --digest e7b0... --lowest     the first integer whose digest has this prefix
   zlb-submit --words list.txt --algo md5 --digest 5f4dcc3b5aa765d61d8327deb882cf99
   zlb-submit -d 28 --all --json --peer tcp://127.0.0.1:7001 --peer tcp://127.0.0.1:7002
   zlb-submit -d 36 --tracker tcp://127.0.0.1:7101 --detach
   printf %s 828028 | sha256sum             checks a hit of the default encoding
 
 \b
-Quote ranges with *: zsh and fish take them for file names. :4Gi needs no quotes.
-Exit codes: 0 found, 2 wrong option, 3 not found, 4 time is up, 5 nobody answers, 6 failed, 130 Ctrl-C.
+Quote ranges with *: zsh and fish treat them as globs. :4Gi needs no quotes.
+Exit codes: 0 found, 2 wrong option, 3 not found, 4 timeout, 5 unreachable, 6 failed, 130 Ctrl-C.
 """
 
 

@@ -40,7 +40,7 @@ TASKS_MAX = 1_000_000
 
 EPILOG = """\b
 A line of FILE: {"kernel": "sha256", "params": {"difficulty": 16}, "range": ":1e6", "cost": "50ms", "hits": 1}
-Only kernel is needed. cost is how long a slot takes; after `hits` hits (1) a task ends.
+Only kernel is needed. cost is the expected run time; a task ends after `hits` hits (default 1).
 The params prefix and suffix of a hash are text, or bytes as "hex:00ff".
 
 \b
@@ -165,16 +165,16 @@ def _read_task(name: str, given: object) -> Task:
     from zlb.tasks.submit import COST_NS, make_task
 
     if not isinstance(given, Mapping) or not isinstance(given.get("kernel"), str):
-        raise ValueError('a task is an object like {"kernel": "sleep"}')
+        raise ValueError('a task must be an object like {"kernel": "sleep"}')
     if unknown := sorted(set(given) - {*KEYS}):
         raise ValueError(f"unknown key {unknown[0]!r}; known: {', '.join(KEYS)}")
     params, hits = given.get("params", {}), given.get("hits", 1)
     if not isinstance(params, Mapping):
-        raise ValueError("params are an object")
+        raise ValueError("params must be an object")
     start, stop = parse_range(str(given.get("range", ":1")))
     cost_ns = COST_NS if "cost" not in given else types.read_duration(str(given["cost"]))
     if cost_ns is None:
-        raise ValueError(f"cost is a duration like 250ms, not {given['cost']!r}")
+        raise ValueError(f"cost must be a duration like 250ms, not {given['cost']!r}")
     params = _decode_byte_params(load_kernel(given["kernel"]), params)
     return make_task(name, given["kernel"], params, span=(start, stop), hits=hits, cost_ns=cost_ns)
 

@@ -35,8 +35,8 @@ Jobs = Callable[[], "list[JobLine] | ZlbError"]
 
 @shared.command("top")
 @reaching_peers("Where")
-@option("--once", heading="Output", is_flag=True, help="Print the table once, and end.")
-@option("--json", "as_json", is_flag=True, help="One JSON object a line for each peer and job.")
+@option("--once", heading="Output", is_flag=True, help="Print the table once and exit.")
+@option("--json", "as_json", is_flag=True, help="One JSON object per peer and job.")
 def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, as_json: bool) -> None:
     """Show the peers of a grid, how busy they are, and the open jobs. Press q or Ctrl-C to quit.
 

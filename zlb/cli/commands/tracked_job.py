@@ -98,7 +98,9 @@ def _leave(search: TrackedSearch, report: Report) -> ExitCode:
     if report.screen.failure is None:
         report.screen.close()
         again, end = (suggest(command, search.request.job.id) for command in ("wait", "cancel"))
-        report.inform(f"{search.request.title} goes on. To come back to it: {again}; to end it: {end}")
+        report.inform(
+            f"{search.request.title} is still running. To come back to it: {again}; to cancel it: {end}"
+        )
     return _EXIT_CODES[search.left]
 
 
@@ -107,5 +109,5 @@ def _cancel(search: TrackedSearch, report: Report) -> JobEnded:
         return search.cancel(report.on_event)
     except ZlbError as error:
         job = search.request.job.id
-        why = f"{error}; {job} could not be cancelled and goes on; to try again: {suggest('cancel', job)}"
+        why = f"{error}; {job} could not be cancelled and is still running; to try again: {suggest('cancel', job)}"
         raise ZlbError(why, error.exit_code) from None

@@ -46,7 +46,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     help="Directory of the Raft log; required to start a tracker.",
 )
 @shared.listen_options(
-    WHERE, "Where peers, clients and the other trackers reach it.", default=types.DEFAULT_TRACKER
+    WHERE, "Endpoint for peers, clients and the other trackers.", default=types.DEFAULT_TRACKER
 )
 @shared.state_dir_option(WHERE, "Directory with this machine's keys and grid membership.")
 @insecure_option
@@ -67,7 +67,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @option(
     "--id",
     type=types.NodeNameType(),
-    show_default=f"who listens there in --cluster; alone {DEFAULT_ID}, in a grid its machine's name",
+    show_default=f"its entry in --cluster; else {DEFAULT_ID}, or in a grid the machine's name",
     help="Member id of this tracker.",
 )
 @option(
@@ -76,7 +76,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     type=types.NodeNameType(),
     metavar="NAME",
     default="zlb",
-    help="The cluster's name: trackers of another are refused.",
+    help="Cluster name. Trackers with a different one are refused.",
 )
 @option(
     "--election-timeout",
@@ -105,10 +105,12 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         said = [name for name in given if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]
         if said:
             option_name = "--" + said[0].replace("_", "-")
-            raise click.UsageError(f"{option_name} starts a tracker; options of a command go behind it")
+            raise click.UsageError(
+                f"{option_name} is for starting a tracker; put a subcommand's options after its name"
+            )
         return
     if given["data"] is None:
-        raise click.UsageError("where is the log kept? Give --data DIR; or a command, see --help")
+        raise click.UsageError("a tracker needs --data DIR for its log; for subcommands, see --help")
     from zlb.drivers.process_setup import prepare_process
     from zlb.tracker.run_tracker import TrackerOptions, run_tracker
 
@@ -152,10 +154,10 @@ def _choose_founders(given: dict[str, Any]) -> tuple[Configuration, dict[NodeId,
     survivor = given["new_cluster_from"]
     if (given["bootstrap"] or survivor) and others:
         said = "--new-cluster-from" if survivor else "--bootstrap"
-        raise click.UsageError(f"{said} founds a cluster of one: it cannot go with --cluster")
+        raise click.UsageError(f"{said} starts a single-member cluster and cannot be combined with --cluster")
     if survivor and survivor.resolve() == given["data"].resolve():
         raise click.UsageError(
-            "--new-cluster-from needs a new directory in --data, and leaves the other as it is"
+            "--new-cluster-from does not modify its source, so --data must be a new directory"
         )
     me = _choose_id(given)
     if given["bootstrap"] or survivor:
@@ -183,7 +185,7 @@ def _choose_id(given: dict[str, Any]) -> NodeId:
     if not others:
         return DEFAULT_ID
     raise click.UsageError(
-        f"nobody in --cluster listens on {given['listen']}: name this tracker's own --listen, or its --id"
+        f"--cluster has no entry for {given['listen']}: correct --listen, or give this tracker's --id"
     )
 
 

@@ -68,19 +68,19 @@ def add(**given: Any) -> None:
     from zlb.protocols.tracker import admin
 
     if len(given["member"]) > 1:
-        raise click.UsageError("one at a time: a cluster changes step by step")
+        raise click.UsageError("members must be added one at a time")
     ((node, endpoint),) = given["member"].items()
     with _open_trackers(given) as trackers:
         say = _Steps(node, given["json"])
         for state in _watch_cluster(trackers, given["timeout"], lambda: _explain_delay(node, endpoint, say)):
             member = _find_member(state, node)
             if member is None:
-                say("added", f"{node} is to be a member")
+                say("added", f"{node} is being added")
                 say.steer(trackers, admin.Add(node, endpoint))
             elif member.endpoint not in ("", endpoint):
                 raise ZlbError(f"{node} is a member already, at {member.endpoint}", ExitCode.FAILED)
             elif not member.votes:
-                say("learner", f"{node} is a member, and gets the log")
+                say("learner", f"{node} is a member and is receiving the log")
             else:
                 say("voter", f"{node} votes: {_list_voters(state)}")
                 return
@@ -107,7 +107,7 @@ def remove(**given: Any) -> None:
                 state.leader == node and heirs
             ):  # who knows only this tracker learns so where the next leader is
                 heir = max(heirs, key=lambda other: other.match).node
-                say("transferring", f"{node} is to hand over to {heir}")
+                say("transferring", f"{node} is transferring leadership to {heir}")
                 say.steer(trackers, admin.Transfer(heir))
             elif _find_member(state, node) is not None:
                 say("removing", f"{node} is being removed")
@@ -115,7 +115,7 @@ def remove(**given: Any) -> None:
             elif not say.last:
                 raise _make_unknown_error(node, state)
             else:
-                say("removed", f"{node} is out: {_list_voters(state)}")
+                say("removed", f"{node} was removed: {_list_voters(state)}")
                 return
 
 
@@ -130,7 +130,9 @@ def transfer(**given: Any) -> None:
     node: NodeId = given["node"]
     with _open_trackers(given) as trackers:
         say = _Steps(node, given["json"])
-        for state in _watch_cluster(trackers, given["timeout"], lambda: f"{node} does not lead: is it there"):
+        for state in _watch_cluster(
+            trackers, given["timeout"], lambda: f"{node} has not become the leader: is it running"
+        ):
             member = _find_member(state, node)
             if member is None:
                 raise _make_unknown_error(node, state)
@@ -139,7 +141,7 @@ def transfer(**given: Any) -> None:
             if state.leader == node:
                 say("leads", f"{node} leads, term {state.term}")
                 return
-            say("transferring", f"{state.leader} is to hand over to {node}")
+            say("transferring", f"{state.leader} is transferring leadership to {node}")
             say.steer(trackers, admin.Transfer(node))
 
 
@@ -203,7 +205,7 @@ def _watch_cluster(trackers: Trackers, timeout_ns: int, why: Callable[[], str]) 
         yield state
         if time.monotonic_ns() >= by:
             raise ZlbError(
-                f"{why()}? Given up after {humanize.seconds(timeout_ns / SECOND)}", ExitCode.TIMEOUT
+                f"{why()}? Gave up after {humanize.seconds(timeout_ns / SECOND)}", ExitCode.TIMEOUT
             )
         _pause()
         state = trackers.state()
@@ -228,9 +230,9 @@ def _explain_delay(node: NodeId, endpoint: Endpoint, steps: _Steps) -> str:
     from zlb.protocols.tracker.admin import NOT_REACHED
 
     if steps.last == "learner":
-        return f"{node} is a member, but has not got the log: does it run, and listen on {endpoint}"
+        return f"{node} is a member, but has not received the log: is it running and listening on {endpoint}"
     if steps.refusal == NOT_REACHED:
-        return f"no tracker {node} answers at {endpoint}: does it run, with --id {node}"
+        return f"no tracker {node} answers at {endpoint}: is it running with --id {node}"
     return f"{node} is not a member yet: is the cluster busy with another change"
 
 

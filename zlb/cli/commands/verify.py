@@ -38,7 +38,7 @@ Examples:
   zlb verify job.cert
   zlb verify job.cert --key "$(cat their-key)"
 
-Exit code 0: all is as it should be; 6: it is not, or could not be checked; 2: there is no such file.
+Exit codes: 0 valid, 2 no such file, 6 invalid or could not be checked.
 """
 
 
@@ -54,7 +54,7 @@ class Signature:
     @property
     def faults(self) -> tuple[str, ...]:
         """Lines for a person."""
-        wrong = () if self.right else ("the signature does not fit: the file is not what was signed",)
+        wrong = () if self.right else ("the signature does not match: the file was changed after signing",)
         other = f"signed with another key than the given one: {self.key}, {self.fingerprint}"
         return (*wrong, other) if self.who == "another key" else wrong
 
@@ -163,13 +163,11 @@ def _check_signature(
     if given is not None:
         who = "given key" if given == public else "another key"
     else:
-        note = (
-            "note: anyone can sign with a key of their own; if you know whose it should be, say --key PUBLIC"
-        )
+        note = "note: anyone can sign with their own key; to require a particular signer, pass --key PUBLIC"
         try:
             own = signing_key.known_key(state_dir)
         except ZlbError as error:  # others' certificates can be checked without it
-            note = f"note: whether this machine has signed is not known: {error}\n{note}"
+            note = f"note: cannot tell whether this machine signed it: {error}\n{note}"
         else:
             if own is not None and own.public == public:
                 who, note = "this machine", ""
@@ -210,7 +208,7 @@ def _describe(signed: SignedCertificate, signature: Signature, found: Certificat
         word += unfinished and f"; but the job ended early: {certificate.status}{unfinished}"
     if found.good and found.total.alone:
         share = humanize.share(found.total.alone, found.total.integers)
-        word += f", but for {share} of it there is the peers' word alone"
+        word += f", but {share} of it rests only on the peers' claims"
     return [*lines, f"verdict {word}"]
 
 
@@ -273,7 +271,7 @@ def _explain_verdict(found: CertificateVerdict) -> str:
     """Why it is not good."""
     if found.faults:
         return f"refused: {humanize.count(len(found.faults), 'fault')}, the first: {found.faults[0]}"
-    return f"neither good nor bad: {found.unchecked[0]}"
+    return f"could not be checked: {found.unchecked[0]}"
 
 
 def _as_json(signed: SignedCertificate, signature: Signature, found: CertificateVerdict) -> str:

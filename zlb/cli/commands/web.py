@@ -64,7 +64,12 @@ SERVER, LENDING = "Server", "Browser volunteers"
 @option(
     "--expires", type=types.DurationType(), default="24h", show_default=True, help="Lifetime of the link."
 )
-@option("--owner", metavar="NAME", show_default="this machine's name", help="Whose grid the pages say it is.")
+@option(
+    "--owner",
+    metavar="NAME",
+    show_default="this machine's name",
+    help="Name of the grid's owner, shown on the pages.",
+)
 def web(**given: Any) -> None:
     """Serve a live dashboard of the grid, with JSON and Prometheus routes.
 

@@ -199,7 +199,7 @@ def common_options(heading: str, quiet: str, verbose: str) -> Callable[[Function
         callback=_set_color,
         is_eager=True,
         show_default="on a terminal",
-        help="Colours or none; NO_COLOR is honoured.",
+        help="Turn colours on or off; NO_COLOR is honoured.",
     )
 
     def declare(function: Function) -> Function:

@@ -38,7 +38,7 @@ class ParamType(TextType[Given]):
         if len(name) > NAME_MAX:
             raise ValueError(f"a name has at most {NAME_MAX} characters, this one {len(name)}")
         if not name.strip() or not name.isprintable():
-            raise ValueError(f"{name!a} is not a valid name: it has to be printable")
+            raise ValueError(f"{name!a} is not a valid name: it must be printable")
         return name, _read_value(name, value)
 
 
@@ -72,7 +72,7 @@ def merge_params(params: dict[str, object], given: tuple[Given, ...]) -> dict[st
     everything = dict(params)
     for name, value in given:
         if name in params:
-            raise click.UsageError(f"--param {name}: another option sets it, too")
+            raise click.UsageError(f"--param {name}: another option already sets it")
         if name in everything:
             raise click.UsageError(f"--param {name}: given twice")
         everything[name] = value
@@ -117,7 +117,7 @@ def _from_json(text: str) -> object:
     except RecursionError:
         raise ValueError(f"nested deeper than {values.DEPTH_MAX} levels") from None
     except UnicodeEncodeError:
-        raise ValueError("a text in it is not UTF-8") from None
+        raise ValueError("it contains a string that is not UTF-8") from None
     return value
 
 

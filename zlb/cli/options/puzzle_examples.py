@@ -34,12 +34,12 @@ EXAMPLES = (
         6104233,
     ),
     Example(
-        "The same, typed as it stands in the task",
+        "The same, pasted from the challenge",
         "--like 'sha256(XXXX + YNT7) == de0db56f75f4b63a03d80e686aa1a33a26ad7a3663084af6204edf58723d3e4e'",
         6104233,
     ),
     Example(
-        "Whose SHA-1 is it? Six digits, leading zeros included",
+        "Reverse the SHA-1 of six digits, leading zeros included",
         "--algo sha1 --encoding dec:6 --digest 64f9132cc58892498f8a6dd40e43085c97eaec3c",
         42719,
     ),
@@ -49,7 +49,7 @@ EXAMPLES = (
         609043,
     ),
     Example(
-        "A web page wants four zeros in front (Anubis)",
+        "A web page asks for four leading zeros (Anubis)",
         "--prefix 0c5e3d --match leading --difficulty 16 --lowest",
         25476,
     ),

@@ -37,7 +37,7 @@ class HexType(TextType[bytes]):
         found = hex_bytes(_HEX_MARK.sub("", text))
         if self.length is not None and len(found) != self.length:
             wanted = f"{2 * self.length} hex digits ({self.length} bytes)"
-            raise ValueError(f"{wanted} are needed, these are {2 * len(found)}")
+            raise ValueError(f"expected {wanted}, got {2 * len(found)}")
         return found
 
 
@@ -99,7 +99,7 @@ def _parse_literal(text: str, encode: Callable[[str], bytes]) -> bytes:
     if text.startswith("0x"):
         # Bytes to some people, and text to others: two searches that never find the same.
         hint = f"hex:{text[2:18]} means bytes, text:{text[:18]} these characters"
-        raise ValueError(f"does {text[:18]!a} mean bytes or text? {hint}")
+        raise ValueError(f"{text[:18]!a} is ambiguous: {hint}")
     if not text.startswith("hex:"):
         return encode(text.removeprefix("text:"))
     try:
@@ -112,7 +112,7 @@ def _read_content(name: str) -> bytes:
     try:
         content = b"".join(read_chunks(Path(name), PARAMS_BYTES_MAX))
     except ValueError as error:
-        why = error.cause if isinstance(error, InputError) else "no file has such a name"
+        why = error.cause if isinstance(error, InputError) else "not a valid file name"
         raise ValueError(f"file {name!r}: {why} (text:@... is text)") from None
     if not content:
         _warn(f"file {name!r} is empty")

@@ -16,7 +16,7 @@ def reaching_peers(heading: str) -> Callable[[Function], Function]:
     """Give a command the options `--peer`, `--tracker` and `--state-dir`, for `find_endpoints`."""
     peer = shared.peer_option(
         heading,
-        "A running peer; repeatable. One is enough: it knows others.",
+        "A running peer; the others are discovered. Repeatable.",
         show_default="this machine's grid, or its usual peer",
     )
     tracker = shared.tracker_option(heading, "A tracker, which knows the peers; repeatable.")
@@ -35,7 +35,8 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         found = peers + find_peers(trackers, shared.chosen_state_dir())
         if not found:
             raise ZlbError(
-                "the trackers know no peer: start one with zlb-peer --tracker", ExitCode.UNREACHABLE
+                "no peer is registered with the trackers: start one with zlb-peer --tracker",
+                ExitCode.UNREACHABLE,
             )
         return found
     if peers:

@@ -46,7 +46,7 @@ class ChunkType(types.TextType[tuple[int, int]]):
             hint = "neither a duration (250ms, 2s) nor a number of integers (1e6, 4Mi)"
             raise ValueError(f"{hint}: {types.point_out(error)}") from None
         if count == 0:
-            raise ValueError("a subjob holds at least one integer")
+            raise ValueError("a subjob must have at least one integer")
         return 0, count
 
 
@@ -96,7 +96,7 @@ class SubmitFlags:
     like: Mapping[str, object] | None = flag(
         heading=SEARCH,
         type=TypedPuzzleType(),
-        help='A puzzle as it is written in the task: \'sha256(X + "YNT7") = "9a1f..."\'. X is a number, XXXX are four '
+        help='A puzzle as written in a challenge: \'sha256(X + "YNT7") = "9a1f..."\'. X is a number, XXXX are four '
         "letters and digits.",
     )
     range: tuple[Span, ...] = flag(
@@ -150,7 +150,7 @@ class SubmitFlags:
         "-e",
         type=puzzle_types.EncodingType(),
         show_default="dec",
-        help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 has zeros in front, "
+        help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 is zero-padded, "
         "[a-z0-9]:4 are words of four such characters.",
     )
     prefix: bytes | None = flag(
@@ -193,13 +193,13 @@ class SubmitFlags:
     chunk: tuple[int, int] | None = flag(
         heading=RUN,
         type=ChunkType(),
-        show_default="a share of what is left, 10s at most",
+        show_default="adaptive, up to 10s",
         help="Subjob size: a maximum duration (250ms) or a number of integers (1e6).",
     )
     verify: tuple[Method, int] = flag(
         type=VerifyType(),
         default="shares",
-        help="How results are checked: none, shares (samples), spot (parts again), quorum:N (N peers search all).",
+        help="How results are checked: none, shares (samples), spot (spot checks), quorum:N (N peers search all).",
     )
     certificate: Path | None = flag(
         type=types.FILE, help="Write a signed coverage certificate for zlb verify."
@@ -282,7 +282,7 @@ class SubmitFlags:
             if name == "encoding" and value == "dec" and (self.encoding or self.words) is not None:
                 continue  # X is then encoded differently, or is a word
             if getattr(self, name) is not None:
-                raise click.UsageError(f"--like and --{name} cannot be combined: the puzzle says it")
+                raise click.UsageError(f"--like and --{name} cannot be combined: --like already sets it")
             setattr(self, name, value)
 
     @property

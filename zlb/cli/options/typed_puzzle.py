@@ -59,11 +59,11 @@ class _PuzzleReader:
         while text[at:].strip():
             found = _TOKEN.match(text, at)
             if found is None:
-                raise ValueError(f"{text[at:].strip()[:20]!a} is not understood")
+                raise ValueError(f"cannot parse {text[at:].strip()[:20]!a}")
             kind = next(kind for kind in ("text", "slice", "word", "sign") if found[kind] is not None)
             self._tokens.append(PuzzleToken(kind, found[kind], at))
             if kind == "text" and "\\" in found[kind]:
-                raise ValueError("a backslash is not understood: give such bytes as --prefix hex:00ff")
+                raise ValueError("backslash escapes are not supported: give such bytes as --prefix hex:00ff")
             at = found.end()
         self._tokens.append(PuzzleToken("end", "", at))
         has_x = any(token.kind == "word" and re.fullmatch("x|X+", token.value) for token in self._tokens)
@@ -180,7 +180,7 @@ class _PuzzleReader:
     def _refuse(self, token: PuzzleToken | None = None) -> None:
         at = (token or self._tokens[0]).at
         rest = self._text[at:].strip()
-        raise ValueError(f"{rest[:20]!a} is not understood" if rest else "something is missing at the end")
+        raise ValueError(f"cannot parse {rest[:20]!a}" if rest else "the puzzle is incomplete")
 
 
 def _choose_hash(names: list[str]) -> dict[str, object]:
@@ -192,7 +192,7 @@ def _choose_hash(names: list[str]) -> dict[str, object]:
         raise ValueError("it does not begin with a hash")
     for name, given in zip(plain, names, strict=True):
         if name not in _NAMES:
-            raise ValueError(f"{given[:20]!a} is none of {', '.join(HASHES)}")
+            raise ValueError(f"unknown hash {given[:20]!a}; choose from {', '.join(HASHES)}")
     if len(set(plain)) > 1:
         raise ValueError(f"{' of '.join(names)[:60]} cannot be searched")
     times: dict[str, object] = {"times": len(plain)} if len(plain) > 1 else {}

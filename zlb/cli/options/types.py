@@ -134,7 +134,7 @@ class EndpointType(TextType[Endpoint]):
         if parts.transport == "ipc":
             require_posix("ipc://")
         if "*" in (parts.host, parts.port) and not self.listening:
-            raise ValueError(f"{endpoint!r}: to dial, name the host and the port")
+            raise ValueError(f"{endpoint!r}: a specific host and port are needed to connect")
         return endpoint
 
     def split_envvar_value(self, rv: str) -> list[str]:
@@ -160,7 +160,7 @@ class AddressType(TextType[tuple[str, int]]):
         """The host, without brackets, and the port."""
         host, port = endpoints.split_address(text)
         if port == 0 and not self.listening:
-            raise ValueError(f"{text!r}: name the port")
+            raise ValueError(f"{text!r}: the port is missing")
         return host, port
 
 
@@ -181,9 +181,9 @@ class MembersType(TextType[dict[NodeId, Endpoint]]):
                 raise ValueError(f"{name} is named twice")
             members[node] = EndpointType().parse(endpoint)
         if not members:
-            raise ValueError("nobody is named")
+            raise ValueError("the list is empty")
         if len(set(members.values())) < len(members):
-            raise ValueError("two of them have the same endpoint")
+            raise ValueError("two members have the same endpoint")
         return members
 
 
@@ -195,7 +195,7 @@ class NodeNameType(TextType[NodeId]):
     def parse(self, text: str) -> NodeId:
         if not re.fullmatch(r"[!-~]{1,64}", text) or re.search(r"://|[=,]", text):
             raise ValueError(
-                f"{text!r} is not a valid name: 1 to 64 letters, digits and signs, none of them = or ,"
+                f"{text!r} is not a valid name: 1 to 64 letters, digits and punctuation, except = and ,"
             )
         return NodeId(text)
 
@@ -294,7 +294,7 @@ class QuietType(TextType[QuietHours]):
             raise ValueError(f"{text!r} is not HH:MM-HH:MM, like 09:00-17:30 or 22:00-07:00")
         for hour, minute in ((found[1], found[2]), (found[3], found[4])):
             if int(minute) > 59 or int(hour) * 60 + int(minute) > DAY_MINUTES:
-                raise ValueError(f"{text!r}: a day has no {hour}:{minute}")
+                raise ValueError(f"{text!r}: {hour}:{minute} is not a valid time")
         start, stop = (int(found[at]) * 60 + int(found[at + 1]) for at in (1, 3))
         if start in (stop, stop + DAY_MINUTES):
             raise ValueError(f"{text!r} ends when it begins; all day is 00:00-24:00")
@@ -322,9 +322,9 @@ def read_duration(text: str) -> int | None:
 
 def require_bounded(duration_ns: int) -> int:
     if duration_ns <= 0:
-        raise ValueError("a duration of nothing")
+        raise ValueError("the duration must be positive")
     if duration_ns > DURATION_NS_MAX:
-        raise ValueError("longer than ten years")
+        raise ValueError("the duration must not exceed ten years")
     return duration_ns
 
 

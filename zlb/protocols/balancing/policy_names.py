@@ -50,11 +50,11 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
         policy = known[part]
         if (policy.route and found.route) or (policy.move and found.move):
             raise ValueError(
-                f"{name!r}: two of these policies decide the same; combine a routing and a moving one"
+                f"{name!r}: two of these policies are of the same kind; combine a routing and a migration policy"
             )
         found = Policy(found.route or policy.route, found.move or policy.move)
     if found == Policy():
-        raise ValueError(f"{TRUST!r} needs a policy to go with, such as two-choices+{TRUST}")
+        raise ValueError(f"{TRUST!r} must be combined with a policy, as in two-choices+{TRUST}")
     return _avoid_distrusted(found) if TRUST in parts else found
 
 

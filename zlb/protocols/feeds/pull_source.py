@@ -179,7 +179,7 @@ class FeedSource(Core):
     def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
         """Make `value` the newest update. Raises `ValueError` if it is too long."""
         if len(value) > FEED_VALUE_BYTES_MAX:
-            raise ValueError(f"the value has more than the {FEED_VALUE_BYTES_MAX} bytes that a feed takes")
+            raise ValueError(f"the value exceeds the feed limit of {FEED_VALUE_BYTES_MAX} bytes")
         version = self.update.version + 1
         self._take_update(now, Update(self.incarnation, version, published_ns, value, packed))
         return self.flush()

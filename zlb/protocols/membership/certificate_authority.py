@@ -23,7 +23,7 @@ RENEWAL_S = MEMBERSHIP_S - 30 * 86_400
 """A certificate with less time left is renewed. That is early, so that one contact with the owner a year is enough."""
 WARNING_S = 30 * 86_400
 """A member warns if its certificate has less time left and cannot be renewed."""
-NOT_OURS = "this invitation is not from here"
+NOT_OURS = "this invitation was not issued by this machine"
 """Owners before 0.3.0 also answer this to a request for renewal."""
 EXPIRED = "the membership of this machine has expired: join with a new invitation from zlb grid invite"
 

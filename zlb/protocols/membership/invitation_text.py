@@ -54,11 +54,11 @@ def read_invitation(text: str) -> InvitationText:
     if not candidates:
         if re.search(r"zlb[1-9][0-9]*:", text):
             raise ValueError("this invitation was made by a newer zlb: upgrade zlb on this machine")
-        raise ValueError(f"an invitation begins with {PREFIX}")
+        raise ValueError(f"an invitation must begin with {PREFIX}")
     for candidate in candidates:
         if invitation := _decode_start(candidate[:TEXT_MAX].replace(":", "")):
             return invitation
-    raise ValueError("this invitation is not whole: copy all of it")
+    raise ValueError("this invitation is incomplete: copy all of it")
 
 
 def _decode_start(digits: str) -> InvitationText | None:

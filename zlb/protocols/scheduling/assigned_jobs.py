@@ -235,7 +235,7 @@ class AssignedJobs(Core):
             assigned.finishing = True
             assigned.number = self._tell(now, assigned.finish)
         elif not ok:
-            self._emit(Notice(f"job {job} is ours no longer: {why}"))
+            self._emit(Notice(f"no longer coordinating job {job}: {why}"))
             self._drop(job, assigned, over=why in (Denied.ENDED, Denied.NO_SUCH_JOB))
         elif assigned.finishing:
             self._drop(job, assigned, over=True)

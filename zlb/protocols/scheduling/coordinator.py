@@ -480,7 +480,7 @@ class Coordinator(Core):
             return "no peer is connected: waiting for one"
         family, _, task = self.job.kernel.partition(":")
         if family == TASK_FAMILY:
-            return f"no peer that is free has the task {task} installed: waiting for one"
+            return f"no free peer has the task {task} installed: waiting for one"
         return "all peers are paused, busy or too far away: waiting for one"
 
     def _advert(self, now: int) -> JobAdvert:

@@ -53,7 +53,9 @@ class QuorumLedger(Ledger):
             return ""
         if any(quorum.may_search(worker) for quorum in self.pending for worker in workers):
             return ""
-        return f"all peers here have searched all of it, and it needs {self.copies} peers: waiting for more"
+        return (
+            f"every peer has searched the range, but the quorum needs {self.copies} peers: waiting for more"
+        )
 
     def count_unconfirmed(self) -> Counter[NodeId]:
         """See `Ledger.count_unconfirmed`."""

@@ -38,7 +38,7 @@ class VotingLedger(QuorumLedger):
         first = self.pending[0]
         if len(first.workers) >= self.copies:
             return f"{len(first.workers)} peers have different results of call {first.start}: waiting for another one"
-        return f"all peers here have done all calls, and each needs {self.copies} peers: waiting for more"
+        return f"every connected peer has run all calls, but the quorum needs {self.copies} peers: waiting for more"
 
     def find_withheld(self, _worker: NodeId, _hits: Iterable[int]) -> list[tuple[NodeId, int]]:
         """See `Ledger.find_withheld`. Nothing can be withheld: every integer has a result."""

@@ -350,7 +350,7 @@ class WorkerSupervisor(LeaseServer):
             who = f"{len(workers)} of {len(workers) + len(left)} peers failed on it"
             self.job_failure = f"{why} ({where}: {who})"
         elif record.failures >= FAILURES_MAX:
-            self._ban(record, f"failed {record.failures} times in a row, at last: {why}")
+            self._ban(record, f"failed {record.failures} times in a row, most recently: {why}")
 
     def _fail_if_stuck(self) -> None:
         """Fail the job if all workers that are left have failed on the same integers.
@@ -381,7 +381,7 @@ class WorkerSupervisor(LeaseServer):
         ]
         for record in unproven:
             record.orphans_rejected, again = True, self._reject_work(record, NO_LEASE)
-            why = f"has not passed enough checks to be believed: {again} integers are searched again"
+            why = f"has not passed enough checks to be trusted: {again} integers are searched again"
             self._emit(Notice(f"{record.node} {why}"))
         return bool(unproven)
 
@@ -409,7 +409,7 @@ class WorkerSupervisor(LeaseServer):
         """Accuse workers that claim to have searched these integers, and did not report that they are hits."""
         for node, n in withheld:
             if node in self.workers:
-                why = f"had another result of call {n} than others" if self._oracle.by_vote else ""
+                why = f"disagreed with other peers on the result of call {n}" if self._oracle.by_vote else ""
                 self._accuse(self.workers[node], why or f"did not report the hit {n}")
 
     def _reject_work(self, record: WorkerRecord, lease: LeaseId | None = None) -> int:

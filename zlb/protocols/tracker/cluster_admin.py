@@ -89,9 +89,7 @@ class ClusterAdmin(Core):
         if known is None or known[:2] != (node, endpoint) or now >= known.until:
             known = JoiningTracker(node, endpoint, 0)
         if known.why:
-            return (
-                f"{known.why}; to change over, {node} has to start with a new --data directory and --cluster"
-            )
+            return f"{known.why}; to switch clusters, start {node} with a new --data directory and --cluster"
         self._candidate = known._replace(until=now + SECOND)
         self._out += self.neighbours.try_dialling(now, Endpoint(endpoint))
         return admin.NOT_REACHED

@@ -48,14 +48,14 @@ class Denied(StrEnum):
 
     NO_SUCH_JOB = "there is no such job"
     EVICTED = "the job has ended and was evicted, because trackers keep only the last 1,024 finished jobs"
-    JOB_EXISTS = "there is a job of that id already"
+    JOB_EXISTS = "a job with that id already exists"
     ENDED = "the job has ended"
     STALE = "another coordinator has taken over"
     NO_SUCH_PEER = "there is no such peer"
     MALFORMED = "not a command of the registry"
     TOO_MANY_HITS = "trackers keep no more than 100,000 hits of one job: split its range"
     RESULTS_TOO_LARGE = "trackers keep no more than 6.4 MB of results of one job: split it, or return less"
-    TOO_MANY_JOBS = "there are as many open jobs as there can be"
+    TOO_MANY_JOBS = "the limit of open jobs is reached: cancel one, or wait for one to end"
     NO_EVIDENCE = "the job was submitted without --certificate"
     TOO_MUCH_EVIDENCE = "the job has more evidence than trackers keep"
 

@@ -45,7 +45,7 @@ CHECKS = (
 """How results were checked, in the form of `--verify`."""
 
 _FIRST = b'{"certificate":'
-_CUT_OFF = "cut off: a certificate ends with the line of its signature"
+_CUT_OFF = "truncated: the final signature line is missing"
 
 _Name = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=limits.NODE_ID_BYTES_MAX)]
 _Decimal = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]*)\Z", max_length=20)]
@@ -224,7 +224,7 @@ class _Reader:
             signed = msgspec.convert(fields, _SignatureLine)
             self.signature, written = bytes.fromhex(signed.signature), _line(signed)
         elif "signature" in fields:
-            raise _Wrong("more comes after the signature")
+            raise _Wrong("unexpected data after the signature")
         elif "hit" in fields:
             hit = msgspec.convert(fields, _HitLine)
             self._hits.append(Hit(_integer(hit.hit), bytes.fromhex(hit.digest)))
@@ -235,9 +235,7 @@ class _Reader:
             self._rows.append(_row(msgspec.convert(fields, _RowLine), self._head))
             written = _row_line(self._rows[-1], self._head)
         if written != line:
-            raise _Wrong(
-                "is not written as certificates are: other fields, order, blanks or forms of numbers"
-            )
+            raise _Wrong("is not in canonical form: its fields, their order, spacing or number format differ")
 
     def certificate(self) -> Certificate:
         """Return the certificate once all lines are read."""
@@ -261,11 +259,13 @@ def _header(fields: dict[str, Any]) -> Certificate:
     if version != VERSION:
         shown = str(version) if isinstance(version, int) and abs(version) < limits.INTEGERS_MAX else "?"
         advice = ": upgrade zlb on this machine" if isinstance(version, int) and version > VERSION else ""
-        raise _Wrong(f"certificates of version {shown} are not known here, only of version {VERSION}{advice}")
+        raise _Wrong(
+            f"certificate version {shown} is not supported; this zlb reads version {VERSION}{advice}"
+        )
     line = msgspec.convert(fields, _HeaderLine)
     for key, choices in (("rule", tuple(StopRule)), ("status", STATUSES), ("verify", CHECKS)):
         if fields[key] not in choices:
-            raise _Wrong(f"{key} is none of {', '.join(choices)}")
+            raise _Wrong(f"{key} must be one of {', '.join(choices)}")
     spans: list[Span] = []
     for pair in line.spans:
         start, stop = map(_integer, pair)

@@ -210,7 +210,7 @@ def _shares_in_place(row: Row, word: int) -> Iterable[str]:
     if any(one >= other for one, other in pairwise(row.shares)):
         yield f"{_row(row)}: its shares are not ascending, each once"
     if any(not row.start <= n < row.stop for n in row.shares):
-        yield f"{_row(row)}: a share lies outside of it"
+        yield f"{_row(row)}: a share lies outside it"
     if not mask and len(row.shares) < row.stop - row.start:
         yield f"{_row(row)}: every integer is a share, but only {len(row.shares)} are there"
 
@@ -219,7 +219,7 @@ def _masks(sampled: list[Row]) -> Iterable[str]:
     """Report different masks: a signer who chose them after the search could hide what was skipped."""
     masks = sorted({row.pattern.mask for row in sampled if row.pattern is not None})
     if len(masks) > 1:
-        yield f"rows have {len(masks)} masks, from {masks[0]:08x} to {masks[-1]:08x}, and are to have the same"
+        yield f"rows have {len(masks)} masks, from {masks[0]:08x} to {masks[-1]:08x}, but must all have the same"
 
 
 def _shares_again(sampled: list[Row], word: Callable[[int], int]) -> Iterable[str]:
@@ -228,7 +228,7 @@ def _shares_again(sampled: list[Row], word: Callable[[int], int]) -> Iterable[st
         mask, value = row.pattern
         wrong = [n for n in row.shares if not _matches(_ask_kernel(word, n), mask, value)]
         if wrong:
-            yield f"{_row(row)}: {len(wrong)} of {len(row.shares)} shares are none, the first {wrong[0]}"
+            yield f"{_row(row)}: {len(wrong)} of {len(row.shares)} shares are invalid, the first is {wrong[0]}"
 
 
 def _hits_in_place(hits: tuple[Hit, ...], wanted: IntervalSet) -> Iterable[str]:
@@ -237,7 +237,7 @@ def _hits_in_place(hits: tuple[Hit, ...], wanted: IntervalSet) -> Iterable[str]:
         if n not in wanted:
             yield f"hit {n} is not in the job's range"
         if n in seen:
-            yield f"hit {n} is there twice"
+            yield f"hit {n} is listed twice"
         seen.add(n)
 
 
@@ -245,7 +245,7 @@ def _hits_again(hits: tuple[Hit, ...], oracle: Oracle) -> Iterable[str]:
     for n, digest in hits:
         right = _ask_kernel(oracle.check, n)
         if right is None:
-            yield f"hit {n} is none"
+            yield f"{n} is listed as a hit, but is not one"
         elif right != digest:
             yield f"hit {n} has another digest: {right.hex()}"
 
@@ -321,7 +321,7 @@ def _doubts(total: Tally, peers: tuple[Tally, ...]) -> Iterable[str]:
     for tally in (*peers, total):
         if tally.chance < DOUBT_BELOW:
             whose = f"{tally.peer}'s rows" if tally.peer else "all rows together"
-            expected = f"{tally.expected:.4g} are to be expected"
+            expected = f"{tally.expected:.4g} are expected"
             yield f"{whose} have {tally.shares} shares where {expected}: by chance once in 10^9 times or less"
 
 

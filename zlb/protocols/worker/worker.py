@@ -168,7 +168,7 @@ class Worker(Core):
         """Send reports and requests that are due, and drop jobs whose coordinator is silent."""
         for job in list(self._jobs.values()):
             if now - job.heard_at >= self.config.silence_ns and not job.silent:
-                self._handle_silence(job, f"no word from {job.coordinator}")
+                self._handle_silence(job, f"no response from {job.coordinator}")
             elif job.silent and not job.epoch and now - job.heard_at >= self._patience_ns:
                 self._drop_job(job, f"{job.coordinator} is gone, and no other peer passes it on")
             if job.id not in self._jobs:

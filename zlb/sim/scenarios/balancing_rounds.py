@@ -247,9 +247,11 @@ class RoundsModel:
         self.setting, self.name = setting, name
         routes = [part for part in name.split("+") if part != STEALING]
         if len(routes) > 1 or any(part not in ROUTES for part in routes):
-            raise ValueError(f"so many peers know only {', '.join(ROUTES)}, and +{STEALING}: not {name!r}")
+            raise ValueError(
+                f"at this peer count, the supported policies are {', '.join(ROUTES)} and +{STEALING}, not {name!r}"
+            )
         if setting.burst:
-            raise ValueError("so many peers get their tasks evenly: a burst needs fewer")
+            raise ValueError("--burst is not supported at this peer count: use fewer --peers")
         self._route, self._steals = ROUTES[routes[0]] if routes else KEEP, STEALING in name.split("+")
         self._rng = np.random.default_rng(setting.seed)
         self.grid = build_grid(setting)

@@ -151,7 +151,7 @@ def read_run(lines: Iterable[str | bytes]) -> RecordedRun:
                 case PeerHeard():
                     run.heard.setdefault(one.node, []).append(one)
         except ValueError as error:
-            raise ValueError(f"line {number} is not of a recorded run: {error}") from None
+            raise ValueError(f"line {number} is not part of a recorded run: {error}") from None
         if one.at_s < length_s:
             raise ValueError(f"line {number} is earlier than the one before it")
         length_s = one.at_s

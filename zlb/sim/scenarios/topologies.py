@@ -30,7 +30,7 @@ def build_edges(name: str, count: int, rng: random.Random) -> Edges:
     if name not in TOPOLOGIES:
         raise ValueError(f"unknown topology {name!r}; known: {', '.join(TOPOLOGIES)}")
     if count < 2:
-        raise ValueError(f"{count} is too few: take at least 2 peers")
+        raise ValueError(f"{count} is too few: use at least 2 peers")
     return TOPOLOGIES[name](count, rng)
 
 
@@ -89,7 +89,7 @@ def _regular(count: int, rng: random.Random) -> Edges:
     """Combine two random rings and a random matching. Try again until there are no double edges."""
     if count % 2 or count <= DEGREE:
         raise ValueError(
-            f"a random regular graph has an even number of peers from {DEGREE + 1} on, not {count}"
+            f"a random regular graph needs an even number of peers, at least {DEGREE + 1}, not {count}"
         )
     for _ in range(TRIES):
         edges: Edges = []
@@ -132,7 +132,7 @@ def _complete(count: int, _rng: random.Random) -> Edges:
 def _find_side(count: int) -> int:
     side = isqrt(count)
     if side * side != count:
-        raise ValueError(f"a square of peers has 4, 9, 16, 25, … of them, not {count}")
+        raise ValueError(f"a grid or torus needs 4, 9, 16, 25, … peers, not {count}")
     return side
 
 
