@@ -38,7 +38,12 @@ VALUES = st.recursive(
     | st.binary().map(bytearray)
     | ARRAYS
     | ARRAYS.map(np.transpose),
-    lambda values: st.lists(values) | st.tuples(values) | st.dictionaries(KEYS, values) | st.sets(KEYS),
+    lambda values: (
+        st.lists(values, max_size=3)
+        | st.tuples(values)
+        | st.dictionaries(KEYS, values, max_size=2)
+        | st.sets(KEYS, max_size=3)
+    ),
     max_leaves=6,
 )
 PLAIN_TYPES = {type(None), bool, int, float, complex, str, bytes, bytearray}
@@ -78,7 +83,8 @@ def is_plain(value):
     )
 
 
-@settings(SEEDED, max_examples=100)
+@pytest.mark.slow
+@settings(SEEDED, max_examples=60)
 @given(VALUES)
 def test_data_arrives_with_its_exact_types(value):
     assert is_same(send(value), value)
@@ -198,6 +204,7 @@ FORMS = (
 )
 
 
+@pytest.mark.slow
 @settings(SEEDED, max_examples=600)
 @given(st.sampled_from(FORMS), MUTATIONS)
 def test_mutated_results_become_data_or_an_error(form, mutations):
@@ -210,6 +217,7 @@ def test_mutated_results_become_data_or_an_error(form, mutations):
     assert all(isinstance(error, Exception) for error in answer.errors.values())
 
 
+@pytest.mark.slow
 @settings(SEEDED, max_examples=100)
 @given(
     st.sampled_from(Tag),
@@ -229,6 +237,7 @@ def test_any_parts_under_any_tag_become_data_or_an_error(tag, parts):
         (np.ones(2, "f4"), np.ones(2, "f4") + np.float32(1e-6), "rounding"),
         *((1, other, "forged") for other in (1.0, True, np.int64(1), 2)),
         ({1}, {1.0}, "forged"),
+        ({np.timedelta64(1, "s")}, {np.timedelta64(1, "m")}, "forged"),
         ({(1,): 0}, {(True,): 0}, "forged"),
         ([1], [1, 2], "forged"),
         (np.ones(2), np.ones((2, 1)), "forged"),

@@ -7,19 +7,23 @@ too lax, since it takes 1, 1.0 and True for the same, and too strict, since a Na
 from __future__ import annotations
 
 import cmath
+from collections import Counter
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from zlb.calls.blobs import Blob
 from zlb.calls.commands.execution import CommandFailed
-from zlb.calls.data_results import DataResults, decode_results
+from zlb.calls.data_results import NOTICES_MAX, DataResults, decode_results
 from zlb.calls.output_files import digest_outputs, has_outputs
 from zlb.calls.pickled_calls import ADVICE, warn_once
 from zlb.core.grid_errors import JobFailed
 
 ROUNDING = 1e-5
 """Floats that differ by less than this, relatively or absolutely, may both be honest."""
+
+_notice_counts: Counter[str] = Counter()
+"""By peer, so that none can flood the log."""
 
 
 class Answer(NamedTuple):
@@ -54,8 +58,10 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
         values, errors, notices = decode_results(results, calls)
     except (OSError, ValueError, MemoryError) as error:
         return make_failure(where, calls, JobFailed(f"the result from {where} is not valid data: {error}"))
-    if notices:  # each peer gets one line, whatever it sends
-        warn_once(f"notices of {where}", f"{where or 'this machine'}: {'; '.join(notices)}")
+    for text in notices:
+        if _notice_counts[where] < NOTICES_MAX:
+            _notice_counts[where] += 1
+            warn_once(text, f"{where}: {text}" if where else text)
     for raised in set(errors.values()) if where else ():
         raised.add_note(f"raised on {where}{ADVICE.get(type(raised), '')}")
     size = len(packed) if isinstance(packed, bytes) else packed.size
@@ -112,6 +118,8 @@ def _identify_key(key: Any) -> object:
     kind = type(key)
     if kind is tuple or kind is frozenset:
         return kind, kind(map(_identify_key, key))
+    if kind.__module__ == "numpy":  # some have no `repr`
+        return kind, key.dtype.str, key.tobytes()
     return kind, key if kind in (int, str, bytes) else repr(key)
 
 

@@ -1,0 +1,216 @@
+"""The scheduler against volunteers that send anything at all."""
+
+import random
+from collections import deque
+
+import pytest
+
+from zlb.core import limits
+from zlb.core.effects import Emit, Send
+from zlb.core.limits import SECOND
+from zlb.protocols.calls.channel import CallChannel
+from zlb.protocols.calls.session import CallAttempt, Eligibility
+from zlb.protocols.calls.submitter import (
+    NO_ELIGIBLE_PEER,
+    AttemptEnded,
+    CallScheduler,
+    CallsNotice,
+    DataReceived,
+    ResultsDropped,
+    RunSigner,
+)
+from zlb.protocols.calls.volunteer import FinishedWithData
+from zlb.wire import call_messages as wire
+
+PICKLES, DATA = wire.RunSetup(settings=1), wire.RunSetup(settings=2)
+STATUS = wire.RunStatus(2, "", 2, 1000)
+
+
+class Program:
+    """A scheduler, and the far ends of its channels. Names that end in "!" are of trusted peers."""
+
+    def __init__(self, *names):
+        self.now, self.events, self.queue, self.channels = 0, [], deque(), {}
+        self.received = {name: [] for name in names}
+        signer = RunSigner(bytes(32), lambda _: bytes(64), "3")
+        self.scheduler = CallScheduler("s", signer, lambda *_: b"offered", random.Random(1))
+        for name in names:
+            self.link(name)
+
+    def link(self, name, status=STATUS):
+        self.scheduler.set_volunteer(name, not name.endswith("!"))
+        self.scheduler.on_linked(self.now, name)
+        for effect in self.scheduler.flush():
+            if isinstance(effect, Send) and isinstance(request := effect.message, wire.RunOpen):
+                opened = wire.RunOpened(wire.derive_token(request.secret), bytes(16), status, "", b"shared")
+                self.channels[name] = CallChannel(
+                    wire.derive_token(wire.derive_token(request.secret + bytes(16)))
+                )
+                self.scheduler.on_message(self.now, name, opened)
+
+    def submit(self, number, eligibility=None, cost_ns=0):
+        batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns)
+        self.queue.append(
+            CallAttempt(batch, (), PICKLES, (), False, eligibility=eligibility, data_setup=DATA)
+        )
+        self.step()
+
+    def send(self, name, item):
+        channel = self.channels[name]
+        if isinstance(item, tuple):
+            blob, size, offset, length = item
+            sequence = self.scheduler.sessions[name].channel._pieces.received
+            messages = [
+                wire.BlobPiece(channel.token, sequence, blob, size, offset, memoryview(bytes(length)))
+            ]
+        else:
+            channel.put(item)
+            messages = channel.poll(self.now)
+        for message in messages:
+            self.scheduler.on_message(self.now, name, message)
+        self.step()
+
+    def step(self):
+        self.now += SECOND
+        self.scheduler.on_tick(self.now)
+        for effect in self.scheduler.dispatch(
+            self.now, lambda _: self.queue.popleft() if self.queue else None
+        ):
+            if isinstance(effect, Emit):
+                self.events.append(effect.event)
+            elif isinstance(effect.message, wire.ChannelMessage):
+                self.received[effect.to] += self.channels[effect.to].receive(self.now, effect.message)
+
+    def list_batches(self, name):
+        return [item.number for item in self.received[name] if isinstance(item, wire.CallBatch)]
+
+    def list_outcomes(self):
+        return [event.ended.outcome for event in self.events if isinstance(event, AttemptEnded)]
+
+
+def test_only_volunteers_are_asked_for_data_and_their_results_are_marked():
+    program = Program("ann!", "eve", "bob!")
+    for number in (1, 2):
+        program.submit(number)
+    for number, name in enumerate(("ann!", "eve"), 1):
+        program.send(name, wire.BatchEnded(number, wire.Finished(b"x", 1)))
+    assert (program.received["ann!"][0], program.received["eve"][0]) == (PICKLES, DATA)
+    assert list(map(type, program.list_outcomes())) == [wire.Finished, FinishedWithData]
+    assert [len(session.siblings) for session in program.scheduler.sessions.values()] == [1, 0, 1]
+
+
+def test_a_run_ends_when_its_peer_is_no_longer_trusted():
+    program = Program("ann!")
+    program.submit(1)
+    program.scheduler.set_volunteer("ann!", True)
+    program.send("ann!", wire.BatchEnded(1, wire.Finished(b"x", 1)))
+    assert list(map(type, program.list_outcomes())) == [wire.Died]
+
+
+def test_a_volunteer_that_cannot_return_data_gets_no_run():
+    program = Program()
+    program.link("old", wire.RunStatus(2, ""))
+    program.step()
+    assert not program.scheduler.sessions and "0.3.0" in repr(program.events[0])
+
+
+@pytest.mark.parametrize("cost_ns", [0, 1000])
+def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
+    program = Program("eve.key1.p-1", "eve.key1.p-2", "ann.key2.p-1")
+    for number in range(1, 9):
+        program.submit(number, Eligibility(frozenset(["key1"])), cost_ns)
+    assert [bool(program.list_batches(name)) for name in program.received] == [False, False, True]
+
+
+def test_a_sample_goes_to_a_trusted_peer_or_ends():
+    for names, outcomes in ((["eve", "ann!"], []), (["eve"], [NO_ELIGIBLE_PEER])):
+        program = Program(*names)
+        program.submit(1, Eligibility(frozenset(), needs_trust=True))
+        for _ in range(3):
+            program.step()
+        assert not program.list_batches("eve") and program.list_outcomes() == outcomes
+
+
+def test_an_expelled_machine_loses_its_batches_and_cannot_return():
+    program = Program("eve.key1.p-1", "ann")
+    program.submit(1, Eligibility(frozenset()))
+    program.scheduler.expel(program.now, "key1", "it is banned")
+    program.step()
+    program.link("eve.key1.p-2")
+    assert program.received["eve.key1.p-1"][-1] == wire.RecallBatches((1,), running=True)
+    assert program.list_batches("ann") == [1] and list(program.scheduler.sessions) == ["ann"]
+
+
+@pytest.mark.parametrize(
+    "items",
+    [
+        [(1, limits.VOLUNTEER_BLOB_BYTES_MAX + 1, 0, 1)],
+        [(1, 10, 0, 1), (1, 10, 5, 1)],
+        [(1, 10, 0, 11)],
+        [(1, 10, 0, 1), (2, 10, 0, 1)],
+        [(blob, 100, 0, 100) for blob in (1, 2, 3)],
+        [wire.BatchEnded(7, wire.Finished(5, 1))] * 2,
+    ],
+)
+def test_a_volunteer_cannot_make_the_program_store_more_than_its_limit(items, monkeypatch):
+    monkeypatch.setattr(limits, "VOLUNTEER_BLOB_BYTES_MAX", 100)
+    program = Program("eve")
+    for item in items:
+        program.send("eve", item)
+    program.submit(1)
+    for _ in range(3):
+        program.step()
+    assert not program.scheduler.sessions and any(isinstance(event, CallsNotice) for event in program.events)
+    assert "eve has sent" in program.list_outcomes()[0].why
+
+
+def draw_item(rng):
+    def number():
+        return rng.choice([0, 1, 1, 2, 3, 2**63])
+
+    text, flags = "\x1b[2J" * 1000, [rng.random() < 0.2 for _ in range(3)]
+    outcomes = [
+        wire.Finished(rng.choice([b"x", b"x", 1, number()]), number(), *flags, number(), number(), text),
+        *(wire.Died(text, number(), number()), wire.NotRun(text), wire.Recalled()),
+    ]
+    return rng.choice(
+        [
+            *(
+                wire.BatchEnded(rng.randrange(9), outcome, flags[0])
+                for outcome in outcomes[:1] * 3 + outcomes
+            ),
+            *((1, 2, 0, 2), (rng.randrange(3), rng.randrange(3), rng.randrange(2), 1)),
+            wire.RunStatus(rng.randrange(3), rng.choice(["", text]), rng.randrange(3), number()),
+            wire.CallOutput(rng.randrange(9), 1, b"x"),
+            *(wire.BlobStored(number(), "x"), wire.BlobWanted(number()), PICKLES),
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_sequence_of_items_breaks_what_the_driver_relies_on(seed):
+    rng = random.Random(seed)
+    for _ in range(100):
+        program = Program("eve", "mallory")
+        for number in range(1, 9):
+            program.submit(number, cost_ns=rng.choice([0, 1000]))
+        for _ in range(25):
+            if program.scheduler.sessions:
+                program.send(rng.choice(list(program.scheduler.sessions)), draw_item(rng))
+        stored, ended = {}, []
+        for event in program.events:
+            assert "\x1b" not in repr(event).replace("\\x1b[", "\x1b").replace("\\\x1b", "")
+            match event:
+                case DataReceived(node, wire.BlobPiece() as piece):
+                    assert stored.get((node, piece.blob), 0) == piece.offset
+                    stored[node, piece.blob] = piece.offset + len(piece.data)
+                case DataReceived(node, wire.CallOutput(number)):
+                    assert number in program.list_batches(node)
+                case ResultsDropped(node, blob) if blob:
+                    del stored[node, blob]
+                case AttemptEnded(node, end):
+                    ended.append(end.number)
+                    assert type(end.outcome) is not wire.Finished and not end.expired
+                    if isinstance(results := getattr(end.outcome, "results", b""), int):
+                        assert (node, results) in stored
+        assert len(ended) == len(set(ended))
