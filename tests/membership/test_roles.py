@@ -303,14 +303,14 @@ def test_a_revoked_key_gets_no_connection(services, service_name) -> None:
     assert service.bus.received == received
 
 
-def ask_for_calls(bus: Bus, endpoint: str) -> str:
+def ask_for_calls(bus: Bus, endpoint: str, uses_volunteers: bool = False) -> str:
     """Return the first refusal that a program on that bus gets; empty if it denies the peer's WELCOME."""
     events = SimpleQueue()
     bus.guard.checks_accounts = True
     signer = RunSigner(bytes(32), lambda _: bytes(64), "3.11")
-    with running(
-        CallSubmitter(bus.me, 1, [endpoint], signer, lambda _: None, random.Random()), bus, events.put
-    ):
+    program = CallSubmitter(bus.me, 1, [endpoint], signer, lambda _: None, random.Random())
+    program.uses_volunteers = uses_volunteers
+    with running(program, bus, events.put):
         by = time.monotonic() + WITHIN_S
         while not bus.counts["DENIED"]:
             assert time.monotonic() < by
@@ -330,7 +330,8 @@ def test_an_account_without_the_key_is_told_that_a_members_loopback_needs_it(ser
 
 
 @pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
-def test_a_program_opens_runs_only_on_peers_that_may_return_pickles(caller, monkeypatch) -> None:
+@pytest.mark.parametrize("uses_volunteers", [False, True])
+def test_a_program_opens_runs_only_on_peers_that_may_answer_it(caller, uses_volunteers, monkeypatch) -> None:
     """tests/drivers/test_accounts.py has a real second account."""
     monkeypatch.setattr("zlb.drivers.system.accounts.find_listener_account", lambda *_: "65533")
     own, in_grid = new_curve_key(), caller.setting in ("closed", "open")
@@ -339,8 +340,9 @@ def test_a_program_opens_runs_only_on_peers_that_may_return_pickles(caller, monk
     with open_bus(caller, theirs, LOOPBACK) as peer, running(NODES["peer"](peer), peer):
         endpoint = endpoints.with_key(peer.listen, theirs.public) if in_grid else peer.listen
         with open_bus(program, own, None) as bus:
-            was_asked = ask_for_calls(bus, endpoint) == "it runs no functions"
-    assert was_asked == (Operation.RETURN_PICKLES in ALLOWED[caller.role])
+            was_asked = ask_for_calls(bus, endpoint, uses_volunteers) == "it runs no functions"
+    needed = Operation.RUN_FUNCTIONS if uses_volunteers else Operation.RETURN_PICKLES
+    assert was_asked == (needed in ALLOWED[caller.role])
 
 
 def test_the_tries_cover_the_table() -> None:

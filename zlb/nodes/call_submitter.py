@@ -60,7 +60,7 @@ class CallSubmitter(LinkedNode):
         self.calls = CallScheduler(me, signer, self._offer, rng)
         self.calls.legacy_slots = self._legacy.slots
         self.calls.awaits_links = lambda: self.neighbours.awaits_relayed
-        self.progress = ProgressSender(lambda node: self.neighbours.supports(node, Capability.PROGRESS))
+        self.progress = ProgressSender(self._takes_progress)
         self._feed = feed
         self._offered: dict[int, bytes] = {}
         self.uses_volunteers = False
@@ -160,6 +160,12 @@ class CallSubmitter(LinkedNode):
             self.calls.on_linked(now, node)
         else:
             self._absorb(now, self._legacy.on_linked(now, node))
+
+    def _takes_progress(self, node: NodeId) -> bool:
+        """Reports name other peers and quote their errors, which a volunteer may not read."""
+        return self.neighbours.supports(node, Capability.PROGRESS) and self.neighbours.permits(
+            node, Operation.WATCH
+        )
 
     def _explain_unused(self, node: NodeId) -> str:
         """Return why a peer that may not return pickles is not used as a volunteer either; empty if it is."""

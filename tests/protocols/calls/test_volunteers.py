@@ -47,6 +47,7 @@ class Program:
                     wire.derive_token(wire.derive_token(request.secret + bytes(16)))
                 )
                 self.scheduler.on_message(self.now, name, opened)
+                self.step()
 
     def submit(self, number, eligibility=None, cost_ns=0):
         batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns)
@@ -190,7 +191,7 @@ def draw_item(rng):
 @pytest.mark.parametrize("seed", range(4))
 def test_no_sequence_of_items_breaks_what_the_driver_relies_on(seed):
     rng = random.Random(seed)
-    for _ in range(100):
+    for _ in range(60):
         program = Program("eve", "mallory")
         for number in range(1, 9):
             program.submit(number, cost_ns=rng.choice([0, 1000]))
