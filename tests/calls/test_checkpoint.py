@@ -5,6 +5,7 @@ import dataclasses
 import enum
 import functools
 import os
+import re
 import resource
 import signal
 import sqlite3
@@ -139,6 +140,17 @@ def test_common_files_count_by_their_contents(caplog):
         with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, files=["rate"]) as grid:
             assert run(grid, Path.read_text, [Path("rate")]) == ([content], expected)
     assert "a file that all calls get has changed" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("common", "output", "reported"),
+    [("data", "data/out", "data/out"), (".", "out", "sweep.db"), ("data", "data.out", "")],
+)
+def test_writing_among_the_common_files_is_reported_in_the_first_run(common, output, reported, caplog):
+    Path("data").mkdir()
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, files=[common]) as grid:
+        list(grid.options(outputs=output).map(Path.touch, [Path(output)], checkpoint="sweep.db"))
+    assert re.findall(r"will not resume.*\((.*)\)", caplog.text) == [reported] * bool(reported)
 
 
 def test_an_output_that_was_replaced_is_made_again(grid, caplog):

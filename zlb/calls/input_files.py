@@ -64,9 +64,13 @@ class File(os.PathLike[str]):
             known = _snapshots[key] = FileSnapshot(found, signature, self.writable)
         return known
 
+    def includes(self, name: str) -> bool:
+        """Return whether a path in a call's working directory is this file, or is in this directory."""
+        return self.name in ("", name, *_list_parents(name))
+
     def renew(self, old: FileSnapshot, written: Collection[str]) -> FileSnapshot:
         """Return a new snapshot if it differs from `old` only in the files `written`; otherwise `old`."""
-        if any(not self.name or self.name in (name, *_list_parents(name)) for name in written):
+        if any(map(self.includes, written)):
             with suppress(OSError):  # then it has changed in other ways too
                 if (new := self.snapshot()).sign_others(written) == old.sign_others(written):
                     return new

@@ -23,6 +23,7 @@ from zlb.calls.checkpoint.digests import FUNCTION, Cache, RowDigest, ValueWalk, 
 from zlb.calls.checkpoint.store import ResultStore, StoredRow
 from zlb.calls.checkpoint.stored_outputs import check_output, describe_output
 from zlb.calls.deliveries import Delivery
+from zlb.calls.input_files import File
 from zlb.calls.map_input import StoredResult
 from zlb.calls.output_files import sync_outputs
 from zlb.calls.program import ProgramTracker
@@ -77,6 +78,7 @@ class MapCheckpoint:
         self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
         self._salt = sha256(digest_files(walk.files)).digest()
         """Files that all calls read count as arguments: results of other contents are kept, but not found."""
+        self._common_files = [file for file, _ in walk.files]
         self._cache = Cache()
         self._directory = DirectoryReader().read()
         self._digests: dict[int, RowDigest] = {}
@@ -89,6 +91,7 @@ class MapCheckpoint:
         try:
             self._compare(walk.parts | {ORDER: walk.order.digest(), CONTENTS: self._salt}, if_changed)
             self._shared_outputs = self._store.read_shared_outputs()
+            self._check_outside_inputs([File(path).name])
         except BaseException:
             self._store.close()
             raise
@@ -102,8 +105,7 @@ class MapCheckpoint:
             log.warning("reusing %s, although a dict that the function uses has another order", store.name)
         elif CONTENTS in changed and {*changed} <= {ORDER, CONTENTS}:
             log.warning(
-                "%s: a file that all calls get has changed since the last run, whose results are therefore not used. "
-                "Keep outputs and the checkpoint out of directories that all calls get",
+                "%s: a file that all calls get has changed since the last run, whose results are therefore not used",
                 store.name,
             )
         changed = sorted({*changed} - {ORDER, CONTENTS}, key=lambda name: (name != FUNCTION, name))
@@ -116,6 +118,14 @@ class MapCheckpoint:
             store.write_code(parts, keeps_results=False)
         else:
             store.write_code(known | parts, keeps_results=True)
+
+    def _check_outside_inputs(self, written: Sequence[str]) -> None:
+        """Warn at once if this run changes its own common files, rather than after it has crashed."""
+        for name in written:
+            if any(file.includes(name) for file in self._common_files):
+                self._warn(
+                    "this run will not resume, because it writes among the files that all calls get", name
+                )
 
     def start(
         self, deliver: Callable[[int, Delivery], None], on_closed: Callable[[ZlbError | None], None]
@@ -229,6 +239,7 @@ class MapCheckpoint:
         first, delivery, outputs, shared = arrival
         unpacked = delivery.unpack()
         try:
+            self._check_outside_inputs(outputs)
             digests = [self._digests.pop(first + index, None) for index in range(delivery.calls)]
             results = [
                 (
