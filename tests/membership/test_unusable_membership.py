@@ -36,6 +36,17 @@ def test_a_member_that_cannot_read_its_grid_file_does_not_listen_without_keys(of
 
 
 @needs_root
+@pytest.mark.parametrize("directory_owner", [NOBODY, 0])
+def test_root_leaves_the_grid_file_to_the_owner_of_its_directory(offline, directory_owner):
+    member = offline.join("lab")
+    file = member.state_dir / "grid.json"
+    os.chown(member.state_dir, directory_owner, -1)
+    os.chown(file, NOBODY, -1)
+    member.note_peer("tcp://127.0.0.1:7001")
+    assert file.stat().st_uid == directory_owner
+
+
+@needs_root
 def test_the_state_directory_of_another_account_is_reported(offline, monkeypatch, caplog):
     state_dir = offline.join("private").state_dir
     state_dir.chmod(0o700)

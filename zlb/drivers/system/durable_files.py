@@ -7,6 +7,7 @@ import os
 import secrets
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from zlb.core.limits import SECOND
@@ -26,6 +27,7 @@ def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
     file = create_file(draft, mode)
     try:
         with open(file, "wb") as opened:
+            _keep_owner(path, file)
             opened.write(content)
             opened.flush()
             sync_file(file)
@@ -33,6 +35,18 @@ def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
     finally:
         draft.unlink(missing_ok=True)
     sync_folder(path.parent)
+
+
+def _keep_owner(path: Path, draft: int) -> None:
+    """Leave a user's file to that user if root replaces it, or one `sudo zlb` would lock them out of their grid.
+
+    This applies only in the user's own directory: in a shared one, anybody could have put a file there first.
+    """
+    if sys.platform != "win32" and os.geteuid() == 0:
+        with suppress(OSError):  # there is no former file, or the file system or user namespace forbids it
+            former = path.lstat()
+            if former.st_uid == path.parent.stat().st_uid:
+                os.fchown(draft, former.st_uid, former.st_gid)
 
 
 def move_into_place(source: Path, target: Path) -> None:
