@@ -54,7 +54,7 @@ def shouted(name: str) -> str:
 
 
 def test_the_message_table_is_the_classes(page: str) -> None:
-    table = {int(kind): (name.strip("`"), fields) for kind, name, _, _, fields, _ in rows(page, "Messages")}
+    table = {int(kind): (name.strip("`"), fields) for kind, name, _, fields in rows(page, "Messages")}
     classes = {
         number: (shouted(kind.__name__), ", ".join(kind.__struct_fields__)) for number, kind in KINDS.items()
     }
@@ -62,9 +62,8 @@ def test_the_message_table_is_the_classes(page: str) -> None:
 
 
 def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
-    carriers = {int(row[0]): row[3] for row in rows(page, "Messages")}
-    expected = {n: "publication" if issubclass(kind, Advert) else "link" for n, kind in KINDS.items()}
-    assert carriers == expected
+    adverts = [shouted(kind.__name__) for kind in KINDS.values() if issubclass(kind, Advert)]
+    assert f"\n{' and '.join(adverts)} are publications." in page
 
 
 @pytest.mark.parametrize(
