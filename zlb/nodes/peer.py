@@ -460,7 +460,7 @@ class Peer(MonitoredNode):
             case Measured(per_s):
                 self.worker.rates[kernel] = per_s
                 self._persist(Rate(kernel, per_s))
-                self._emit(Notice(f"{kernel}: {per_s / 1e6:.1f} million integers per second per slot"))
+                self._emit(Notice(f"{kernel}: {per_s / 1e6:.1f} million integers a second on each slot"))
             case Failed(detail) if self._stop_at == NEVER and not self._stopped:  # else that is why
                 self._emit(Notice(f"rate of kernel {kernel} not measured: {detail}"))
         self._absorb(now, self.worker.on_ready(now))
