@@ -307,7 +307,7 @@ class Volunteers:
         step, job_at = max(1, until // LOOKS), self.fleet.job_at
         if self.world.now < job_at:
             self.world.run(job_at)
-            self._busy_before = self._read_busy_ns()
+            self._busy_before = self.read_busy_ns()
         until += job_at
         while self.ended is None and self.world.now < until:
             self.world.run(min(until, self.world.now + step))
@@ -318,7 +318,7 @@ class Volunteers:
         """Return the results by now."""
         at = self.ended_at if self.ended is not None else self.world.now
         elapsed_ns = at - self.fleet.job_at
-        busy = [ns - self._busy_before.get(name, 0) for name, ns in self._read_busy_ns().items()]
+        busy = [ns - self._busy_before.get(name, 0) for name, ns in self.read_busy_ns().items()]
         return FleetRun(
             fleet=self.fleet,
             status=self.ended.status if self.ended is not None else "open",
@@ -350,6 +350,11 @@ class Volunteers:
         worker = self.submitter.coordinator.supervisor.workers.get(name)
         return worker.tested if worker is not None else 0
 
+    def read_busy_ns(self) -> dict[NodeId, int]:
+        """Return the CPU time that each reachable machine has spent on messages."""
+        threads = {name: self.world.machines[name].thread for name in self._listens}
+        return {name: thread.busy_ns for name, thread in threads.items() if thread is not None}
+
     # -- machines
 
     def _get_latency_ns(self, src: NodeId, to: NodeId) -> int:
@@ -358,10 +363,6 @@ class Volunteers:
 
     def _get_role(self, node: NodeId) -> GridRole:
         return GridRole.SUBMITTER if node == SUBMITTER or node in self._listens else GridRole.WORKER
-
-    def _read_busy_ns(self) -> dict[NodeId, int]:
-        threads = {name: self.world.machines[name].thread for name in self._listens}
-        return {name: thread.busy_ns for name, thread in threads.items() if thread is not None}
 
     def _plan_stay(self, one: _Volunteer, stays: Iterator[tuple[int, int]]) -> None:
         """Schedule the next stay of a machine, which leaves without a message, and then the stays after it."""

@@ -1,0 +1,240 @@
+"""What a large grid costs: its hub, its idle members, an idle program, and a long queue of jobs.
+
+Real peers run with keys, each in a network namespace of its own, and bytes are counted on its interface, TCP and IP
+included. Larger grids are simulated with the topology of an invitation and production's timers and limits.
+"""
+
+from __future__ import annotations
+
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import click
+import common
+
+from tests.support.grid_machines import GridMachines, Machine
+from tests.support.internet import Internet
+from zlb.core.limits import SECOND
+from zlb.protocols.membership.load_gossip import AWAKE_NS
+from zlb.protocols.membership.permissions import GridRole
+from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
+
+PORT = 7401
+IDLE_AFTER_S = AWAKE_NS / SECOND + 5
+ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.001", "--range", ":1000000000", "--all"
+IDLE_PROGRAM = "import time, zlb; grid = zlb.Grid(); print(grid.count_slots(), 'slots'); time.sleep(3600)"
+QUEUE_JOBS = """
+import sys, time
+from zlb.core.work import StopRule
+from zlb.protocols.tracker.commands import OPEN, Submit
+from zlb.tracker.tracker_client import Trackers
+from zlb.wire import values
+
+with Trackers(("tcp://127.0.0.1:7101",)) as trackers:
+    for number in range(int(sys.argv[1])):
+        job = f"j-{sys.argv[1]}-{number}"
+        trackers.tell(Submit(job, job, "", "sleep", values.pack({"seconds": 0.01}), ((0, 10),), StopRule.ALL, 0))
+    while any(job.status in OPEN for job in trackers.list_jobs()):
+        time.sleep(1)
+"""
+Rows = Iterator[tuple[str, str]]
+
+
+# -- simulated
+
+
+def simulate(
+    fleet: Fleet, warm_up_s: float, seconds: float, measured: bool, dies: str = ""
+) -> tuple[float, float]:
+    """Return the cores of the busiest reachable member, and the efficiency, during `seconds` of a long search."""
+    grid = Volunteers(fleet, fleet.estimate_tests(hours=1))
+    grid.world.stopwatch = time.thread_time_ns if measured else None
+    before = grid.run(int(warm_up_s * SECOND))
+    busy_before = grid.read_busy_ns()
+    for name in fleet.names:
+        if name == dies:
+            grid.kill(grid.world.now + int(seconds * SECOND / 4), name)
+    after = grid.run(int((warm_up_s + seconds) * SECOND))
+    busy_ns = max(ns - busy_before[name] for name, ns in grid.read_busy_ns().items())
+    return busy_ns / SECOND / seconds, (after.done - before.done) / max(1, after.capacity - before.capacity)
+
+
+def invite(peers: int, slots: int = 1, reachable: int = 1) -> Fleet:
+    return Fleet(peers, slots=slots, topology=Topology.INVITATION, reachable=reachable)
+
+
+# -- real
+
+
+class RealGrid:
+    """Starts processes on the machines of one grid, and ends them with `stack`."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack, self._folder = stack, Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.machines = GridMachines(stack.enter_context(Internet()), self._folder)
+        self._logs: dict[int, Path] = {}
+
+    def start(self, machine: Machine, *words: str, state_dir: Path | None = None) -> subprocess.Popen[bytes]:
+        log = self._folder / f"{len(self._logs)}.log"
+        environment = machine.environment | {"ZLB_SIMD": "hashlib", "PYTHONUNBUFFERED": "1"}
+        environment["ZLB_STATE_DIR"] = str(state_dir or machine.state_dir)
+        with log.open("wb") as out:
+            process = subprocess.Popen(machine.python(*words), env=environment, stdout=out, stderr=out)
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        self._logs[process.pid] = log
+        return process
+
+    def wait_for(self, process: subprocess.Popen[bytes], text: str) -> subprocess.Popen[bytes]:
+        until = time.monotonic() + common.SILENCE_S
+        while text not in (output := self._logs[process.pid].read_text()):
+            if process.poll() is not None or time.monotonic() > until:
+                raise RuntimeError(f"{process.args} did not print {text!r}: {output}")
+            time.sleep(0.05)
+        return process
+
+    def start_peer(
+        self, machine: Machine, *options: str, state_dir: Path | None = None
+    ) -> subprocess.Popen[bytes]:
+        words = "-m", "zlb", "peer", "--nice", "0", "--slots", "1", *options
+        return self.wait_for(self.start(machine, *words, state_dir=state_dir), "listening")
+
+
+@contextmanager
+def run_grid(
+    count: int, role: GridRole, nat: bool
+) -> Iterator[tuple[RealGrid, Machine, list[subprocess.Popen[bytes]]]]:
+    """Yield a grid of `count` peers that know only the hub's address, a user's machine, and the peers, hub first."""
+    with ExitStack() as stack:
+        grid = RealGrid(stack)
+        hub = grid.machines.add("hub")
+        user = grid.machines.add("user", peers=(hub.endpoint(PORT),), nat=True)
+        trust = ("--functions-from", user.fingerprint) if role >= GridRole.SUBMITTER else ()
+        peers = [grid.start_peer(hub, "--listen", f"tcp://*:{PORT}", *trust)]
+        listen = "tcp://127.0.0.1:*" if nat else f"tcp://*:{PORT}"
+        for number in range(1, count):
+            machine = grid.machines.add(f"peer{number}", role, (hub.endpoint(PORT),), nat=nat)
+            peers.append(grid.start_peer(machine, "--listen", listen, *trust))
+        yield grid, user, peers
+
+
+def count_sent_bytes(pid: int, interface: str) -> int:
+    lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()
+    return next(int(line.split()[9]) for line in lines if line.split()[0] == f"{interface}:")
+
+
+def measure(processes: list[subprocess.Popen[bytes]], seconds: float) -> tuple[float, float]:
+    """Return the median of the processes' cores, and of the kB/s that their machines send."""
+    before = [(one.pid, common.read_cpu_s(one.pid), count_sent_bytes(one.pid, "eth0")) for one in processes]
+    time.sleep(seconds)
+    cpu_s = statistics.median(common.read_cpu_s(pid) - cpu_s for pid, cpu_s, _ in before)
+    sent = statistics.median(count_sent_bytes(pid, "eth0") - sent for pid, _, sent in before)
+    return cpu_s / seconds, sent / seconds / 1000
+
+
+def measure_search(count: int, seconds: float) -> Rows:
+    with run_grid(count, GridRole.WORKER, nat=True) as (grid, user, peers):
+        search = grid.start(user, "-m", "zlb", "submit", *ENDLESS_SEARCH)
+        time.sleep(seconds)
+        cores, sent = measure(peers[:1], seconds)
+        if search.poll() is not None:
+            raise RuntimeError(f"the search has ended with exit code {search.returncode}")
+    yield f"hub, search on {count - 1} real workers behind NAT", f"{cores:.3f} cores, {sent:.0f} kB/s"
+    yield (
+        "the same, simulated with constant costs",
+        f"{simulate(invite(count), seconds, seconds, False)[0]:.3f} cores",
+    )
+
+
+def measure_mesh(count: int, seconds: float) -> Rows:
+    with run_grid(count, GridRole.SUBMITTER, nat=False) as (_, _, peers):
+        time.sleep(IDLE_AFTER_S)
+        cores, sent = measure(peers[1:], seconds)
+    yield f"idle peer in a mesh of {count}", f"{sent:.1f} kB/s, {100 * cores:.2f} % of a core"
+
+
+def measure_program(count: int, seconds: float) -> Rows:
+    with run_grid(count, GridRole.SUBMITTER, nat=True) as (grid, user, _):
+        program = grid.wait_for(grid.start(user, "-c", IDLE_PROGRAM), " slots")
+        time.sleep(IDLE_AFTER_S)
+        cores, _ = measure([program], seconds)
+    yield f"idle program with {count} peers behind NAT", f"{100 * cores:.1f} % of a core"
+
+
+def measure_queue(jobs: int) -> Rows:
+    """A tracker and three peers share one machine without keys, so its loopback carries all traffic."""
+    with ExitStack() as stack:
+        grid = RealGrid(stack)
+        machine = grid.machines.add("host")
+        state = machine.state_dir / "without-keys"
+        words = "-m", "zlb", "tracker", "--data", str(state / "log"), "--bootstrap"
+        tracker = grid.wait_for(grid.start(machine, *words, state_dir=state), "listening")
+        for port in range(7001, 7004):
+            options = "--listen", f"127.0.0.1:{port}", "--tracker", "127.0.0.1:7101"
+            grid.wait_for(grid.start_peer(machine, *options, state_dir=state / str(port)), "enrolled")
+        totals = []
+        for count in (jobs, 10 * jobs):
+            before = count_sent_bytes(tracker.pid, "lo")
+            if code := grid.start(machine, "-c", QUEUE_JOBS, str(count), state_dir=state).wait():
+                raise RuntimeError(f"submitting {count} jobs failed with exit code {code}")
+            totals.append((count_sent_bytes(tracker.pid, "lo") - before) / 1e6)
+    few, many = totals
+    yield (
+        f"traffic for {jobs} and {10 * jobs} queued jobs",
+        f"{few:.1f} and {many:.1f} MB: {many / few:.1f} ×",
+    )
+
+
+def measure_hub(workers: int, seconds: float) -> Rows:
+    cores, efficiency = simulate(invite(workers + 1, slots=8), seconds, seconds, True)
+    yield (
+        f"hub, search on {workers} workers × 8 slots (simulated, measured CPU)",
+        (f"{cores:.2f} cores, efficiency {efficiency:.3f}"),
+    )
+
+
+def measure_volunteers(count: int, slots: int, seconds: float) -> Rows:
+    cores, efficiency = simulate(
+        invite(count + 8, slots, reachable=8), seconds, 2 * seconds, False, dies="p0"
+    )
+    yield (
+        f"{count} volunteers × {slots}, 8 reachable members, the hub dies (simulated)",
+        (f"efficiency {efficiency:.3f}, busiest member {cores:.2f} cores"),
+    )
+
+
+PARTS = "hub", "volunteers", "search", "mesh", "program", "queue"
+
+
+@click.command(help=__doc__)
+@common.options(1, 20.0, "Length of a measurement, and of the warm-up of a search.")
+@click.option("--only", type=click.Choice(PARTS), multiple=True, help="Measure only this; repeatable.")
+@click.option("--peers", type=click.IntRange(2, 200), default=64, show_default=True, help="Real peers.")
+@click.option("--workers", default=250, show_default=True, help="Simulated workers of one hub.")
+@click.option("--volunteers", default=5000, show_default=True, help="Simulated volunteers.")
+@click.option("--slots", default=1, show_default=True, help="Slots of each volunteer.")
+@click.option(
+    "--jobs", type=click.IntRange(1, 100), default=100, show_default=True, help="The shorter queue."
+)
+def main(rounds: int, seconds: float, save: bool, only: tuple[str, ...], **sizes: int) -> None:
+    parts = {
+        "hub": lambda: measure_hub(sizes["workers"], seconds),
+        "volunteers": lambda: measure_volunteers(sizes["volunteers"], sizes["slots"], seconds),
+        "search": lambda: measure_search(sizes["peers"], seconds),
+        "mesh": lambda: measure_mesh(sizes["peers"], seconds),
+        "program": lambda: measure_program(sizes["peers"], seconds),
+        "queue": lambda: measure_queue(sizes["jobs"]),
+    }
+    rows = [row for name in only or PARTS for _ in range(rounds) for row in parts[name]()]
+    common.print_table(("Measurement", "Result"), rows)
+    if save:
+        common.record("scale", {"seconds": seconds, **sizes}, {"rows": rows})
+
+
+if __name__ == "__main__":
+    main()
