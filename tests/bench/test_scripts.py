@@ -31,6 +31,7 @@ PARTS = {
     "kernel": ("--only", "by sse2"),
     "overnight": ("--items", "5", "--results", "20", "--megabytes", "2", *NO_TIME),
     "remote_calls": ("zlb",),
+    "scale": ("--only", "hub", "--only", "volunteers", "--workers", "2", "--volunteers", "2"),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     # two rounds, because a rival may fail only when it is started again
     "subjob_size": (

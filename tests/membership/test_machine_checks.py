@@ -52,6 +52,9 @@ def test_a_machine_that_answers_at_one_of_its_addresses_is_no_problem(
     assert [finding.text for finding in check_machine(tmp_path) if finding.topic == "peer"] == [
         "otter answers at [::1]:7401 in 1 µs"
     ]
+    seen.full_at = 1024
+    (full,) = [finding for finding in check_machine(tmp_path) if finding.topic == "peer"]
+    assert full.is_problem and "1024 links" in full.text and "zlb grid invite" in str(full)
 
 
 def test_a_damaged_membership_is_one_line(tmp_path: Path) -> None:

@@ -34,6 +34,7 @@ from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
 from zlb.protocols.membership.admission import GridRole
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
+from zlb.protocols.membership.link_quota import advise_on_full
 from zlb.version import __version__
 from zlb.wire.codec import KEYED_VERSION, VERSION
 from zlb.wire.membership_messages import Credential, ReachReply, ReachRequest
@@ -182,7 +183,10 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
     for peer in candidates:
         where = endpoints.shown(peer).removeprefix("tcp://")
         seen = answering.get(peer)
-        if seen is not None:
+        if seen is not None and seen.full_at:
+            text = f"{seen.node} at {where} is full: it has reached its limit of {seen.full_at} links"
+            yield Finding("peer", text, advise_on_full(seen.is_tracker), is_problem=True)
+        elif seen is not None:
             yield Finding("peer", f"{seen.node} answers at {where} in {humanize.seconds(seen.rtt_ns / 1e9)}")
         elif peer == grid.record.local:
             yield Finding("peer", "none runs on this machine", "start one with zlb-peer")

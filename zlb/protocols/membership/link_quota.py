@@ -27,13 +27,6 @@ CROWDED_SHARE = 4
 """A peer is crowded when it has a quarter of its links. Smaller grids keep their redundant links."""
 SPARE_RETRY_NS = 60 * SECOND
 """A spare link that was refused is tried again after this time, or as soon as another link is lost."""
-PEER_REMEDY = (
-    "add a member that accepts connections (zlb grid invite --role submitter, then zlb peer --listen 'tcp://*:7401' "
-    "there), and volunteers move to it by themselves"
-)
-TRACKER_REMEDY = (
-    "start further volunteers without --tracker: they get jobs from the peers that they link with"
-)
 
 
 def count_reserved(role: Role, hello: Hello) -> int:
@@ -53,5 +46,11 @@ def rank_endpoint(me: NodeId, endpoint: Endpoint) -> bytes:
     return blake2b(f"{me} {endpoint}".encode(), digest_size=8).digest()
 
 
-def explain_full(limit: int, is_tracker: bool) -> str:
-    return f"it has reached its limit of {limit} links: {TRACKER_REMEDY if is_tracker else PEER_REMEDY}"
+def advise_on_full(is_tracker: bool) -> str:
+    """Return what to do about a node that has no room for more volunteers."""
+    if is_tracker:
+        return "start further volunteers without --tracker: they get jobs from the peers that they link with"
+    return (
+        "add a member that accepts connections (zlb grid invite --role submitter, then zlb peer --listen "
+        "'tcp://*:7401' there); volunteers move to it by themselves"
+    )

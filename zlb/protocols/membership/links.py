@@ -265,11 +265,12 @@ class Links(Core):
             return CROWDED
         if len(self._linked) < limit:
             return ""
+        why = f"it has reached its limit of {limit} links"
         if not self.has_quota:
-            return f"it has reached its limit of {limit} links"
+            return why
         if len(self._linked) < limit + link_quota.count_reserved(self.role_of(node), hello):
             return ""
-        return link_quota.explain_full(limit, is_tracker=bool(self.cluster.name))
+        return f"{why}: {link_quota.advise_on_full(is_tracker=bool(self.cluster.name))}"
 
     @property
     def _is_crowded(self) -> bool:
