@@ -1,6 +1,7 @@
 """A program's progress on its way to a dashboard, in the simulator."""
 
 import random
+from functools import partial
 
 import pytest
 
@@ -60,6 +61,18 @@ def test_another_peer_takes_over_from_one_that_has_died():
     assert (list(seen.dead), seen.hidden, len(program.list_reports())) == ([victim], [], 4)
     program.scenario.isolate("")
     assert not program.after(60).dead
+
+
+def test_a_new_peer_at_the_same_endpoint_replaces_a_dead_one():
+    program = WatchedProgram(peers=2)
+    program.after(10)
+    program.scenario.isolate("p1")
+    assert list(program.after(20).dead) == ["p1"]
+    scenario, endpoint = program.scenario, program.scenario.endpoints[1]
+    boot = partial(scenario._boot, "successor", endpoint, scenario.endpoints[:1])
+    program.world.add("successor", boot, scenario._make_cpu, endpoint)
+    seen = program.after(60)
+    assert ([peer.node for peer in seen.peers], seen.dead) == (["p0", "successor"], {})
 
 
 def test_a_peer_that_says_goodbye_is_not_dead():
