@@ -38,6 +38,12 @@ def test_a_task_runs_on_this_machine_as_in_a_package(words, state_dir):
             grid.submit(words.die, 1).result(DEADLINE_S)
 
 
+def test_a_map_of_a_task_shows_its_progress(words, state_dir, capsys):
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        grid.map("count_words", ["a", "b c"], progress=True).join()
+    assert "count_words: 2/2 (100 %), in " in capsys.readouterr().err
+
+
 def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
     grid = zlb.Grid(1, state_dir=state_dir)
     with pytest.raises(KernelError, match="no task is named 'nought'; installed tasks: count_words, die"):
