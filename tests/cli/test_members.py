@@ -189,6 +189,7 @@ def test_a_refusal(call: Call, tracked: Any) -> None:
     tracked.steer = lambda asked: (_ for _ in ()).throw(ZlbError(Refusal.LAST_VOTER.value, ExitCode.FAILED))
     result = call("tracker", "remove", "a")
     assert (result.exit_code, result.stderr) == (6, "zlb tracker remove: the last voter cannot leave\n")
+    assert result.stdout == ""
 
 
 def test_snapshot(call: Call, tracked: Any) -> None:

@@ -38,6 +38,8 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
     found = [BUSY, IDLE]
 
     class Watch:
+        refusal = ""
+
         def observe(self) -> Observation:
             return observe(found, hidden=[NodeId(f"calm-finch.{'a' * 16}.p-123456")])
 

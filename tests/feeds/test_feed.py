@@ -12,9 +12,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 import zlb
 from tests.support.processes import Answer, Process, free_endpoints
+from zlb.cli.commands import feed as feed_command
+from zlb.cli.commands.feed_inputs import publish_output
 from zlb.core.config import FeedConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated
@@ -273,6 +276,24 @@ def test_a_command_that_prints_without_end_is_ended(spawn: Callable[..., Process
     publish = "feed", "publish", "much", "--every", "100ms", "--command", command
     spawn(Process, "zlb.cli.main", *publish).wait_for("published")
     assert spawn(Process, "zlb.cli.main", "feed", "follow", "much").next() == "fine"
+
+
+def test_a_failing_command_is_quoted_whole() -> None:
+    def complain(text: str) -> None:
+        raise RuntimeError(text)
+
+    command = "for word in no such file here; do printf ' %s' $word >&2; sleep 0.05; done; exit 1"
+    with pytest.raises(RuntimeError, match="no such file here"):
+        publish_output(command, 100 * MS, print, complain)
+
+
+def test_a_follower_says_that_it_waits_for_the_first_value(
+    options: FeedOptions, publisher: FeedPublisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(feed_command, "FIRST_VALUE_S", 0.1)
+    monkeypatch.setattr(feed_command, "complain", publisher.publish)  # so the warning ends the wait
+    words = [options.feed, "--once", "--state-dir", str(options.state_dir)]
+    assert "has no value yet" in CliRunner().invoke(feed_command.follow, words).stdout
 
 
 def test_a_command_that_hangs_ends_with_its_publisher(spawn: Callable[..., Process], tmp_path: Path) -> None:

@@ -5,10 +5,15 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from tests.support.accounts import NOBODY, needs_root
-from zlb.core.errors import ZlbError
+from tests.support.processes import Process
+from zlb.cli.commands.top import top
+from zlb.core.endpoints import with_key
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.membership.connections import open_bus
+from zlb.membership.grid_target import find_grid_peers
 from zlb.membership.upkeep import Upkeep
 from zlb.protocols.membership.permissions import GridRole, Operation
 
@@ -79,3 +84,30 @@ def test_a_running_process_reports_its_own_removal_once(offline, caplog):
         for bus in buses:
             bus.refresh()
         assert caplog.text.count("this machine was removed from the grid") == expected
+
+
+def test_the_old_join_line_does_not_claim_success_after_removal(offline):
+    member = offline.join("lab", line := offline.invite())
+    member.save_revocation(offline.revoke("lab"))
+    with pytest.raises(ZlbError, match=r"removed from the grid.*curve\.key"):
+        offline.join("lab", line)
+
+
+@pytest.mark.parametrize("role", [GridRole.WORKER, GridRole.SUBMITTER])
+def test_a_worker_is_told_that_its_jobs_stay_local(offline, caplog, monkeypatch, role):
+    monkeypatch.setattr("zlb.membership.addresses.locate_peers", lambda grid: grid.job_peers)
+    peers = find_grid_peers(offline.join("lab", offline.invite(role)).state_dir)
+    assert ("on this machine only" in caplog.text) == (not peers) == (role == GridRole.WORKER)
+
+
+@pytest.mark.slow
+def test_top_shows_the_grid_to_a_worker_and_the_refusal_to_a_stranger(offline, spawn, tmp_path, monkeypatch):
+    monkeypatch.setattr("zlb.membership.watch_grid.CONNECT_S", 5.0)
+    worker = offline.join("lab", offline.invite(GridRole.WORKER))
+    options = "--state-dir", str(offline.owner.state_dir), "--listen", LOOPBACK, "--slots", "1"
+    endpoint = spawn(Process, "zlb.cli.main", "peer", *options).wait_for(r"listening on (\S+),")[1]
+    worker.change(lambda record: setattr(record, "peers", (with_key(endpoint, offline.owner.curve.public),)))
+    seen = CliRunner().invoke(top, ["--once", "--state-dir", str(worker.state_dir)])
+    assert "owner" in seen.stdout, seen.output
+    refused = CliRunner().invoke(top, ["--once", "--state-dir", str(tmp_path / "none"), "--peer", endpoint])
+    assert refused.exit_code == ExitCode.UNREACHABLE and "members of its grid only" in refused.stderr

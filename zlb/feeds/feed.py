@@ -57,6 +57,7 @@ from zlb.protocols.feeds.pull_sink import FeedSink
 from zlb.protocols.feeds.pull_source import FeedSource, Update
 from zlb.protocols.feeds.push_server import PushServer
 from zlb.protocols.feeds.push_sink import PushSink
+from zlb.protocols.membership.permissions import Operation
 from zlb.wire import values
 from zlb.wire.feed_messages import Subscription
 
@@ -140,7 +141,9 @@ class _FeedProcess:
 
     def _open_bus(self, me: NodeId, peers: tuple[Endpoint, ...], listen: Endpoint | None) -> Bus:
         self._context = zmq.Context()
-        bus = open_bus(me, self.state_dir, peers, listen, context=self._context)
+        bus = open_bus(
+            me, self.state_dir, peers, listen, context=self._context, offers=Operation.PUBLISH_FEEDS
+        )
         advertise = self.options.advertise
         self.endpoint = bus.listen if advertise is None else bus.add_key(advertise)
         return bus

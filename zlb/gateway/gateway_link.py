@@ -26,6 +26,7 @@ from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.gateway import GatewayNode
 from zlb.protocols.gateway.router import Router
+from zlb.protocols.membership.permissions import Operation
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
 
 
@@ -49,7 +50,9 @@ class GatewayLink:
         self._accept_agents = accept_agents
         self._refused: set[NodeId] = set()
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        bus = open_bus(draw_node_id("g"), state_dir, peers, gossip, context=self._context)
+        bus = open_bus(
+            draw_node_id("g"), state_dir, peers, gossip, context=self._context, offers=Operation.GOSSIP
+        )
         assert bus.listen is not None
         self.endpoint = bus.listen
         self.node = GatewayNode(bus.me, time.time_ns(), bus.listen, peers, random.Random())

@@ -25,6 +25,7 @@ from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
+from zlb.drivers.dns import with_own_address
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
 from zlb.gateway.access_log import AccessLog, Log, Served
@@ -237,7 +238,7 @@ async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say
             runner = web.ServerRunner(web.Server(gateway.show_status))
             stack.push_async_callback(runner.cleanup)
             say(f"status at {await _listen(runner, *options.status)}")
-        say(f"other gateways join with --peer {link.endpoint}")
+        say(f"other gateways join with --peer {with_own_address(link.endpoint)}")
         if options.check is not None:
             tasks.append(partial(check_servers, router, proxy.session, options.check, stopped))
         await asyncio.gather(*(task() for task in tasks))

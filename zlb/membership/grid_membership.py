@@ -56,6 +56,11 @@ class GridMembership(Struct, frozen=True):
         return GridRole.GUEST if member is None else read_role(member.role)
 
     @property
+    def is_revoked(self) -> bool:
+        """Whether this machine has learnt that the owner has removed it."""
+        return self.make_keys().rules.is_revoked(self.curve.public)
+
+    @property
     def is_owner(self) -> bool:
         """Whether the grid's key is here."""
         return (self.state_dir / GRID_KEY_FILE).exists()
@@ -171,6 +176,7 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
     """
     from zlb.drivers.curve import own_curve_key
     from zlb.drivers.random_names import draw_machine_name
+    from zlb.membership.keyed_call import REFUSED
     from zlb.protocols.membership.certificate_authority import EXPIRED
     from zlb.protocols.membership.invitation_text import read_invitation
 
@@ -190,6 +196,8 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
         raise ZlbError(why, ExitCode.USAGE)
     if grid.role == GridRole.OWNER:
         log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
+    elif grid.is_revoked:
+        raise ZlbError(REFUSED.detail, ExitCode.FAILED)
     elif invitation.invitation.signature not in grid.record.invitations:
         grid.change(_ask_to_join(grid, invitation), must_save=True)
     elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.ids import Endpoint
 
+log = logging.getLogger(__name__)
 GRID_FILE = "grid.json"
 """In the state directory of a machine that belongs to a grid."""
 
@@ -48,9 +50,14 @@ def find_grid_peers(state_dir: Path) -> tuple[Endpoint, ...]:
         return ()
     from zlb.membership.addresses import locate_peers  # with sockets and keys, which take long to load
     from zlb.membership.grid_membership import find_grid
+    from zlb.protocols.membership.permissions import Operation, explain_denial
 
     grid = find_grid(state_dir)
-    return () if grid is None else locate_peers(grid)
+    if grid is None:
+        return ()
+    if why := explain_denial(grid.role, Operation.SUBMIT):
+        log.warning("jobs run on this machine only, because %s", why)
+    return locate_peers(grid)
 
 
 def _read_variable(name: str) -> tuple[Endpoint, ...]:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from zlb.feeds.feed import FeedOptions, FeedReplica
 
 WHAT, WHERE, OUTPUT = "What", "Where", "Output"
+FIRST_VALUE_S = 10.0
+"""A follower that has no value by then says so."""
 
 PUBLISH_EPILOG = """\b
 Examples:
@@ -288,10 +290,18 @@ def follow(
                     stop.request()
             tell(event)
 
+        def explain_silence() -> None:
+            if not output.taken:
+                complain(f"{given['name']} has no value yet; still waiting. Check its publisher's messages")
+
+        timer = threading.Timer(FIRST_VALUE_S, explain_silence)
+        timer.daemon = True
+        timer.start()
         try:
             options = _make_options(given, config, is_pushed=given["push"] or None)
             FeedFollower(options, on_event).run(stop)
         finally:
+            timer.cancel()
             code = output.close(waits=once)
     ctx.exit(code)
 

@@ -83,7 +83,8 @@ def _run(tree: ProcessTree, command: str) -> tuple[int, bytes, str]:
     ) as process:
         assert isinstance(process.stdout, BufferedReader) and isinstance(process.stderr, BufferedReader)
         said: deque[bytes] = deque(maxlen=2)
-        errors = iter(partial(process.stderr.read1, 4096), b"")
+        # Whole blocks, not single writes: a program may write one line in many pieces.
+        errors = iter(partial(process.stderr.read, 4096), b"")
         listener = threading.Thread(target=said.extend, args=(errors,), daemon=True)
         listener.start()
         printed = _strip_line_end(process.stdout.read(FEED_VALUE_BYTES_MAX + len(LINE_END) + 1))

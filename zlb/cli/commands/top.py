@@ -53,6 +53,8 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
         is_over = threading.Event()
         stop.on_request(is_over.set)
         if not watch.wait_for_peers(is_over):
+            if watch.refusal:
+                raise ZlbError(watch.refusal, ExitCode.UNREACHABLE)
             raise NobodyAnswers("peer", peer)
         if once or as_json or not is_terminal(sys.stdout):
             _print_lines(watch, jobs, is_over, once, as_json)
@@ -63,7 +65,12 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
 def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     """If the trackers fail, fall back to the named peers and those that this machine remembers."""
     from zlb.drivers.state_dir import State
+    from zlb.membership.grid_membership import find_grid
+    from zlb.protocols.membership.permissions import Operation, permits
 
+    grid = None if peer or tracker else find_grid(shared.chosen_state_dir())
+    if grid is not None and grid.peers and not permits(grid.role, Operation.SUBMIT):
+        return grid.peers  # a worker sees the grid's peers, although its own jobs do not go there
     try:
         return find_endpoints(peer, tracker)
     except ZlbError as error:

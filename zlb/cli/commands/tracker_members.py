@@ -75,8 +75,7 @@ def add(**given: Any) -> None:
         for state in _watch_cluster(trackers, given["timeout"], lambda: _explain_delay(node, endpoint, say)):
             member = _find_member(state, node)
             if member is None:
-                say("added", f"{node} is being added")
-                say.steer(trackers, admin.Add(node, endpoint))
+                say.steer(trackers, admin.Add(node, endpoint), "added", f"{node} is being added")
             elif member.endpoint not in ("", endpoint):
                 raise ZlbError(f"{node} is a member already, at {member.endpoint}", ExitCode.FAILED)
             elif not member.votes:
@@ -107,11 +106,14 @@ def remove(**given: Any) -> None:
                 state.leader == node and heirs
             ):  # who knows only this tracker learns so where the next leader is
                 heir = max(heirs, key=lambda other: other.match).node
-                say("transferring", f"{node} is transferring leadership to {heir}")
-                say.steer(trackers, admin.Transfer(heir))
+                say.steer(
+                    trackers,
+                    admin.Transfer(heir),
+                    "transferring",
+                    f"{node} is transferring leadership to {heir}",
+                )
             elif _find_member(state, node) is not None:
-                say("removing", f"{node} is being removed")
-                say.steer(trackers, admin.Remove(node))
+                say.steer(trackers, admin.Remove(node), "removing", f"{node} is being removed")
             elif not say.last:
                 raise _make_unknown_error(node, state)
             else:
@@ -141,8 +143,12 @@ def transfer(**given: Any) -> None:
             if state.leader == node:
                 say("leads", f"{node} leads, term {state.term}")
                 return
-            say("transferring", f"{state.leader} is transferring leadership to {node}")
-            say.steer(trackers, admin.Transfer(node))
+            say.steer(
+                trackers,
+                admin.Transfer(node),
+                "transferring",
+                f"{state.leader} is transferring leadership to {node}",
+            )
 
 
 @shared.command("snapshot")
@@ -175,16 +181,16 @@ class _Steps:
     def __call__(self, step: str, words: str, **fields: str) -> None:
         if step == self.last:
             return
-        self.last, self._again_at = step, 0
+        self.last = step
         line = {"event": step, "node": self._node, **fields}
         click.echo(shared.as_json(line) if self._json else words)
 
-    def steer(self, trackers: Trackers, asked: AdminRequest) -> None:
-        """Have it done, unless it is being done already, or the cluster is busy with another change."""
+    def steer(self, trackers: Trackers, asked: AdminRequest, step: str, words: str) -> None:
+        """Request a step unless it is under way, and announce it unless the request is refused for good."""
         from zlb.protocols.raft.state_machine import Refusal
         from zlb.protocols.tracker.admin import NOT_REACHED
 
-        if time.monotonic_ns() < self._again_at:
+        if step == self.last and time.monotonic_ns() < self._again_at:
             return
         try:
             trackers.steer(asked)
@@ -193,8 +199,10 @@ class _Steps:
             passing = Refusal.CHANGE_PENDING, Refusal.NO_CHANGE, Refusal.NOT_CAUGHT_UP, NOT_REACHED
             if self.refusal not in passing:
                 raise
+            self._again_at = 0
         else:
             self._again_at = time.monotonic_ns() + REPEAT_NS
+        self(step, words)
 
 
 def _watch_cluster(trackers: Trackers, timeout_ns: int, why: Callable[[], str]) -> Iterator[TrackerState]:

@@ -339,7 +339,7 @@ def _is_revoked(state_dir: Path | None) -> bool:
         grid = find_grid(state_dir) if state_dir else None
     except ZlbError:  # damaged grid files must not hide the error that is being reported
         return False
-    return grid is not None and grid.make_keys().rules.is_revoked(grid.curve.public)
+    return grid is not None and grid.is_revoked
 
 
 @contextlib.contextmanager
