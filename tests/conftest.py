@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 import hypothesis
 import pytest
 
+pytest.register_assert_rewrite("tests.support")
 pytest_plugins = ["tests.support.processes", "tests.support.nodes"]
 
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.

@@ -8,7 +8,7 @@ import pytest
 
 from bench.rivals import free_ports
 from tests.compat.releases import CURRENT, open_releases
-from tests.protocols.tracker.test_registry import submit
+from tests.support.registry_commands import submit
 from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
 from zlb.protocols.tracker import admin

@@ -9,9 +9,9 @@ from contextlib import closing, contextmanager
 import pytest
 import zmq
 
-from tests.drivers.test_link_guard import connect, hear, run_until
-from tests.membership.test_roles import CALLERS, NODES, ask_for_calls, open_bus, running
 from tests.support.accounts import NOBODY, needs_root
+from tests.support.buses import connect, hear, run_until
+from tests.support.role_callers import CALLERS, NODES, ask_for_calls, open_bus, plain_bus, running
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.system import accounts
@@ -33,10 +33,6 @@ bus = Bus("theirs", zmq.Context(), sys.argv[1], None)
 print(bus.listen, flush=True)
 Reactor(Peer(bus.me, 1, "", "", (), PeerConfig(measure_kernel=""), random.Random(), {{}}), bus, lambda _: None).run()
 """
-
-
-def plain_bus(listen=None):
-    return open_bus(CALLERS["local account"], new_curve_key(), listen)
 
 
 @contextmanager

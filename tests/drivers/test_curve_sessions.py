@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from tests.drivers.test_link_guard import Grid, connect, hear
+from tests.support.buses import Grid, connect, hear
 from zlb.core.endpoints import parse, with_key
 from zlb.drivers.curve import new_curve_key
 from zlb.protocols.membership.admission import GridRole

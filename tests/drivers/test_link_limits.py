@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing
 import pytest
 import zmq
 
-from tests.drivers.test_accounts import plain_bus
-from tests.drivers.test_link_guard import LATER_S, WITHIN_S, Grid, connect, hear, run_until
+from tests.support.buses import LATER_S, WITHIN_S, Grid, connect, hear, run_until
+from tests.support.role_callers import plain_bus
 from zlb.core import endpoints, limits
 from zlb.core.errors import ErrorCode
 from zlb.core.events import DEMOTED, REMOVED

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 from msgspec.structs import replace
 
-from tests.drivers.test_link_guard import Grid, hear, run_until
+from tests.support.buses import Grid, hear, run_until
 from zlb.core.endpoints import split_relayed
 from zlb.core.errors import ErrorCode
 from zlb.core.files import Content

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.file_servers import contents, interrupt
 from tests.support.processes import Process
 from zlb.core.errors import ZlbError
 from zlb.drivers.file_names import check_name
@@ -47,16 +48,6 @@ def copy(request: pytest.FixtureRequest, root: Path, address: str) -> Callable[.
         return skipped
 
     return run
-
-
-def contents(top: Path) -> dict[str, bytes | None]:
-    return {
-        str(path.relative_to(top)): path.read_bytes() if path.is_file() else None for path in top.rglob("*")
-    }
-
-
-def interrupt(*_: object) -> None:
-    raise KeyboardInterrupt
 
 
 @pytest.mark.parametrize("has_batches", [True, False])

@@ -5,13 +5,13 @@ import signal
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 import pytest
 from click.testing import CliRunner, Result
 
+from tests.support.file_servers import FileServerProcess
 from tests.support.processes import Process, free_endpoints
 from zlb.cli.commands.files import files
 from zlb.core.files import Listing, NamedFile
@@ -22,29 +22,6 @@ from zlb.files.transfers import download, upload
 pytestmark = pytest.mark.slow
 
 MIB = 1 << 20
-
-
-@dataclass
-class FileServerProcess:
-    """`zlb files serve`, which can be killed and started again."""
-
-    directory: Path
-    endpoint: str
-    _spawn: Callable[..., Process]
-    process: Process | None = None
-
-    def start(self, *options: str) -> None:
-        where = "files", "serve", str(self.directory), "--listen", self.endpoint
-        self.process = self._spawn(Process, "zlb.cli.main", *where, *options)
-        self.process.wait_for("zlb://")
-
-    def kill(self) -> None:
-        assert self.process is not None
-        self.process.end(signal.SIGKILL)
-
-    @property
-    def address(self) -> str:
-        return self.endpoint.replace("tcp://", "zlb://")
 
 
 @pytest.fixture

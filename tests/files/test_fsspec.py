@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 from fsspec.tests import abstract
 
-from tests.files.test_files import FileServerProcess
+from tests.support.file_servers import FileServerProcess
 from tests.support.processes import Process, free_endpoints
 from zlb.files.filesystem import ZlbFileSystem
 

@@ -14,7 +14,7 @@ import fsspec
 import pandas as pd
 import pytest
 
-from tests.files.test_directory_copies import contents, interrupt
+from tests.support.file_servers import contents, interrupt
 from tests.support.processes import ENOUGH_S, Process
 from zlb.files import FileClient, shared_directory
 

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from hashlib import sha256
-from itertools import chain, repeat
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -30,8 +30,6 @@ from zlb.kernels.dummy import (
     PATTERNS_MAX,
     SLEEP,
     SPIN,
-    SPIN_S,
-    WAIT_S,
     digest,
     hash_rounds,
     measure_hash_rate,
@@ -248,16 +246,26 @@ def test_a_set_flag_stops_at_once(kernel: Any) -> None:
 
 @BOTH
 @pytest.mark.parametrize("params", [{"seconds": 0.001, "every": 10}, {"seconds": QUICK, "hang": 0}], ids=str)
-def test_the_flag_stops_in_time(kernel: Any, params: dict[str, Any]) -> None:
+def test_the_flag_stops_in_time(kernel: Any, params: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Time is CPU time plus requested sleep, so that a loaded machine does not count."""
+    sleep = MagicMock(wraps=time.sleep)
+    monkeypatch.setattr("zlb.kernels.dummy.time", MagicMock(wraps=time, sleep=sleep))
+    measure_hash_rate()  # only the first call takes time
+    reads = []
+
+    def read_flag(_: int) -> bool:
+        reads.append(time.thread_time() + sum(call.args[0] for call in sleep.call_args_list))
+        return len(reads) > 10
+
     raised = MagicMock()
-    raised.__getitem__.side_effect = chain(repeat(0, 10), repeat(1))
+    raised.__getitem__.side_effect = read_flag
     found = kernel.prepare(params).search(0, 2**40, raised, 10**9, [Pattern(3, 1)])
     if "hang" in params:
         assert found == Found(0, (), ((),))
     else:
         assert 0 < found.stopped_at < BLOCK
         assert found == whole(params, 0, found.stopped_at, 10**9, [Pattern(3, 1)])
-    assert max(SPIN_S, WAIT_S) < STOP_NS_MAX / SECOND, "the time between two reads of the flag"
+    assert max(later - earlier for earlier, later in pairwise(reads)) < STOP_NS_MAX / SECOND
 
 
 def test_hashing_leaves_the_interpreter_to_others() -> None:

@@ -4,52 +4,46 @@ The services are the real nodes, each in a thread. They are shown only greetings
 messages the test notes whether they would have reached the node.
 """
 
-import itertools
-import random
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from queue import Empty, SimpleQueue
-from typing import NamedTuple, get_args
+from queue import SimpleQueue
+from typing import get_args
 
 import pytest
 import zmq
 from msgspec.structs import replace
 
-from tests.drivers.test_link_guard import LATER_S, WITHIN_S, Grid
-from tests.golden.test_wire import SAMPLES
+from tests.support.buses import WITHIN_S
+from tests.support.role_callers import (
+    CALLERS,
+    GRID,
+    NODES,
+    REVOKED_KEY,
+    Caller,
+    _numbers,
+    ask_for_calls,
+    open_bus,
+    running,
+)
+from tests.support.sample_messages import SAMPLES
 from zlb.core import endpoints
-from zlb.core.config import FeedConfig, PeerConfig, RaftConfig
 from zlb.core.errors import ErrorCode
-from zlb.core.events import FunctionsAnswered, NeighbourRefused
 from zlb.core.files import Lookup, RemoveName
-from zlb.core.replica import Configuration, Saved, fold
 from zlb.core.work import StopRule
-from zlb.drivers.bus import ABOUT_KEYS, NEED_PREPARING, NOT_FOR_NODES, Bus
+from zlb.drivers.bus import ABOUT_KEYS, NEED_PREPARING, NOT_FOR_NODES
 from zlb.drivers.curve import CurveKey, new_curve_key
-from zlb.drivers.link_guard import Keys
-from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.membership.signing_key import is_signed
-from zlb.nodes.call_submitter import CallSubmitter
-from zlb.nodes.feed import FeedNode
-from zlb.nodes.file_server import FileServer
-from zlb.nodes.gateway import GatewayNode
-from zlb.nodes.peer import Peer
-from zlb.nodes.tracker import Tracker
-from zlb.protocols.calls.submitter import RunSigner
-from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.membership import permissions
-from zlb.protocols.membership.admission import Admission, name_node, sign_payload
-from zlb.protocols.membership.permissions import ALLOWED, OPERATION_OF, GridRole, LocalRole, Operation, Role
+from zlb.protocols.membership.admission import name_node
+from zlb.protocols.membership.permissions import ALLOWED, OPERATION_OF, GridRole, LocalRole, Operation
 from zlb.protocols.raft.sessions import open_session, repeatable
 from zlb.protocols.tracker import admin, commands, queries
-from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.wire import codec
 from zlb.wire.balancing_messages import SentTask, TasksMove
 from zlb.wire.file_messages import FileRequest
-from zlb.wire.membership_messages import Credential, Revocation
+from zlb.wire.membership_messages import Credential
 from zlb.wire.messages import ErrorReply, Hello, JobAdvert, JobSpec, TaskTransfer
 from zlb.wire.tracker_messages import (
     Ask,
@@ -68,25 +62,6 @@ END = ErrorReply(ErrorCode.KIND, "the end of a try")
 """Anyone may send this. When it has arrived, so has everything before it."""
 
 
-class Caller(NamedTuple):
-    """Who connects to a service in which setting, and the role that this should give it."""
-
-    setting: str
-    role: Role
-    certified: GridRole | None = None
-    expires_s: int = LATER_S
-
-
-CALLERS = {
-    "stranger": Caller("closed", GridRole.STRANGER),
-    "guest": Caller("open", GridRole.GUEST),
-    **{role.name.lower(): Caller("closed", role, role) for role in GridRole if role >= GridRole.WORKER},
-    "expired": Caller("closed", GridRole.STRANGER, GridRole.TRACKER, expires_s=1),
-    "expired, open grid": Caller("open", GridRole.GUEST, GridRole.TRACKER, expires_s=1),
-    "own key": Caller("closed", LocalRole.SELF),
-    "local account": Caller("no grid", LocalRole.OTHER_ACCOUNT),
-    "insecure": Caller("insecure", LocalRole.INSECURE),
-}
 KERNELS = {"sha256": Operation.SUBMIT, "task:t": Operation.SUBMIT_TASKS, "python": Operation.CALL_FUNCTIONS}
 
 
@@ -122,52 +97,6 @@ def list_asks(sender: str) -> Iterator[tuple[AskKind, bytes, Operation]]:
     yield AskKind.STEERING, commands.pack(admin.Tell()), Operation.WATCH
     for request in (admin.Remove("nobody"), admin.Transfer("nobody"), admin.Cut()):
         yield AskKind.STEERING, commands.pack(request), Operation.ADMINISTER
-
-
-def make_tracker(bus: Bus) -> Tracker:
-    saved = fold(Saved(), make_first_snapshot(Configuration((bus.me,)), "history"))
-    return Tracker(bus.me, 1, bus.listen, "cluster", {}, saved, RaftConfig(), random.Random(1))
-
-
-NODES: dict[str, Callable[[Bus], object]] = {
-    "peer": lambda bus: Peer(
-        bus.me, 1, bus.listen, "", (), PeerConfig(measure_kernel=""), random.Random(), {}
-    ),
-    "tracker": make_tracker,
-    "files": lambda bus: FileServer(1),
-    "feed": lambda bus: FeedNode(
-        bus.me, 1, bus.listen, (), FeedSource(bus.me, 1, "f", FeedConfig()), random.Random()
-    ),
-    "gateway": lambda bus: GatewayNode(bus.me, 1, bus.listen, (), random.Random()),
-}
-GRID, REVOKED_KEY = Grid(), new_curve_key()
-_numbers = itertools.count()
-
-
-@contextmanager
-def open_bus(caller: Caller, curve: CurveKey, listen: str | None) -> Iterator[Bus]:
-    keys = None
-    if caller.setting in ("closed", "open"):
-        certificate = caller.certified and GRID.certify("m", caller.certified, curve, caller.expires_s)
-        revocation = sign_payload(Revocation(1, (REVOKED_KEY.public,)), GRID.key.sign)
-        keys = Keys(
-            curve, Admission(GRID.key.public, is_signed, certificate, revocation, caller.setting == "open")
-        )
-    context = zmq.Context()
-    try:
-        name = name_node("m", curve.public, f"n{next(_numbers)}")
-        yield Bus(name, context, listen, None, keys, insecure=caller.setting == "insecure")
-    finally:
-        context.destroy(linger=0)
-
-
-@contextmanager
-def running(node, bus: Bus, on_event=lambda event: None) -> Iterator[None]:
-    thread = ReactorThread(Reactor(node, bus, on_event, save=lambda records: None), "node")
-    try:
-        yield
-    finally:
-        thread.join()
 
 
 class Service:
@@ -301,23 +230,6 @@ def test_a_revoked_key_gets_no_connection(services, service_name) -> None:
             assert time.monotonic() < by
             time.sleep(0.01)
     assert service.bus.received == received
-
-
-def ask_for_calls(bus: Bus, endpoint: str, uses_volunteers: bool = False) -> str:
-    """Return the first refusal that a program on that bus gets; empty if it denies the peer's WELCOME."""
-    events = SimpleQueue()
-    bus.guard.checks_accounts = True
-    signer = RunSigner(bytes(32), lambda _: bytes(64), "3.11")
-    program = CallSubmitter(bus.me, 1, [endpoint], signer, lambda _: None, random.Random())
-    program.uses_volunteers = uses_volunteers
-    with running(program, bus, events.put):
-        by = time.monotonic() + WITHIN_S
-        while not bus.counts["DENIED"]:
-            assert time.monotonic() < by
-            with suppress(Empty):
-                if isinstance(event := events.get(timeout=0.01), FunctionsAnswered | NeighbourRefused):
-                    return event[-1]
-    return ""
 
 
 @pytest.mark.parametrize("service_name", NODES)

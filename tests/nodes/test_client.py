@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass, field
 
-from tests.nodes.test_tracker_room import Room, at, submit
+from tests.support.tracker_room import Room, at, submit
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import Answered, NoTracker, Stopped
 from zlb.core.ids import Endpoint, NodeId

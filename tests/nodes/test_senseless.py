@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.protocols.scheduling.test_worker_supervisor import A, B, Bench, C, D, digest
+from tests.support.checked_job import A, B, Bench, C, D, digest
 from zlb.core.config import Method, PeerConfig, WorkerConfig
 from zlb.core.effects import Effect, Run, Send
 from zlb.core.ids import NodeId

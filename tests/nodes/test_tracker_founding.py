@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from tests.nodes.test_tracker_room import Room, at, submit
+from tests.support.tracker_room import Room, at, submit
 from zlb.core.events import Notice
 from zlb.core.limits import SECOND
 from zlb.core.replica import Configuration, Entry, EntryKind, Saved, Vote, fold

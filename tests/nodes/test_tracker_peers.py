@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.nodes.test_tracker_room import Room, at, led, submit
+from tests.support.tracker_room import Room, at, led, submit
 from zlb.core.ids import JobId
 from zlb.core.limits import MS, PEERS_PER_ACK_MAX, SECOND
 from zlb.protocols.raft.sessions import repeatable

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.nodes.test_tracker_room import Room, at, led, submit
+from tests.support.tracker_room import Room, at, led, submit
 from zlb.core.errors import ErrorCode
 from zlb.core.events import Notice, Stopped
 from zlb.core.ids import NodeId

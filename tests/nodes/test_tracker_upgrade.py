@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from tests.nodes.test_tracker_room import Room, at, submit
+from tests.support.tracker_room import Room, at, submit
 from zlb.core.effects import Send
 from zlb.core.events import Notice
 from zlb.core.limits import SECOND

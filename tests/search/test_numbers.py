@@ -1,6 +1,7 @@
 """What people see of real machines before a job begins: rates, loads, round trips."""
 
 import re
+import time
 from collections.abc import Callable
 
 import pytest
@@ -14,13 +15,15 @@ def test_a_dry_run_asks_the_peers_and_joins_none(
     peer: Callable[..., Peer], submit: Callable[..., Answer]
 ) -> None:
     one, other = peer(), peer()
+    started = time.monotonic()
     answer = submit("-d", "20", "--dry-run", "--json", "--peer", one.endpoint, "--peer", other.endpoint)
+    elapsed_s = time.monotonic() - started
     (plan,) = answer.events
     assert [(seen["node"], seen["slots"], seen["load_s"]) for seen in plan["seen"]] == [
         (one.node, 1, 0.0),
         (other.node, 1, 0.0),
     ], answer.err
-    assert all(0 < seen["rtt_s"] < 60 and seen["hashrate"] > 1e4 for seen in plan["seen"])
+    assert all(0 < seen["rtt_s"] < elapsed_s and seen["hashrate"] > 1e4 for seen in plan["seen"])
     assert plan["hashrate"] == sum(seen["hashrate"] for seen in plan["seen"])
     done = submit("-d", "9", "-q", "--peer", one.endpoint)
     assert done.code == 0
@@ -38,9 +41,10 @@ def test_a_measured_machine_knows_its_speed(
 
 def test_peers_are_listed_with_how_they_are_and_credited_with_what_they_do(cluster: Cluster) -> None:
     peer = cluster.peer()
+    started = time.monotonic()
     (line,) = cluster("peers", "--json").events
     assert (line["node"], line["load_s"], line["slots"]) == (peer.node, 0.0, 1)
-    assert line["hashrate"] > 1e4 and 0 < line["rtt_s"] < 60
+    assert line["hashrate"] > 1e4 and 0 < line["rtt_s"] < time.monotonic() - started
     while (later := cluster("peers", "--json").events[0]["member_s"]) < line["member_s"] + 1:
         pass  # though nothing is put into the log meanwhile
     (row,) = cluster("peers").out.splitlines()[1:]

@@ -2,7 +2,7 @@
 
 import gzip
 import hashlib
-import threading
+import time
 from codecs import BOM_UTF8
 
 import pytest
@@ -71,7 +71,8 @@ def test_a_word_that_is_not_there_is_not_found(grid, words, tmp_path):
 def test_a_search_of_words_is_cancelled_and_limited_in_time(grid, words):
     @zlb.kernel
     def wait(word: bytes) -> bool:
-        return threading.Event().wait(60)
+        time.sleep(60)
+        return False
 
     job = grid.search(wait, words=words)
     job.cancel()
@@ -126,7 +127,7 @@ def test_three_peers_fetch_a_large_list_once_and_partly_from_each_other(three_pe
     words.write_bytes(b"".join(b"%099d\n" % n for n in range(LINES)))
     with zlb.Grid(three_peers[0].endpoint) as grid:
         while grid.count_slots() < 3:
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
         digest = hashlib.md5(b"%099d" % (LINES - 1)).hexdigest()
         assert [hit.n for hit in grid.search(has_md5, words=words, digest=digest)] == [LINES]
     fetched, from_peers = zip(*(peer.end_and_read_input() for peer in three_peers), strict=True)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.processes import Process
-from tests.tracker.test_survival import Grid
+from tests.support.tracked_grid import Grid
 from zlb.sim.history.operations import load
 
 pytestmark = pytest.mark.slow

@@ -140,16 +140,40 @@ def test_kinds_of_asks_and_of_entries_are_as_written(prose: str) -> None:
         assert f"{int(entry)} ({words}" in prose
 
 
-def test_numbers_in_the_text_are_the_defaults() -> None:
-    """Sentences of the page with a number in them, by section."""
-    assert limits.MESSAGE_BYTES_MAX == 1 << 20 and limits.FRAME_BYTES_MAX == 4 << 20  # Frames
-    assert limits.NODE_ID_BYTES_MAX == 64 and limits.NEIGHBOURS_TOLD_MAX == 16  # Links, HELLO
-    assert NeighboursConfig().silence_ns == GossipConfig().forget_ns == 4 * SECOND  # Links, LOAD_UPDATE
-    assert GossipConfig().period_ns == CoordinatorConfig().period_ns == 500 * MS  # "published twice a second"
-    assert WorkerConfig().report_ns == SECOND and CoordinatorConfig().silence_ns == 3 * SECOND  # TASK_REPORT
-    assert limits.STOP_NS_MAX == 50 * MS  # TASK_CANCEL
-    assert limits.PRIORITY_MAX == 9 and KEPT_NS == 10 * SECOND  # JOB_ADVERT, TASK_ACK
-    assert HEARTBEAT_NS == SECOND and LEASE_NS == 4 * SECOND  # HEARTBEAT
-    assert limits.SNAPSHOT_CHUNK_BYTES_MAX == 64 * 1024  # Replicas
-    assert (values.DEPTH_MAX, limits.PARAMS_BYTES_MAX) == (8, 160 * 1024)  # Values
-    assert (values.BIG_INTEGER, values.BIG_INTEGER_BYTES_MAX) == (1, 512)
+@pytest.mark.parametrize(
+    ("phrase", "value"),
+    [
+        ("A message over {} MiB", limits.MESSAGE_BYTES_MAX / 2**20),
+        ("A frame over {} MiB", limits.FRAME_BYTES_MAX / 2**20),
+        ("A node id is 1 to {} printable", limits.NODE_ID_BYTES_MAX),
+        ("lists up to {} endpoints", limits.NEIGHBOURS_TOLD_MAX),
+        ("silent for {} s MUST", NeighboursConfig().silence_ns / SECOND),
+        ("ignore reports older than {} s", GossipConfig().forget_ns / SECOND),
+        ("after {} s it expires", CoordinatorConfig().silence_ns / SECOND),
+        ("The worker stops within {} ms", limits.STOP_NS_MAX / MS),
+        ("`priority` (0 to {})", limits.PRIORITY_MAX),
+        ("retries every {} s until `kept`", KEPT_NS / SECOND),
+        ("or after {} s of silence", LEASE_NS / SECOND),
+        ("in chunks of up to {} KiB", limits.SNAPSHOT_CHUNK_BYTES_MAX / 1024),
+        ("up to {} levels", values.DEPTH_MAX),
+        ("levels and {} KiB", limits.PARAMS_BYTES_MAX / 1024),
+        ("The only extension is type {},", values.BIG_INTEGER),
+        ("magnitude of up to {} octets", values.BIG_INTEGER_BYTES_MAX),
+    ],
+)
+def test_numbers_in_the_text_are_the_defaults(prose: str, phrase: str, value: float) -> None:
+    assert phrase.format(f"{value:g}") in prose
+
+
+@pytest.mark.parametrize(
+    ("phrase", "period_ns"),
+    [
+        ("LOAD_UPDATE Published {}", GossipConfig().period_ns),
+        ("JOB_ADVERT Published {}", CoordinatorConfig().period_ns),
+        ("mention each lease {}", WorkerConfig().report_ns),
+        ("HEARTBEAT to one tracker {}", HEARTBEAT_NS),
+    ],
+)
+def test_periods_in_the_text_are_the_defaults(prose: str, phrase: str, period_ns: int) -> None:
+    wordings = {SECOND: ["once a second", "every second"], 500 * MS: ["twice a second"]}[period_ns]
+    assert any(phrase.format(words) in prose for words in wordings)

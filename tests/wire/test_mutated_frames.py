@@ -10,7 +10,7 @@ from contextlib import closing
 import pytest
 import zmq
 
-from tests.golden.test_wire import SAMPLES
+from tests.support.sample_messages import SAMPLES
 from zlb.core.endpoints import parse, with_key
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.ids import Endpoint, NodeId

@@ -11,7 +11,6 @@ import hashlib
 import math
 import os
 import sys
-import threading
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
@@ -161,7 +160,7 @@ class Delay:
             if self._spins:
                 hash_rounds(max(1, int(min(left_s, SPIN_S) * measure_hash_rate())))
             else:
-                threading.Event().wait(min(left_s, WAIT_S))
+                time.sleep(min(left_s, WAIT_S))
         return False
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.protocols.raft.test_raft_cluster import Cluster, Tape, emitted, logged, sent
+from tests.support.raft_cluster import Cluster, Tape, emitted, logged, sent
 from zlb.core.effects import Effect
 from zlb.core.events import ReadConfirmed
 from zlb.core.limits import SECOND

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.protocols.raft.test_raft_cluster import Cluster, emitted, in_order, logged, persisted, sent
+from tests.support.raft_cluster import Cluster, emitted, in_order, logged, persisted, sent
 from zlb.core.effects import Persist
 from zlb.core.events import RoleChanged
 from zlb.core.limits import ENTRY_BYTES_MAX, MS, SECOND

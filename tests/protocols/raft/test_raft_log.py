@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.protocols.raft.test_raft_cluster import (
+from tests.support.raft_cluster import (
     Cluster,
     emitted,
     entries,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.protocols.raft.test_raft_cluster import Cluster, sent
+from tests.support.raft_cluster import Cluster, sent
 from zlb.core.config import RaftConfig
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND

@@ -4,7 +4,7 @@ import zlib
 
 import pytest
 
-from tests.protocols.raft.test_raft_cluster import Cluster, Tape, entries, in_order, logged, persisted, sent
+from tests.support.raft_cluster import Cluster, Tape, entries, in_order, logged, persisted, sent
 from zlb.core.config import RaftConfig
 from zlb.core.limits import SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX
 from zlb.core.replica import Append, Configuration, Snapshot

@@ -3,31 +3,21 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.protocols.scheduling import test_assigned_jobs as assigned
-from tests.protocols.scheduling.test_attacks import bare, spot_bench
-from tests.protocols.scheduling.test_worker_supervisor import (
-    MS,
-    SECOND,
-    A,
-    B,
-    Bench,
-    C,
-    D,
-    Method,
-    Trust,
-    spot,
-)
-from tests.protocols.worker import test_subleasing as parent
-from tests.protocols.worker import test_worker as worker
+from tests.support import assigned_jobs as assigned
+from tests.support import subleases as parent
+from tests.support import workers as worker
+from tests.support.checked_job import A, B, Bench, C, D, bare, spot, spot_bench
+from zlb.core.config import Method
 from zlb.core.effects import Publish, Send
 from zlb.core.ids import NodeId
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import COUNT_MAX, ORPHANS_MAX, SAMPLES_PER_PART_MAX, SPANS_PER_PART_MAX
+from zlb.core.limits import COUNT_MAX, MS, ORPHANS_MAX, SAMPLES_PER_PART_MAX, SECOND, SPANS_PER_PART_MAX
 from zlb.core.work import Searched, StopRule
 from zlb.protocols.scheduling import worker_supervisor
 from zlb.protocols.scheduling.ledger import Lease
 from zlb.protocols.scheduling.spot_checks import WAITING_MAX
 from zlb.protocols.tracker import commands
+from zlb.protocols.verification.trust import Trust
 from zlb.search.result_checker import checker
 from zlb.wire import values
 from zlb.wire.codec import encode

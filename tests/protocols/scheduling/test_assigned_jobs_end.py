@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.protocols.scheduling.test_assigned_jobs import ME, J, Office, V, W
+from tests.support.assigned_jobs import ME, J, Office, V, W
 from zlb.core.effects import Send
 from zlb.core.limits import HITS_PER_JOB_MAX, SECOND
 from zlb.core.work import StopRule

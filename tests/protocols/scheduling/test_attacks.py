@@ -1,16 +1,15 @@
 """Ways around the checks that somebody has found, and that are closed: each is tried, and earns nothing."""
 
 import random
-from collections.abc import Iterable
 
 import msgspec
 import pytest
 
-from tests.protocols.scheduling.test_coordinator import emitted, sent
-from tests.protocols.scheduling.test_worker_supervisor import SIZE, A, B, Bench, C, D, digest, word
+from tests.support.checked_job import SIZE, A, B, Bench, C, D, bare, digest, spot_bench, word
+from tests.support.coordinators import emitted, sent
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitFound
-from zlb.core.ids import JobId, NodeId, Span
+from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.protocols.scheduling.checkpoints import ResumedState
@@ -30,21 +29,9 @@ from zlb.wire.messages import (
 )
 
 
-def bare(lease: int, *spans: Span, ended: bool = False, returned: Iterable[Span] = ()) -> LeaseReport:
-    """What somebody tells that has searched nothing."""
-    done, back = (
-        tuple(WireInterval(start, stop - start) for start, stop in some) for some in (spans, returned)
-    )
-    return LeaseReport(lease, ended, done, (), 10**6, "", (), back)
-
-
 def earned(bench: Bench, node: NodeId = A) -> tuple[int, int]:
     """Credit of a worker, and what is done."""
     return bench.workers[node].credit, bench.core.ledger.done.measure
-
-
-def spot_bench(size: int = 6400, chunk: int = 640, **config: object) -> Bench:
-    return Bench(Method.SPOT, chunk_count=chunk, size=size, **config)  # type: ignore[arg-type]
 
 
 # -- integers that were never searched

@@ -2,8 +2,8 @@
 
 import random
 
-from tests.protocols.scheduling.test_coordinator import digest, emitted, sent
-from tests.protocols.scheduling.test_worker_supervisor import A, B, Bench
+from tests.support.checked_job import A, B, Bench
+from tests.support.coordinators import digest, emitted, sent
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitFound
 from zlb.core.ids import JobId, NodeId

@@ -1,15 +1,26 @@
 """The coordinator's duties, one test per sentence of docs/protocol.md (section in the name) and of its stop rules."""
 
 import random
-from collections.abc import Callable
 
 import pytest
 
+from tests.support.coordinators import (
+    A,
+    B,
+    C,
+    coordinator,
+    emitted,
+    lease,
+    part,
+    report,
+    request,
+    sent,
+)
 from zlb.core.config import CoordinatorConfig
-from zlb.core.effects import Effect, Emit, Publish, Send
+from zlb.core.effects import Emit, Publish, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import HitFound, JobEnded, Notice
-from zlb.core.ids import JobId, NodeId, Span
+from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import HITS_PER_REPORT_MAX, INTEGERS_MAX, MS, RATE_MAX, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import Oracle, SearchJob, StopRule
@@ -30,62 +41,6 @@ from zlb.wire.messages import (
     WireHit,
     WireInterval,
 )
-
-A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
-CONFIG = CoordinatorConfig(chunk_count=10)
-
-
-def digest(n: int) -> bytes | None:
-    """Every multiple of 7 hits."""
-    return bytes([n % 256]) if n % 7 == 0 else None
-
-
-def coordinator(
-    rule: StopRule = StopRule.ALL,
-    wanted: int = 0,
-    spans: tuple[Span, ...] = ((1, 101),),
-    config: CoordinatorConfig = CONFIG,
-    check: Callable[[int], bytes | None] = digest,
-) -> Coordinator:
-    job = SearchJob(JobId("j"), "k", b"\x80", spans, rule, wanted)
-    core = Coordinator(NodeId("me"), 1, job, Oracle(check), config, random.Random(1))
-    assert core.on_start(0) == []
-    return core
-
-
-def request(sequence: int = 1, want: int = 1, incarnation: int = 1, rate: float = 0.0) -> TaskRequest:
-    return TaskRequest("j", incarnation, sequence, want, rate, True)
-
-
-def part(
-    lease: int, start: int, stop: int, ended: bool = False, hits: list[int] | None = None
-) -> LeaseReport:
-    """News of a lease: all of `[start, stop)` is done, with the hits it has unless told otherwise."""
-    found = [n for n in range(start, stop) if digest(n)] if hits is None else hits
-    done = (WireInterval(start, stop - start),) if start < stop else ()
-    return LeaseReport(lease, ended, done, tuple(WireHit(n, digest(n) or b"?") for n in found), MS, "")
-
-
-def report(*parts: LeaseReport, sequence: int = 2, incarnation: int = 1) -> TaskReport:
-    return TaskReport("j", incarnation, sequence, parts)
-
-
-def lease(
-    core: Coordinator, node: NodeId, sequence: int = 1, want: int = 1, now: int = 0
-) -> list[tuple[int, int, int]]:
-    """(lease, start, stop) of what `node` gets."""
-    (transfer,) = sent(core.on_task_request(now, node, request(sequence, want)), TaskTransfer)
-    return [(grant.lease, *grant.span) for grant in transfer.leases]
-
-
-def sent(effects: list[Effect], kind: type) -> list:  # type: ignore[type-arg]
-    return [
-        effect.message for effect in effects if isinstance(effect, Send) and isinstance(effect.message, kind)
-    ]
-
-
-def emitted(effects: list[Effect], kind: type) -> list:  # type: ignore[type-arg]
-    return [effect.event for effect in effects if isinstance(effect, Emit) and isinstance(effect.event, kind)]
 
 
 def test_job_advert_is_published_twice_a_second_and_at_once_when_integers_return() -> None:

@@ -1,6 +1,6 @@
 """A job that waits for somebody says so, and what only a part of a quorum has searched is not done."""
 
-from tests.protocols.scheduling.test_coordinator import A, B, coordinator, emitted, lease, part, report
+from tests.support.coordinators import A, B, coordinator, emitted, lease, part, report
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import JobEnded, JobWaits
 from zlb.core.limits import SECOND

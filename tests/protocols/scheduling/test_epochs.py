@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.protocols.scheduling.test_coordinator import A, B, digest, emitted, sent
+from tests.support.coordinators import A, B, digest, emitted, sent
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Publish, Send
 from zlb.core.errors import ErrorCode

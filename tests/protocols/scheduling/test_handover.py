@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from tests.protocols.worker.test_worker import ALL, C
-from tests.protocols.worker.test_worker import Bench as PlainBench
+from tests.support.workers import ALL, C
+from tests.support.workers import Bench as PlainBench
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import HITS_PER_REPORT_MAX, REPORTS_UNACKED_MAX, SECOND
 from zlb.core.work import Hit

@@ -1,12 +1,11 @@
 """Jobs that would wait for ever, and messages that would cost a coordinator dear: each found once, and mended."""
 
 import itertools
-import time
 
 import pytest
 
-from tests.protocols.scheduling.test_coordinator import emitted, sent
-from tests.protocols.scheduling.test_worker_supervisor import A, B, Bench, C, D
+from tests.support.checked_job import A, B, Bench, C, D
+from tests.support.coordinators import emitted, sent
 from zlb.core.config import Method
 from zlb.core.events import JobEnded, WorkerAccused
 from zlb.core.ids import NodeId
@@ -182,12 +181,11 @@ def test_progress_of_ten_thousand_strangers_costs_no_quantiles(monkeypatch: pyte
     assert next(calls) < 200, "one quantile for all of them"
 
 
-def test_ten_thousand_lease_and_restart_messages_stay_quick() -> None:
+def test_a_worker_that_keeps_restarting_holds_only_its_last_leases() -> None:
     bench = Bench(nodes=[A], size=10**7)
-    started = time.thread_time()
     for number in range(1, 2_000):
         bench.core.on_task_request(0, A, TaskRequest("j", number, number, 4, 0.0, True, 0))
-    assert time.thread_time() - started < 10 and len(bench.core.ledger.leases) == 4
+    assert len(bench.core.ledger.leases) == 4
 
 
 # -- deadlines

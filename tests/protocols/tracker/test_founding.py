@@ -2,7 +2,7 @@
 
 import random
 
-from tests.nodes.test_tracker_room import Room, at, led, submit
+from tests.support.tracker_room import Room, at, led, submit
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import COUNTS_LOST_MAX, SECOND
 from zlb.core.replica import Saved, fold

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import convert
 
+from tests.support.registry_commands import submit
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import ENDED_JOBS_MAX, SECOND
 from zlb.core.work import StopRule
@@ -15,18 +16,6 @@ from zlb.protocols.tracker import registry as module
 from zlb.protocols.tracker.commands import Denied, Status
 from zlb.protocols.tracker.registry import Registry
 from zlb.wire.feed_messages import Subscription
-
-
-def submit(job: str = "j-1", key: str = "", **changes: Any) -> r.Submit:
-    fields: dict[str, Any] = {
-        "name": "",
-        "kernel": "sha256",
-        "params": b"p",
-        "spans": ((0, 100), (200, 50)),
-        "rule": StopRule.ALL,
-        "hits_wanted": 0,
-    }
-    return r.Submit(job, key, **(fields | changes))
 
 
 def told(registry: Registry, command: r.Command, time_ns: int = 5) -> Any:

@@ -9,7 +9,6 @@ from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import Answered, NoTracker
 from zlb.core.ids import NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, MS, SECOND
-from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
 from zlb.protocols.raft.sessions import Sessions, command, open_session, repeatable
 from zlb.protocols.tracker.client import ELSEWHERE_NS, SILENCE, TrackerClient, chunks
@@ -116,7 +115,8 @@ def test_replies_that_are_late_or_doubled_are_ignored() -> None:
         bench.done(A, number)
     bench.reply(A, number, AskOutcome.NOT_LEADER)
     bench.done(A, 77)
-    assert len(bench.told) == 1 and bench.core.deadline() > NEVER // 2 or bench.next() == []
+    assert len(bench.told) == 1
+    assert bench.tick(60 * SECOND) == [], "an answered request is not sent again"
 
 
 def test_replies_of_who_is_no_tracker_of_ours_are_ignored() -> None:

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.protocols.worker.test_subleasing import (
+from tests.support.subleases import (
     EVERY_8TH,
     HALF,
     Bench,

@@ -3,8 +3,8 @@
 import itertools
 import random
 
-from tests.protocols.worker.test_worker import Bench as Plain
-from tests.protocols.worker.test_worker import C
+from tests.support.workers import Bench as Plain
+from tests.support.workers import C
 from zlb.core.config import WorkerConfig
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import MS, SAMPLES_PER_PART_MAX, SECOND
