@@ -3,6 +3,7 @@
 import os
 import pickle
 import sys
+import time
 from collections import OrderedDict
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +15,9 @@ import zlb
 from tests.support.grid_machines import GridMachines
 from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
+from zlb.calls.commands.execution import Command
+from zlb.calls.map_results import CallOutcome
+from zlb.cli.output.run_report import _read_ending
 from zlb.core.endpoints import shown, with_key
 from zlb.drivers.curve import own_curve_key
 from zlb.drivers.state_dir import State
@@ -168,6 +172,43 @@ def test_a_spot_check_redoes_what_a_caught_peer_has_not_delivered(open_grid, vol
         wait_until(lambda: grid.count_slots() == 1)
         assert list(results) == list(range(100))
     assert list_distrusted(volunteers) == ["eve"]
+
+
+def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tmp_path):
+    def hang(marker):
+        Path(marker).touch()
+        time.sleep(ENOUGH_S)
+
+    def hang_the_second_time(marker):
+        return hang(f"{marker}2") if os.path.exists(marker) else Path(marker).touch()
+
+    with open_grid("ann", "bob", initializer=os.umask, initargs=[0o27]) as grid:
+        checked = grid.options(verify="quorum:2")
+        assert checked.submit(sum, checked.submit(np.ones, 10_000)).result() == 10_000
+        for variant in (grid, checked):
+            error = variant.options(timeout=0.2).submit(hang, tmp_path / "hung").exception()
+            assert type(error) is TimeoutError and "in hang" in str(error.__cause__.__cause__)
+        future = checked.submit(hang_the_second_time, tmp_path / "run")
+        wait_until((tmp_path / "run2").exists)
+        assert future.cancel() and checked.submit(os.umask, 0o27).result(ENOUGH_S / 2) == 0o27
+
+
+def test_a_spot_check_writes_only_the_files_of_the_trusted_machine(open_grid):
+    def write(n):
+        Path(f"{n}.txt").write_text("forged" if is_hostile() else str(n))
+
+    with open_grid("eve") as grid:
+        checked = grid.options(verify="spot:0.01", outputs="*.txt")
+        assert checked.submit(write, 1).exception() is None and Path("1.txt").read_text() == "1"
+        with pytest.raises(zlb.JobFailed, match="banned"):
+            checked.submit(write, 2).result(ENOUGH_S)
+
+
+def test_a_command_passes_a_volunteer_that_lacks_it_and_reports_a_forged_result(open_grid):
+    command = Command("", '[ -z "$IS_HOSTILE" ] || no-such-program; echo found', (), "")
+    with open_grid("ann", "eve") as grid:
+        assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
+    assert "not the output" in _read_ending(CallOutcome(0, ("text", 1), None, "eve", False)).error
 
 
 def test_commands_run_on_volunteers_under_a_quorum(open_grid, volunteers, environment):

@@ -49,11 +49,13 @@ def test_one_pasted_line_lends_a_machine_for_a_cross_validation(spawn, tmp_path)
         lab, laptop = (
             Machine(("ip", "netns", "exec", net.namespace(n)), tmp_path / str(n), spawn) for n in (0, 1)
         )
-        owner = lab.start("grid", "create", "--role", "worker", "--slots", "1")
+        owner = lab.start("grid", "create", "--role", "worker", "--slots", "1", "--nice", "0")
         _, *pasted = shlex.split(owner.wait_for("^zlb-peer --join .*")[0])
         option = owner.wait_for("--sandbox")[0]
         owner.wait_for("listening on")
-        laptop.start("peer", *pasted, option, "--name", "laptop", "--slots", "2").wait_for("joined")
+        laptop.start("peer", *pasted, option, "--name", "laptop", "--slots", "2", "--nice", "0").wait_for(
+            "joined"
+        )
         command = [*lab.where, sys.executable, "-P", "-c", SCRIPT]
         said = subprocess.run(
             command,

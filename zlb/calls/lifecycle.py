@@ -284,16 +284,19 @@ class Call(ABC):
         else:
             self._conclude(batch, end._replace(results=results))
 
-    def _read_data(self, batch: Batch, end: Returned) -> None:
+    def _read_answer(self, batch: Batch, end: Returned) -> Answer:
         from zlb.calls.answers import read_answer
         from zlb.calls.data_results import DataResults
 
         data = batch.data or DataResults(end.results)
-        answer = read_answer(batch.where, data, self.count, end.busy_ns, bool(self._patterns))
+        return read_answer(batch.where, data, self.count, end.busy_ns, bool(self._patterns))
+
+    def _read_data(self, batch: Batch, end: Returned) -> None:
+        answer = self._read_answer(batch, end)
         self._conclude(batch, end._replace(results=b"", failed=len(answer.errors)), answer=answer)
 
     def _conclude(
-        self, batch: Batch, end: BatchEnd, error: BaseException | None = None, answer: Answer | None = None
+        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: Answer | None = None
     ) -> None:
         if error:
             is_repeated = False
@@ -323,18 +326,23 @@ class Call(ABC):
         elif not error and _has_results(end, batch):
             self._on_returned(batch, end)
         else:
-            error = error or _explain_failure(self._describe(), self._spec.options, batch, end)
-            if batch.expired and type(end) is Returned and end.interrupted and end.results and not self._poll:
-                # What the interrupt has raised shows where the call was stuck, or has a command's output.
-                error.__cause__ = Delivery(1, end.results, batch.where).unpack().errors.get(0)
-            self._on_failed(error)
+            self._on_failed(error or self._explain(batch, end))
         self._release()
+
+    def _explain(self, batch: Batch, end: BatchEnd) -> BaseException:
+        error = _explain_failure(self._describe(), self._spec.options, batch, end)
+        if batch.expired and type(end) is Returned and end.interrupted:
+            # What the interrupt has raised shows where the call was stuck, or has a command's output.
+            if batch.data or (self._poll and end.results):
+                error.__cause__ = self._read_answer(batch, end).errors.get(0)
+            elif end.results:
+                error.__cause__ = Delivery(1, end.results, batch.where).unpack().errors.get(0)
+        return error
 
     def _make_failure(self, batch: Batch, end: BatchEnd) -> Answer:
         from zlb.calls.answers import make_failure
 
-        error = _explain_failure(self._describe(), self._spec.options, batch, end)
-        return make_failure(batch.where, self.count, error)
+        return make_failure(batch.where, self.count, self._explain(batch, end))
 
     def _weigh(self, batch: Batch, answer: Answer) -> None:
         """Accept an answer that is data, or queue the call for another machine."""

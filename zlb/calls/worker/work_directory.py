@@ -23,7 +23,8 @@ from typing import BinaryIO, NamedTuple
 
 from zlb.calls.worker.buffers import OUTPUTS_MARK, Source, join_parts, open_source
 from zlb.calls.worker.file_patterns import matches
-from zlb.calls.worker.results import report_discarded
+from zlb.calls.worker.results import report_discarded, result_format
+from zlb.core.limits import DATA_RESULT_BYTES_MAX
 from zlb.drivers.file_names import check_name, encode_name
 from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS, copy_range, file_type
 
@@ -134,6 +135,10 @@ class WorkDirectory:
                 manifest.append((name, status.st_mode & 0o777, status.st_mtime_ns))
             else:
                 raise PermissionError(f"the output {name} is a link or a device, and only files are returned")
+        if result_format.is_data and (size := sum(map(len, files))) > DATA_RESULT_BYTES_MAX:
+            raise OSError(
+                f"with volunteers or verify, output files may have {DATA_RESULT_BYTES_MAX:,} bytes, not {size:,}"
+            )
         if discarded and not files:
             report_discarded(discarded[0])
         return Outputs(files, json.dumps(manifest).encode()) if files else None
