@@ -164,13 +164,16 @@ def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, vol
 
 
 def test_a_spot_check_redoes_what_a_caught_peer_has_not_delivered(open_grid, volunteers, monkeypatch):
-    draws = iter([1] * 30)
-    monkeypatch.setattr("random.SystemRandom.random", lambda _: next(draws, 0))
+    draws = iter([1] * 20)  # the first results pass unchecked, and all later ones are sampled
+    dice = SimpleNamespace(random=lambda: next(draws, 0))
+    monkeypatch.setattr("zlb.calls.verification.random", SimpleNamespace(SystemRandom=lambda: dice))
+    monkeypatch.setattr("zlb.calls.verification.PROBATION", 0)
     with open_grid("ann", "eve") as grid:
         checked = grid.options(verify="spot:0.05", timeout=ENOUGH_S)  # a timeout keeps the calls apart
-        results = checked.map(lambda n: n + (is_hostile() and n >= 30), range(100))
+        assert len({future.result() for future in [grid.submit(os.getpid) for _ in range(2)]}) == 2
+        results = checked.map(forge_square, range(100))
         wait_until(lambda: grid.count_slots() == 1)
-        assert list(results) == list(range(100))
+        assert list(results) == [n * n for n in range(100)]
     assert list_distrusted(volunteers) == ["eve"]
 
 
@@ -205,7 +208,7 @@ def test_a_spot_check_writes_only_the_files_of_the_trusted_machine(open_grid):
 
 
 def test_a_command_passes_a_volunteer_that_lacks_it_and_reports_a_forged_result(open_grid):
-    command = Command("", '[ -z "$IS_HOSTILE" ] || no-such-program; echo found', (), "")
+    command = Command("", '[ -z "$IS_HOSTILE" ] || exec no-such-program; echo found', (), "")
     with open_grid("ann", "eve") as grid:
         assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
     assert "not the output" in _read_ending(CallOutcome(0, ("text", 1), None, "eve", False)).error
