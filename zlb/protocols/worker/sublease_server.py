@@ -12,6 +12,7 @@ from __future__ import annotations
 import random
 from collections import OrderedDict
 from collections.abc import Iterator
+from itertools import islice
 
 from msgspec import Struct, field
 
@@ -44,6 +45,8 @@ SHORTEST_NS_PER_SLOT = 2 * MS
 """A sublease lasts at least this long for each slot below us: at most 500 end in a second, even late in a job."""
 LONGEST_NS_PER_SLOT = 4 * MS
 """It may last this long for each slot, if that exceeds `sublease_ns`: usually 250 end in a second."""
+RECALLED_MAX = 16
+"""Waiting subworkers that are told of one transfer. If all were, most would ask in vain; the others hear the advert."""
 SLOTS_COUNTED_MAX = 2_500
 """More slots than this make subleases no longer: subworkers only claim them, and the job's end waits for the last."""
 
@@ -98,10 +101,12 @@ class SubleaseServer(LeaseServer):
         return self._slots_below
 
     def take_underserved(self) -> list[NodeId]:
-        """List subworkers that got too little, if there is more for them now."""
+        """List the subworkers that got too little longest ago, if there is more for them now."""
         if not (self._underserved and self.job.left):
             return []
-        underserved, self._underserved = list(self._underserved), {}
+        underserved = list(islice(self._underserved, RECALLED_MAX))
+        for node in underserved:
+            del self._underserved[node]
         return underserved
 
     def on_tick(self, now: int) -> None:
@@ -221,12 +226,14 @@ class SubleaseServer(LeaseServer):
         """Return the size of a subworker's next sublease, if `left` integers are not begun."""
         power = self.job.rate * self._slots + self._power_below
         count = record.sizer.next_count(left, power, record.rtt_ns)
-        if not (record.tested and power > 0):  # its rate is only a claim
+        # Until it has reported, its rate is a claim about the kernel, and this job may be much slower.
+        rate = record.sizer.rate if record.tested else min(record.sizer.rate, self.job.rate)
+        if not (rate and power > 0):
             return count
         slots = min(self._slots_below, SLOTS_COUNTED_MAX)
         share_ns = left * SECOND / power / self.config.batches
         lasts_ns = min(max(share_ns, slots * SHORTEST_NS_PER_SLOT), slots * LONGEST_NS_PER_SLOT)
-        return max(count, int(record.sizer.rate * lasts_ns / SECOND))
+        return max(count, int(rate * lasts_ns / SECOND))
 
     def _recount(self, record: WorkerRecord) -> None:
         """Update the totals after a subworker's slots or rate have changed."""

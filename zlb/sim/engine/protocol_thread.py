@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-RECEIVE_NS = 60_000
+RECEIVE_NS = 100_000
 """The driver's CPU time to wake up, and to decrypt, decode and authorise a message."""
-SEND_NS = 30_000
+SEND_NS = 40_000
 """The driver's CPU time to encode, encrypt and send a message to one receiver."""
-STEP_NS = 60_000
+STEP_NS = 80_000
 """The CPU time of the protocol code for one message, tick or finished run.
 
 `bench/scale.py` prints a real hub's CPU time beside the one that these three constants give.
