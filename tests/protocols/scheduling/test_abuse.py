@@ -236,7 +236,8 @@ def test_checks_that_nobody_can_do_do_not_pile_up() -> None:
     assert len(bench.core.supervisor.spot_checks) == WAITING_MAX
 
 
-def test_a_parent_of_many_slots_names_all_its_leases_before_they_expire() -> None:
+def test_a_parent_of_many_slots_names_all_its_leases_before_they_expire(monkeypatch) -> None:
+    monkeypatch.setattr("zlb.protocols.worker.lease_requests.PRESENTED_SLOTS_MAX", 600)
     bench = parent.Bench()
     bench.hold(LeaseGrant(0, 10**6, 1))
     for child in ("k1", "k2"):

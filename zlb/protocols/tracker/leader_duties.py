@@ -64,7 +64,7 @@ class LeaderDuties:
         """Where trackers listen, as last proposed."""
         self._seen = -1, -1
         self._tick_at = NEVER
-        self._started: set[JobId] = set()
+        self._started: list[JobId] = []
         """Running jobs that have left the queue since it last stalled."""
         self._stall_at = NEVER
 
@@ -172,7 +172,7 @@ class LeaderDuties:
             return coordinated[node], left_ns.get(node, 0), -registry.peers[node].joined_at
 
         jobs = registry.open_jobs
-        self._started = {job for job in self._started if job in jobs and jobs[job].status is Status.RUNNING}
+        self._started = [job for job in self._started if job in jobs and jobs[job].status is Status.RUNNING]
         started_max = max(STARTED_JOBS_MIN, 2 * sum(peer.slots for peer in registry.peers.values()))
         is_full = False
         for job, epoch in sorted(without, key=lambda pair: -jobs[pair[0]].priority):
@@ -185,7 +185,7 @@ class LeaderDuties:
             if node is None:
                 continue
             if is_queued:
-                self._started.add(job)
+                self._started.append(job)
                 self._stall_at = NEVER
             coordinated[node] += 1
             self._assigned[job] = epoch
