@@ -1,9 +1,15 @@
 """Verdicts of quorums and spot checks, without processes."""
 
+from unittest.mock import Mock
+
 import pytest
 
+import zlb
 from zlb.calls.answers import Answer
+from zlb.calls.call_batch import Returned
+from zlb.calls.data_results import DataResults
 from zlb.calls.verification import Check, Referee
+from zlb.calls.worker.plain_data import encode_results
 from zlb.drivers.state_dir import State
 from zlb.protocols.verification.trust import PROBATION
 from zlb.search.request import parse_call_verification
@@ -61,6 +67,30 @@ def test_a_spot_check_repeats_first_results_and_errors_and_holds_later_ones(refe
     assert sample.add(say("lab", 3)).values == [3]
     sample.close()
     assert resumed and not referee.banned and not later.hold(verdict, print)
+
+
+def test_a_map_redoes_the_waiting_and_the_held_results_of_a_caught_peer(referee, monkeypatch):
+    def start(grid, feed, on_output):
+        return Mock(is_remote=False, slots=1, referee=referee, take=feed)
+
+    def answer(batch, where, value):
+        batch.where, batch.data = where, DataResults(encode_results([value], {}, [], None))
+        batch.end(Returned(b"", 1, False))
+
+    monkeypatch.setattr(zlb.Grid, "_start", start)
+    monkeypatch.setattr(referee, "is_on_probation", Mock(side_effect=[False, True, False, *[False] * 9]))
+    with zlb.Grid(volunteers=True) as grid:
+        results = grid.options(verify="spot:0.000000000000001", retries=0).map(abs, range(4))
+        take = grid._calls._runner.take
+        waiting, sampled, held, last = (take(0) for _ in range(4))
+        for batch in (waiting, sampled, held):
+            answer(batch, "eve", "forged")
+        answer(take(0), "lab", "right")
+        while batch := take(0):
+            answer(batch, "ann", "right")
+        answer(last, "eve", "forged")
+        answer(take(0), "ann", "right")
+        assert list(results) == ["right"] * 4 and referee.banned == {"eve"}
 
 
 def test_verify_is_parsed():

@@ -163,20 +163,6 @@ def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, vol
     assert not list_distrusted(volunteers)
 
 
-def test_a_spot_check_redoes_what_a_caught_peer_has_not_delivered(open_grid, volunteers, monkeypatch):
-    draws = iter([1] * 20)  # the first results pass unchecked, and all later ones are sampled
-    dice = SimpleNamespace(random=lambda: next(draws, 0))
-    monkeypatch.setattr("zlb.calls.verification.random", SimpleNamespace(SystemRandom=lambda: dice))
-    monkeypatch.setattr("zlb.calls.verification.PROBATION", 0)
-    with open_grid("ann", "eve") as grid:
-        checked = grid.options(verify="spot:0.05", timeout=ENOUGH_S)  # a timeout keeps the calls apart
-        assert len({future.result() for future in [grid.submit(os.getpid) for _ in range(2)]}) == 2
-        results = checked.map(forge_square, range(100))
-        wait_until(lambda: grid.count_slots() == 1)
-        assert list(results) == [n * n for n in range(100)]
-    assert list_distrusted(volunteers) == ["eve"]
-
-
 def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tmp_path):
     def hang(marker):
         Path(marker).touch()

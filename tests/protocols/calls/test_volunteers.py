@@ -5,6 +5,7 @@ from collections import deque
 
 import pytest
 
+from tests.simulated.calls import Data
 from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import SECOND
@@ -118,9 +119,23 @@ def test_a_volunteer_that_cannot_return_data_gets_no_run():
 @pytest.mark.parametrize("cost_ns", [0, 1000])
 def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
     program = Program("eve.key1.p-1", "eve.key1.p-2", "ann.key2.p-1")
-    for number in range(1, 9):
+    for number in range(1, 7):  # they fill all slots, so that the copies can only be prefetched
+        program.submit(number, None, cost_ns)
+    for number in range(7, 13):
         program.submit(number, Eligibility(frozenset(["key1"])), cost_ns)
-    assert [bool(program.list_batches(name)) for name in program.received] == [False, False, True]
+    for name in program.received:
+        program.send(name, wire.BatchEnded(program.list_batches(name)[0], wire.Finished(b"x", 1)))
+    assert [max(program.list_batches(name)) > 6 for name in program.received] == [False, False, True]
+
+
+def test_a_volunteer_gets_large_blobs_directly():
+    program = Program("ann!", "eve")
+    for session in program.scheduler.sessions.values():
+        session.send(
+            0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], PICKLES, (), False)
+        )
+    program.step()
+    assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 
 
 def test_a_sample_goes_to_a_trusted_peer_or_ends():
