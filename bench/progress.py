@@ -24,7 +24,7 @@ from remote_calls import burn, noop, start_peer
 
 import zlb
 from zlb.calls.call_queue import CallQueue
-from zlb.calls.tally import Tally
+from zlb.calls.tally import CallTally
 from zlb.protocols.calls.progress import ProgressSender
 
 Workload = Callable[[zlb.Grid, int, bool], object]
@@ -42,7 +42,7 @@ WORKLOADS: dict[str, tuple[Workload, int]] = {
 @contextmanager
 def switch_off() -> Iterator[None]:
     with (
-        patch.object(Tally, "add", lambda *_: None),
+        patch.object(CallTally, "add", lambda *_: None),
         patch.object(CallQueue, "is_remote", False),
         patch.object(ProgressSender, "send", lambda *_: None),
     ):

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from zlb.sim.history.operations import Operation, dump
+from zlb.sim.history.operations import HistoryOperation, dump
 
 Check = Callable[..., tuple[int, str]]
 
-SUBMITTED = Operation("c1", "submit", ("name:0", "x-1"), "x-1", 0, 10)
-LISTED = Operation("c2", "read", ("name:0",), ("x-1",), 20, 30)
-WRITTEN = Operation("c1", "write", ("job:x-1", 7), None, 40, 50)
-UNKNOWN = Operation("c3", "write", ("job:x-1", 2), None, 45, None)
-READ = Operation("c2", "read", ("job:x-1",), 7, 60, 70)
+SUBMITTED = HistoryOperation("c1", "submit", ("name:0", "x-1"), "x-1", 0, 10)
+LISTED = HistoryOperation("c2", "read", ("name:0",), ("x-1",), 20, 30)
+WRITTEN = HistoryOperation("c1", "write", ("job:x-1", 7), None, 40, 50)
+UNKNOWN = HistoryOperation("c3", "write", ("job:x-1", 2), None, 45, None)
+READ = HistoryOperation("c2", "read", ("job:x-1",), 7, 60, 70)
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def check(monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[int, str]]:
     monkeypatch.syspath_prepend(Path(__file__).parent.parent.parent / "bench")
     main = import_module("history").main
 
-    def run(path: Path, *history: Operation, text: str = "") -> tuple[int, str]:
+    def run(path: Path, *history: HistoryOperation, text: str = "") -> tuple[int, str]:
         path.write_text(text or "".join(dump(history)))
         ended = CliRunner().invoke(main, ["check", str(path)])
         return ended.exit_code, ended.output
@@ -49,7 +49,7 @@ def test_what_one_copy_could_have_answered_is_linearizable(check: Check, tmp_pat
     ],
     ids=["lost", "twice", "again", "stale", "invented"],
 )
-def test_what_no_order_explains_is_shown(check: Check, tmp_path: Path, wrong: Operation) -> None:
+def test_what_no_order_explains_is_shown(check: Check, tmp_path: Path, wrong: HistoryOperation) -> None:
     right = (SUBMITTED, LISTED, WRITTEN, UNKNOWN, READ)
     history = [
         wrong if (one.operation, one.arguments) == (wrong.operation, wrong.arguments) else one

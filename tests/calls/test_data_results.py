@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
-from zlb.calls.answers import Answer, agree, contradict, is_same, read_answer
+from zlb.calls.answers import PeerAnswer, agree, contradict, is_same, read_answer
 from zlb.calls.blobs import concatenate
 from zlb.calls.commands.execution import CommandFailed, CommandNotFound
 from zlb.calls.data_results import DataResults, InvalidData, decode_results
@@ -246,5 +246,5 @@ def test_any_parts_under_any_tag_become_data_or_an_error(tag, parts):
     ],
 )
 def test_answers_are_compared_by_type_and_value(one, other, verdict):
-    answers = Answer("a", [one], {}), Answer("b", [other], {})
+    answers = PeerAnswer("a", [one], {}), PeerAnswer("b", [other], {})
     assert (agree(*answers), contradict(*answers)) == (verdict == "same", verdict == "forged")

@@ -12,7 +12,7 @@ import pytest
 from tests.support.programs import on_terminal, read_until
 from zlb import Grid
 from zlb.calls import notebook_bar
-from zlb.calls.tally import IDLE_TALLIES_MAX, ProgramTallies, Tally
+from zlb.calls.tally import IDLE_TALLIES_MAX, CallTally, ProgramTallies
 from zlb.calls.worker.loop import ERROR_BYTES_MAX, _shorten
 from zlb.core.call_progress import CallProgress, ProgramProgress, summarize_traceback
 from zlb.core.limits import PROGRESS_JOBS_MAX, SECOND, TIMELINE_PEERS_MAX, TRACEBACK_BYTES_MAX
@@ -25,7 +25,7 @@ def clock():
 
 @pytest.fixture
 def tally(clock):
-    return Tally("f", 10_000, clock=lambda: clock.now)
+    return CallTally("f", 10_000, clock=lambda: clock.now)
 
 
 def run_for(tally, clock, steps, step_s, calls):

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls.answers import Answer
+from zlb.calls.answers import PeerAnswer
 from zlb.calls.call_batch import Returned
 from zlb.calls.data_results import DataResults
 from zlb.calls.verification import Check, Referee
@@ -18,7 +18,7 @@ ME = "lab.mine.g-1"
 
 
 def say(name, *values):
-    return Answer(name, list(values), {})
+    return PeerAnswer(name, list(values), {})
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def test_a_spot_check_repeats_first_results_and_errors_and_holds_later_ones(refe
         poll.close()
     sample, later = check.open_poll(), check.open_poll()
     assert not later.hold(verdict := later.add(say("eve", 2)), print) and later.is_unchecked
-    assert sample.add(Answer("eve", [None], {0: OSError()})) is None
+    assert sample.add(PeerAnswer("eve", [None], {0: OSError()})) is None
     assert later.hold(verdict, lambda: resumed.append(1)) and not resumed
     assert sample.add(say("lab", 3)).values == [3]
     sample.close()

@@ -15,7 +15,7 @@ import zlb
 from tests.support.grid_machines import GridMachines
 from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
-from zlb.calls.commands.execution import Command
+from zlb.calls.commands.execution import ShellCommand
 from zlb.calls.map_results import CallOutcome
 from zlb.cli.output.run_report import _read_ending
 from zlb.core.endpoints import shown, with_key
@@ -194,7 +194,7 @@ def test_a_spot_check_writes_only_the_files_of_the_trusted_machine(open_grid):
 
 
 def test_a_command_passes_a_volunteer_that_lacks_it_and_reports_a_forged_result(open_grid):
-    command = Command("", '[ -z "$IS_HOSTILE" ] || exec no-such-program; echo found', (), "")
+    command = ShellCommand("", '[ -z "$IS_HOSTILE" ] || exec no-such-program; echo found', (), "")
     with open_grid("ann", "eve") as grid:
         assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
     assert "not the output" in _read_ending(CallOutcome(0, ("text", 1), None, "eve", False)).error

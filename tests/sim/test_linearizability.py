@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zlb.sim.history.linearizability import AppendLog, Model, Register, TooHard, check
-from zlb.sim.history.operations import Operation, dump, load
+from zlb.sim.history.operations import HistoryOperation, dump, load
 
 # client operation(arguments) result invoked returned, "?" for an unknown outcome; the key is "k" unless told
 HISTORIES: dict[str, tuple[Model[Any], bool, str]] = {
@@ -90,14 +90,14 @@ HISTORIES: dict[str, tuple[Model[Any], bool, str]] = {
 }
 
 
-def history(text: str) -> list[Operation]:
+def history(text: str) -> list[HistoryOperation]:
     operations = []
     for words in map(str.split, text.split(";") if text else []):
         client, name, *arguments, _, result, invoked, returned = words
         values = map(json.loads, arguments)
         result = json.loads(result)
         operations.append(
-            Operation(
+            HistoryOperation(
                 client,
                 name,
                 ("k", *values),
@@ -148,7 +148,7 @@ def test_what_cannot_be_checked() -> None:
         check(history("a write 1 = null 0 1;" * 3 + "a write 1 = null 0 1"), Register(), steps_max=3)
 
 
-def naive(operations: list[Operation], model: Model[Any]) -> int | None:
+def naive(operations: list[HistoryOperation], model: Model[Any]) -> int | None:
     """None if some order fits; else how many known outcomes a longest one has. Nothing clever: all permutations."""
     known = sum(operation.returned_at is not None for operation in operations)
     most = 0
@@ -169,7 +169,7 @@ def naive(operations: list[Operation], model: Model[Any]) -> int | None:
 
 
 @st.composite
-def small_histories(draw: st.DrawFn) -> tuple[list[Operation], Model[Any]]:
+def small_histories(draw: st.DrawFn) -> tuple[list[HistoryOperation], Model[Any]]:
     """Up to six operations with few values and times, so that about half are linearizable."""
     is_log = draw(st.booleans())
     operations = []
@@ -189,13 +189,13 @@ def small_histories(draw: st.DrawFn) -> tuple[list[Operation], Model[Any]]:
                 "read": st.lists(value, max_size=3).map(tuple) if is_log else value,
             }
             result = draw(results[name])
-        operations.append(Operation(f"c{number}", name, ("k", *arguments), result, invoked, returned))
+        operations.append(HistoryOperation(f"c{number}", name, ("k", *arguments), result, invoked, returned))
     return operations, AppendLog() if is_log else Register(0)
 
 
 @settings(max_examples=300)
 @given(small_histories())
-def test_as_all_permutations_say(case: tuple[list[Operation], Model[Any]]) -> None:
+def test_as_all_permutations_say(case: tuple[list[HistoryOperation], Model[Any]]) -> None:
     operations, model = case
     verdict = check(operations, model)
     placed = naive(operations, model)
@@ -211,7 +211,7 @@ def test_as_all_permutations_say(case: tuple[list[Operation], Model[Any]]) -> No
         assert state == verdict.violation.state
 
 
-def linearizable(seed: int, model: Model[Any], count: int, unknown: float) -> list[Operation]:
+def linearizable(seed: int, model: Model[Any], count: int, unknown: float) -> list[HistoryOperation]:
     """What 8 clients see that ask without pause; each operation takes effect at a random point of its time."""
     dice = Random(seed)
     free = [0] * 8
@@ -230,7 +230,9 @@ def linearizable(seed: int, model: Model[Any], count: int, unknown: float) -> li
         elif name == "cas":
             name, arguments = "compare_and_set", ("k", dice.randrange(number + 1), number)
         point = dice.uniform(invoked, invoked + 5000 if is_unknown else returned)
-        operation = Operation(f"c{client}", name, arguments, None, invoked, None if is_unknown else returned)
+        operation = HistoryOperation(
+            f"c{client}", name, arguments, None, invoked, None if is_unknown else returned
+        )
         points.append((point, operation))
     state, operations = model.initial, []
     for _, operation in sorted(points):
@@ -284,17 +286,17 @@ VALUES = st.recursive(
 
 
 @st.composite
-def any_operations(draw: st.DrawFn) -> Operation:
+def any_operations(draw: st.DrawFn) -> HistoryOperation:
     invoked = draw(st.integers())
     returned = draw(st.none() | st.integers(invoked))
     result = None if returned is None else draw(VALUES)
     arguments = tuple(draw(st.lists(VALUES, max_size=3)))
-    return Operation(draw(st.text()), draw(st.text()), arguments, result, invoked, returned)
+    return HistoryOperation(draw(st.text()), draw(st.text()), arguments, result, invoked, returned)
 
 
 @settings(max_examples=30)
 @given(st.lists(any_operations()))
-def test_json_lines_come_back(operations: list[Operation]) -> None:
+def test_json_lines_come_back(operations: list[HistoryOperation]) -> None:
     lines = list(dump(operations))
     assert all(line.endswith("\n") and line.count("\n") == 1 for line in lines)
     assert load(lines) == operations
@@ -308,7 +310,7 @@ LINE = (
 
 
 def test_json_line() -> None:
-    operation = Operation("a", "write", ("k", (1,)), None, 5, None)
+    operation = HistoryOperation("a", "write", ("k", (1,)), None, 5, None)
     assert list(dump([operation])) == [LINE]
     assert load(["\n", LINE, "  "]) == [operation]
 
@@ -351,4 +353,4 @@ def test_malformed_line(old: str, new: str, complaint: str) -> None:
 @pytest.mark.parametrize("value", [b"x", [1], float("nan"), {1: 2}])
 def test_what_json_would_change_is_not_written(value: Any) -> None:
     with pytest.raises(ValueError):
-        list(dump([Operation("a", "read", ("k",), value, 0, 1)]))
+        list(dump([HistoryOperation("a", "read", ("k",), value, 0, 1)]))

@@ -33,7 +33,7 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
 from zlb.sim.history.linearizability import AppendLog, check
-from zlb.sim.history.operations import Operation
+from zlb.sim.history.operations import HistoryOperation
 from zlb.wire.raft_messages import AppendEntriesReply, RequestVote, RequestVoteReply
 
 RECOVERY_NS = 60 * SECOND
@@ -110,7 +110,7 @@ class Cluster:
     invariants: Invariants = field(init=False)
     partitions: Partitions = field(init=False)
     clients: list[LogClient] = field(init=False)
-    history: list[Operation] = field(default_factory=list)
+    history: list[HistoryOperation] = field(default_factory=list)
     names: list[NodeId] = field(init=False)
     clocks: dict[NodeId, Clock] = field(default_factory=dict)
     _rng: random.Random = field(init=False)
@@ -434,6 +434,6 @@ class Cluster:
         operation, key, value = client.operation
         arguments = (key, value) if operation == "append" else (key,)
         self.history.append(
-            Operation(client.name, operation, arguments, result, client.invoked_at, self.world.now)
+            HistoryOperation(client.name, operation, arguments, result, client.invoked_at, self.world.now)
         )
         client.operation = None

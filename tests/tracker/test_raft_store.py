@@ -22,7 +22,7 @@ from zlb.core.replica import (
     Configuration,
     Entry,
     EntryKind,
-    Refused,
+    FoundingRefused,
     ReplicaRecord,
     Saved,
     Snapshot,
@@ -503,8 +503,8 @@ def test_closed_is_closed(data: Path, opened: Open) -> None:
 
 
 def test_the_last_refusal_is_kept(data: Path, opened: Open) -> None:
-    refused = Refused(((NodeId("a"), "tcp://127.0.0.1:1"),), "the lists differ")
+    refused = FoundingRefused(((NodeId("a"), "tcp://127.0.0.1:1"),), "the lists differ")
     store = opened(data)
-    store.save([Refused((), "earlier"), refused])
+    store.save([FoundingRefused((), "earlier"), refused])
     store.close()
     assert opened(data).load() == Saved(refused=refused)

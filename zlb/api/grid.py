@@ -8,9 +8,9 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -37,12 +37,13 @@ from zlb.tasks.named_calls import find_name, start_task
 from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
+    from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
-    from zlb.tasks.task_queue import TaskQueue
+    from zlb.tasks.task_queue import NamedCallQueue
 
 IfChanged = Literal["error", "restart", "reuse"]
 P = ParamSpec("P")
@@ -215,39 +216,45 @@ class Grid(Executor):
                 log.warning(
                     "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
                 )
-            self._calls.check_open()
-            job = start_task(self._find_target(), task, iterables, {}, self._options, timeout)
-            if progress:
-                job.show_progress(progress if isinstance(progress, str) else task)
-            return job
+            return self._map_task(task, iterables, timeout, progress)
         options = self._options if self._options.verify is None else self._add_check()
-        if chunksize < 1:
-            raise ValueError("chunksize must be >= 1.")
-        if buffersize is not None and buffersize < 1:
-            raise ValueError("buffersize must be None or > 0")
+        _check_map_options(chunksize, buffersize, checkpoint, if_changed)
         order = None
         if costs is not None:
             if ordered and buffersize is not None:
                 log.warning("buffersize has no effect with costs, unless ordered=False")
                 buffersize = None
             iterables, order = order_by_cost(iterables, costs)
-        if if_changed not in get_args(IfChanged):
-            raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
-        if checkpoint is None and if_changed != "error":
-            raise ValueError("if_changed needs a checkpoint")
-        store = None
-        if checkpoint is not None:
-            from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint, list_code
-
-            self._calls.check_open()
-            store = MapCheckpoint(checkpoint, if_changed, list_code(fn, self._options, self._calls.program))
-        try:
+        with self._open_checkpoint(checkpoint, if_changed, fn) as store:
             calls = MapCalls(self._calls, options, fn, iterables, buffersize, ordered, store)
-        except BaseException:
-            if store:
-                store.discard()
-            raise
         return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)
+
+    def _map_task(
+        self, task: str, iterables: Iterable[Iterable[Any]], timeout: float | None, progress: bool | str
+    ) -> TaskJob:
+        self._calls.check_open()
+        job = start_task(self._find_target(), task, iterables, {}, self._options, timeout)
+        if progress:
+            job.show_progress(progress if isinstance(progress, str) else task)
+        return job
+
+    @contextmanager
+    def _open_checkpoint(
+        self, path: str | os.PathLike[str] | None, if_changed: str, function: object
+    ) -> Iterator[MapCheckpoint | None]:
+        """The checkpoint stays open for the map, unless the block raises."""
+        if path is None:
+            yield None
+            return
+        from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint, list_code
+
+        self._calls.check_open()
+        checkpoint = MapCheckpoint(path, if_changed, list_code(function, self._options, self._calls.program))
+        try:
+            yield checkpoint
+        except BaseException:
+            checkpoint.discard()
+            raise
 
     def options(
         self,
@@ -496,6 +503,17 @@ class Grid(Executor):
             raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
 
 
+def _check_map_options(chunksize: int, buffersize: int | None, checkpoint: object, if_changed: str) -> None:
+    if chunksize < 1:
+        raise ValueError("chunksize must be >= 1.")
+    if buffersize is not None and buffersize < 1:
+        raise ValueError("buffersize must be None or > 0")
+    if if_changed not in get_args(IfChanged):
+        raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
+    if checkpoint is None and if_changed != "error":
+        raise ValueError("if_changed needs a checkpoint")
+
+
 def open_grid(
     target: GridTarget,
     limit: int | None,
@@ -559,12 +577,12 @@ class _Owner:
     """Shared by a grid and what `options` returns: when it is gone, all of them are."""
 
     def __init__(self) -> None:
-        self.task_queue: TaskQueue | None = None
+        self.task_queue: NamedCallQueue | None = None
         self._lock = threading.Lock()
 
-    def open_task_queue(self) -> TaskQueue:
-        from zlb.tasks.task_queue import TaskQueue  # most programs need none of what it imports
+    def open_task_queue(self) -> NamedCallQueue:
+        from zlb.tasks.task_queue import NamedCallQueue  # most programs need none of what it imports
 
         with self._lock:
-            self.task_queue = self.task_queue or TaskQueue()
+            self.task_queue = self.task_queue or NamedCallQueue()
             return self.task_queue

@@ -26,7 +26,7 @@ _notice_counts: Counter[str] = Counter()
 """By peer, so that none can flood the log."""
 
 
-class Answer(NamedTuple):
+class PeerAnswer(NamedTuple):
     where: str
     """The peer; empty for a process of this machine."""
     values: list[Any]
@@ -38,16 +38,16 @@ class Answer(NamedTuple):
     """The digest of each output file. They are still in `container`."""
     container: bytes | Blob = b""
 
-    def cut(self, count: int) -> Answer:
+    def cut(self, count: int) -> PeerAnswer:
         errors = {index: error for index, error in self.errors.items() if index < count}
         return self._replace(values=self.values[:count], errors=errors)
 
 
-def make_failure(where: str, calls: int, error: BaseException) -> Answer:
-    return Answer(where, [None] * calls, dict.fromkeys(range(calls), error))
+def make_failure(where: str, calls: int, error: BaseException) -> PeerAnswer:
+    return PeerAnswer(where, [None] * calls, dict.fromkeys(range(calls), error))
 
 
-def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, takes_files: bool) -> Answer:
+def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, takes_files: bool) -> PeerAnswer:
     """Results that are not valid data fail all `calls`."""
     packed = results.packed
     files: dict[str, bytes] = {}
@@ -65,11 +65,11 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
     for raised in set(errors.values()) if where else ():
         raised.add_note(f"raised on {where}{ADVICE.get(type(raised), '')}")
     size = len(packed) if isinstance(packed, bytes) else packed.size
-    answer = Answer(where, values, errors, size, busy_ns)
+    answer = PeerAnswer(where, values, errors, size, busy_ns)
     return answer._replace(files=files, container=packed) if files and not errors else answer
 
 
-def agree(first: Answer, second: Answer) -> bool:
+def agree(first: PeerAnswer, second: PeerAnswer) -> bool:
     """Return whether two answers are the same in the calls that both have."""
     for index, (one, other) in enumerate(zip(first.values, second.values, strict=False)):
         if index in first.errors or index in second.errors:
@@ -80,7 +80,7 @@ def agree(first: Answer, second: Answer) -> bool:
     return first.files == second.files
 
 
-def contradict(first: Answer, second: Answer) -> bool:
+def contradict(first: PeerAnswer, second: PeerAnswer) -> bool:
     """Return whether two answers differ by more than rounding, or an error that one machine may have had, explains."""
     failed = first.errors.keys() | second.errors.keys()
     return (not failed and first.files != second.files) or any(

@@ -64,7 +64,7 @@ def decode_results(results: DataResults, calls: int) -> Decoded:
     """Read the results of at most `calls` calls. Raise `InvalidData`, and nothing else."""
     try:
         document, *buffers = _split(results.packed)
-        reader = _Reader(document, iter(buffers), ENVELOPE_VALUES + VALUES_PER_CALL * calls)
+        reader = _DataReader(document, iter(buffers), ENVELOPE_VALUES + VALUES_PER_CALL * calls)
         envelope = reader.read(0)
         if reader.offset != len(document):
             raise ValueError("its length is wrong")
@@ -83,7 +83,7 @@ def _split(packed: bytes | Blob) -> list[memoryview]:
     return [view[part] for part in locate_parts(view)]
 
 
-class _Reader:
+class _DataReader:
     def __init__(self, document: memoryview, buffers: Iterator[memoryview], extra_values: int) -> None:
         self._document, self._buffers = document, buffers
         self._values_left = limits.DATA_VALUES_MAX + extra_values

@@ -17,7 +17,7 @@ class Unpacked(NamedTuple):
     size: int = 0
 
 
-class Delivery(NamedTuple):
+class MapDelivery(NamedTuple):
     """`results` stay packed for as long as possible. An exception applies to all the calls."""
 
     calls: int

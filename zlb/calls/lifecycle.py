@@ -37,7 +37,7 @@ from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.call_queue import CallQueue, Options
 from zlb.calls.data_setup import ask_for_data
-from zlb.calls.deliveries import Delivery
+from zlb.calls.deliveries import MapDelivery
 from zlb.calls.file_blobs import FileBlob
 from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.output_files import has_outputs, write_outputs
@@ -46,7 +46,7 @@ from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
 if TYPE_CHECKING:  # most programs need none of what these import
-    from zlb.calls.answers import Answer
+    from zlb.calls.answers import PeerAnswer
     from zlb.calls.verification import Poll
 
 GIB = 1 << 30
@@ -155,7 +155,7 @@ class Call(ABC):
         """Deliver the results. Exactly one of the four `_on` methods, or `_separate`, is called."""
 
     @abstractmethod
-    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
         """Deliver results that were data. `is_unchecked`: a spot check has let them pass without repeating them."""
 
     @abstractmethod
@@ -284,7 +284,7 @@ class Call(ABC):
         else:
             self._conclude(batch, end._replace(results=results))
 
-    def _read_answer(self, batch: Batch, end: Returned) -> Answer:
+    def _read_answer(self, batch: Batch, end: Returned) -> PeerAnswer:
         from zlb.calls.answers import read_answer
         from zlb.calls.data_results import DataResults
 
@@ -296,7 +296,7 @@ class Call(ABC):
         self._conclude(batch, end._replace(results=b"", failed=len(answer.errors)), answer=answer)
 
     def _conclude(
-        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: Answer | None = None
+        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
     ) -> None:
         if error:
             is_repeated = False
@@ -336,15 +336,15 @@ class Call(ABC):
             if batch.data or (self._poll and end.results):
                 error.__cause__ = self._read_answer(batch, end).errors.get(0)
             elif end.results:
-                error.__cause__ = Delivery(1, end.results, batch.where).unpack().errors.get(0)
+                error.__cause__ = MapDelivery(1, end.results, batch.where).unpack().errors.get(0)
         return error
 
-    def _make_failure(self, batch: Batch, end: BatchEnd) -> Answer:
+    def _make_failure(self, batch: Batch, end: BatchEnd) -> PeerAnswer:
         from zlb.calls.answers import make_failure
 
         return make_failure(batch.where, self.count, self._explain(batch, end))
 
-    def _weigh(self, batch: Batch, answer: Answer) -> None:
+    def _weigh(self, batch: Batch, answer: PeerAnswer) -> None:
         """Accept an answer that is data, or queue the call for another machine."""
         poll = self._poll
         verdict = poll.add(answer) if poll and self.state is not INTERRUPTED else answer
@@ -360,13 +360,13 @@ class Call(ABC):
         elif not (poll and poll.hold(verdict, partial(self._accept, verdict))):
             self._accept(verdict)
 
-    def _accept(self, answer: Answer) -> None:
+    def _accept(self, answer: PeerAnswer) -> None:
         if answer.files:
             self._queue.open_output_writer().submit(partial(self._deliver, answer))
         else:
             self._deliver(answer)
 
-    def _deliver(self, answer: Answer) -> None:
+    def _deliver(self, answer: PeerAnswer) -> None:
         check, error = self._spec.options.check, None
         is_unchecked = bool(self._poll and self._poll.is_unchecked)
         if check and is_unchecked and check.referee.is_banned(answer.where):

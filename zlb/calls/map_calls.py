@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_batch import Batch, Returned
 from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.deliveries import Delivery, Unpacked
+from zlb.calls.deliveries import MapDelivery, Unpacked
 from zlb.calls.lifecycle import Call, Deaths, may_prefetch, pack_spec
 from zlb.calls.map_input import MapInput, PackedRow, pack_rows
 from zlb.calls.map_results import Results
@@ -22,7 +22,7 @@ from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
 
 if TYPE_CHECKING:
-    from zlb.calls.answers import Answer
+    from zlb.calls.answers import PeerAnswer
     from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint
 
 
@@ -142,14 +142,14 @@ class MapCalls:
         try:
             call = _MapCall(self, rows, deaths)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
-            self.deliver(rows.first, Delivery(len(rows.rows), error))
+            self.deliver(rows.first, MapDelivery(len(rows.rows), error))
             return
         self._calls[call] = None
         call.start()
         if self._cancels_running is not None:  # `cancel` may have missed it
             call.cancel(self._cancels_running)
 
-    def deliver(self, first: int, delivery: Delivery, outputs: Sequence[str] = ()) -> None:
+    def deliver(self, first: int, delivery: MapDelivery, outputs: Sequence[str] = ()) -> None:
         shared = self._find_shared(outputs) if outputs else ()
         if self._checkpoint:
             self._checkpoint.add(first, delivery, outputs, shared)
@@ -199,7 +199,7 @@ class MapCalls:
 
     # -- for the checkpoint's thread
 
-    def _deliver_now(self, first: int, delivery: Delivery) -> None:
+    def _deliver_now(self, first: int, delivery: MapDelivery) -> None:
         self.mapping.deliver(first, delivery)
         self._end_if_over()
 
@@ -238,7 +238,9 @@ class _MapCall(Call):
         mapping, first = self._owner.mapping, self._rows.first
         count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
         self._account(count, returned.busy_ns)
-        delivery = Delivery(count, returned.results, batch.where, False, returned.failed, returned.last_error)
+        delivery = MapDelivery(
+            count, returned.results, batch.where, False, returned.failed, returned.last_error
+        )
         if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
@@ -249,10 +251,10 @@ class _MapCall(Call):
         self._owner.deliver(first, delivery, self.outputs)
         self._owner.remove(self)
 
-    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
         count, errors = len(answer.values), answer.errors
         self._account(count, answer.busy_ns)
-        delivery = Delivery(
+        delivery = MapDelivery(
             count,
             Unpacked(answer.values, errors, answer.size),
             answer.where,
@@ -272,7 +274,7 @@ class _MapCall(Call):
             mapping.put_back(CallRows(first + count, rows[count:]))
 
     def _on_failed(self, error: BaseException) -> None:
-        self._owner.deliver(self._rows.first, Delivery(self.count, error, self.where))
+        self._owner.deliver(self._rows.first, MapDelivery(self.count, error, self.where))
         self._owner.remove(self)
 
     def _on_cancelled(self) -> None:

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeVar
 
-from zlb.calls.deliveries import Delivery
+from zlb.calls.deliveries import MapDelivery
 from zlb.calls.mapping import Mapping
 
 T = TypeVar("T")
@@ -19,7 +19,7 @@ class _Raised(NamedTuple):
 
 
 class CallOutcome(NamedTuple):
-    """How call `number` of a map has ended. See `Delivery` for the last two."""
+    """How call `number` of a map has ended. See `MapDelivery` for the last two."""
 
     number: int
     value: Any
@@ -83,7 +83,7 @@ class Results(Iterator[T]):
             values.reverse()
             self._values = values
 
-    def _wait(self) -> tuple[int, Delivery] | None:
+    def _wait(self) -> tuple[int, MapDelivery] | None:
         try:
             order, number = self._order or (), self._number
             number = order[number] if number < len(order) else number

@@ -21,9 +21,9 @@ from dataclasses import dataclass
 from itertools import groupby, repeat, starmap
 from typing import Any, NamedTuple
 
-from zlb.calls.deliveries import Delivery, Unpacked
+from zlb.calls.deliveries import MapDelivery, Unpacked
 from zlb.calls.map_input import MapInput, PackedRow, Row, StoredResult
-from zlb.calls.tally import Tally, format_error
+from zlb.calls.tally import CallTally, format_error
 from zlb.core.ids import find_machine
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
@@ -61,7 +61,7 @@ class Mapping:
     def __init__(
         self,
         source: MapInput,
-        tally: Tally,
+        tally: CallTally,
         read_ahead: int | None,
         ordered: bool,
         kick: Callable[[], None],
@@ -82,7 +82,7 @@ class Mapping:
         """Rows that were read, and results that the consumer has taken."""
         self._out = 0
         """Calls that have left `_waiting` and have not been delivered."""
-        self._results: dict[int, Delivery] = {}
+        self._results: dict[int, MapDelivery] = {}
         """By the number of the first call."""
         self._result_bytes = 0
         self._result_bytes_max: float = memory_here() * RESULTS_SHARE
@@ -166,7 +166,7 @@ class Mapping:
     def measure(self, call_ns: float) -> None:
         self.call_ns = (self.call_ns + call_ns) / 2 if self.call_ns else call_ns
 
-    def deliver(self, first: int, delivery: Delivery) -> None:
+    def deliver(self, first: int, delivery: MapDelivery) -> None:
         if delivery.is_resumed:
             self.tally.add_resumed(delivery.calls)
         elif isinstance(delivery.results, BaseException):
@@ -281,7 +281,7 @@ class Mapping:
         for group in [[hit] for hit in stored] if self.is_alone else [stored]:
             results = Unpacked([hit.value for hit in group], {}, sum(hit.size for hit in group))
             self._out += len(group)
-            self.deliver(self._read, Delivery(len(group), results, is_resumed=True))
+            self.deliver(self._read, MapDelivery(len(group), results, is_resumed=True))
             self._read += len(group)
 
     def _start_reader(self) -> None:
@@ -326,7 +326,7 @@ class Mapping:
         with self._changed:
             return next(iter(self._results), None)
 
-    def wait(self, number: int, deadline: float | None) -> tuple[int, Delivery] | None:
+    def wait(self, number: int, deadline: float | None) -> tuple[int, MapDelivery] | None:
         """Return the results that begin with that call, or with any if order does not matter; None after the last."""
         while True:
             self.read(number, deadline)

@@ -12,16 +12,16 @@ from zlb.calls.future import Future
 from zlb.calls.input_files import collect_files
 from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
-from zlb.calls.tally import Tally, format_error
+from zlb.calls.tally import CallTally, format_error
 
 if TYPE_CHECKING:
-    from zlb.calls.answers import Answer
+    from zlb.calls.answers import PeerAnswer
 
 
 class SingleCall(Call):
     """Submits itself to `queue`. It is also a `BatchSource`."""
 
-    _tally: Tally | None = None
+    _tally: CallTally | None = None
     """None for local calls, whose tally nobody could see."""
 
     def __init__(
@@ -78,7 +78,7 @@ class SingleCall(Call):
             values, errors = [], {0: error}
         self._finish(values, errors, returned.busy_ns, returned.last_error)
 
-    def _on_answered(self, answer: Answer, is_unchecked: bool) -> None:
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
         self.future.where = answer.where
         self._finish(answer.values, answer.errors, answer.busy_ns, "")
 

@@ -25,7 +25,7 @@ def is_terminal(file: Any) -> bool:
     return False
 
 
-class StatusLine:
+class BarLine:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self._terminal: TextIO | None = None
@@ -101,7 +101,7 @@ class _SharedStream:
         return _SharedStream(value) if name == "buffer" else value
 
 
-status_line = StatusLine()
+status_line = BarLine()
 
 
 def _forget_in_child() -> None:

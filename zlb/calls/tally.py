@@ -73,7 +73,7 @@ class _Timeline:
         return elapsed_ns // self.column_ns
 
 
-class Tally:
+class CallTally:
     """Counts the calls of one job. Any thread may use it."""
 
     def __init__(
@@ -183,23 +183,23 @@ class ProgramTallies:
     """The tallies of one `Grid`, as its peers are told them."""
 
     def __init__(self) -> None:
-        self._tallies: dict[str | int, Tally] = {}
+        self._tallies: dict[str | int, CallTally] = {}
         """Those of `submit` by the function's name, and those of maps by their number."""
         self._numbers = itertools.count(1)
         self._lock = threading.RLock()
         self._versions: list[object] = []
         self._report: ProgramProgress | None = None
 
-    def add_map(self, name: str, total: int | None) -> Tally:
-        tally = Tally(name, total, next(self._numbers))
+    def add_map(self, name: str, total: int | None) -> CallTally:
+        tally = CallTally(name, total, next(self._numbers))
         return self._keep(tally.number, tally)
 
-    def add_call(self, name: str) -> Tally:
-        tally = self._tallies.get(name) or self._keep(name, Tally(name, 0, next(self._numbers)))
+    def add_call(self, name: str) -> CallTally:
+        tally = self._tallies.get(name) or self._keep(name, CallTally(name, 0, next(self._numbers)))
         tally.expect(1)
         return tally
 
-    def _keep(self, key: str | int, tally: Tally) -> Tally:
+    def _keep(self, key: str | int, tally: CallTally) -> CallTally:
         with self._lock:
             if tally.number % IDLE_TALLIES_MAX == 0:
                 ended = [old for old, other in self._tallies.items() if other.state != "running"]

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 from weakref import WeakMethod
 
-from zlb.calls.answers import Answer, agree, contradict
+from zlb.calls.answers import PeerAnswer, agree, contradict
 from zlb.core.ids import NodeId, find_machine
 from zlb.drivers.state_dir import State
 from zlb.protocols.calls.session import Eligibility
@@ -57,7 +57,7 @@ class Referee:
         with self.lock:
             self._watchers = [*(watcher for watcher in self._watchers if watcher()), WeakMethod(on_ban)]
 
-    def judge(self, answer: Answer, verdict: Answer, why: str) -> None:
+    def judge(self, answer: PeerAnswer, verdict: PeerAnswer, why: str) -> None:
         """Credit a peer for an answer that was right, or ban it for one that cannot be honest."""
         node, machine = NodeId(answer.where), find_machine(answer.where)
         is_right = answer is verdict or agree(answer, verdict)
@@ -105,7 +105,7 @@ class Poll(ABC):
 
     def __init__(self, check: Check) -> None:
         self._check, self._referee = check, check.referee
-        self.answers: list[Answer] = []
+        self.answers: list[PeerAnswer] = []
         self.is_unchecked = False
         """Whether the verdict is the word of one volunteer."""
 
@@ -115,10 +115,10 @@ class Poll(ABC):
         """Where the next attempt may run."""
 
     @abstractmethod
-    def add(self, answer: Answer) -> Answer | None:
+    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
         """Return the answer that counts; None if the call must run again."""
 
-    def hold(self, verdict: Answer, resume: Callable[[], None]) -> bool:
+    def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         """Return True if a verdict has to wait. `resume` is called when it no longer does."""
         return False
 
@@ -138,7 +138,7 @@ class Quorum(Poll):
     def eligibility(self) -> Eligibility:
         return Eligibility(self._referee.banned | {find_machine(answer.where) for answer in self.answers})
 
-    def add(self, answer: Answer) -> Answer | None:
+    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
         self.answers.append(answer)
         answers = [given for given in self.answers if not self._referee.is_banned(given.where)]
         # A short answer can agree with two longer ones that differ, so only the calls that all have are settled.
@@ -180,7 +180,7 @@ class SpotCheck(Poll):
     def eligibility(self) -> Eligibility:
         return Eligibility(self._referee.banned, needs_trust=bool(self.answers))
 
-    def add(self, answer: Answer) -> Answer | None:
+    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
         referee, self.is_unchecked = self._referee, False
         if self.answers:
             why = "a trusted machine got another result. Its results that were already delivered may be wrong"
@@ -199,7 +199,7 @@ class SpotCheck(Poll):
             referee.open_checks[find_machine(answer.where)] = self
         return None
 
-    def hold(self, verdict: Answer, resume: Callable[[], None]) -> bool:
+    def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         with self._referee.lock:
             sample = self._referee.open_checks.get(find_machine(verdict.where)) if self.is_unchecked else None
             if sample:

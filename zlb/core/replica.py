@@ -85,7 +85,7 @@ class Snapshot(NamedTuple):
     replaces_log: bool
 
 
-class Refused(NamedTuple):
+class FoundingRefused(NamedTuple):
     """Record: a running cluster has refused us as a founder with this list of names and endpoints."""
 
     founders: tuple[tuple[NodeId, str], ...]
@@ -99,10 +99,10 @@ class Saved(NamedTuple):
     snapshot: Snapshot | None = None
     first: Index = 1
     entries: tuple[Entry, ...] = ()
-    refused: Refused | None = None
+    refused: FoundingRefused | None = None
 
 
-ReplicaRecord = Vote | Append | Snapshot | Refused
+ReplicaRecord = Vote | Append | Snapshot | FoundingRefused
 
 
 def fold(saved: Saved, record: ReplicaRecord) -> Saved:
@@ -110,7 +110,7 @@ def fold(saved: Saved, record: ReplicaRecord) -> Saved:
     match record:
         case Vote():
             return saved._replace(vote=record)
-        case Refused():
+        case FoundingRefused():
             return saved._replace(refused=record)
         case Append(first, entries):
             kept = saved.entries[: first - saved.first]

@@ -173,11 +173,24 @@ class Gateway:
             self._complain(f"{error}; keeping the previous one")
 
 
+async def _serve_proxy(stack: AsyncExitStack, gateway: Gateway, options: GatewayOptions, say: Say) -> str:
+    """Listen for clients until `stack` is closed. Return where."""
+    tls = None if gateway.certificate is None else gateway.certificate.context
+    runner = web.ServerRunner(
+        ProxyServer(
+            gateway.proxy.handle, handler_cancellation=True, auto_decompress=False, keepalive_timeout=IDLE_S
+        ),
+        shutdown_timeout=DRAIN_S,
+    )
+    stack.push_async_callback(_finish_requests, runner, say)
+    stack.push_async_callback(gateway.proxy.close_websockets)
+    return await _listen(runner, *options.listen, tls, options.share_port)
+
+
 async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say) -> None:
     """Forward requests until a signal; then finish those under way. Raise `ZlbError` if it cannot start.
 
     `complain` gets a line about what goes wrong, `say` about all else.
-
     With `options.haproxy`, an HAProxy forwards them, and is told what we know.
     """
     logging.getLogger("aiohttp.server").addFilter(_is_our_fault)
@@ -211,16 +224,7 @@ async def run_gateway(options: GatewayOptions, log: Log, say: Say, complain: Say
             partial(gateway.keep_up_to_date, link, stopped)
         ]
         if options.haproxy is None:
-            tls = None if gateway.certificate is None else gateway.certificate.context
-            runner = web.ServerRunner(
-                ProxyServer(
-                    proxy.handle, handler_cancellation=True, auto_decompress=False, keepalive_timeout=IDLE_S
-                ),
-                shutdown_timeout=DRAIN_S,
-            )
-            stack.push_async_callback(_finish_requests, runner, say)
-            stack.push_async_callback(proxy.close_websockets)
-            where = await _listen(runner, *options.listen, tls, options.share_port)
+            where = await _serve_proxy(stack, gateway, options, say)
             say(f"{where} leads to {humanize.count(len(router.backends), 'server')}")
         else:
             adds_servers = bool(

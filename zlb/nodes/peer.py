@@ -170,15 +170,8 @@ class Peer(MonitoredNode):
         self.coordinators = AssignedJobs(
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
-        self.parts = (
-            self.worker,
-            self.tasks,
-            self.data,
-            self.calls,
-            self.coordinators,
-            self.registration,
-            self.tracker_client,
-        )
+        working = self.worker, self.tasks, self.data, self.calls
+        self.parts = *working, self.coordinators, self.registration, self.tracker_client
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids

@@ -58,7 +58,7 @@ class _Call(NamedTuple):
     size: int
 
 
-class TaskQueue:
+class NamedCallQueue:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._waiting: dict[_Kind, deque[_Call]] = {}
@@ -224,7 +224,7 @@ def _deliver(job: TaskJob, calls: list[_Call]) -> None:
         calls[number].future.finish(value, failure)
 
 
-_open: dict[TaskQueue, None] = {}
+_open: dict[NamedCallQueue, None] = {}
 """The queues that have unfinished calls."""
 
 

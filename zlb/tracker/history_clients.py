@@ -16,7 +16,7 @@ from zlb.core.limits import ENDED_JOBS_MAX, MS, PRIORITY_MAX, SECOND
 from zlb.core.work import StopRule
 from zlb.protocols.tracker.commands import Prioritise, Status, Steer, Submit
 from zlb.protocols.tracker.queries import JobLine, WatchJob
-from zlb.sim.history.operations import Operation
+from zlb.sim.history.operations import HistoryOperation
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
 
 NAMES = 3
@@ -40,12 +40,12 @@ class HistoryClients:
         self._run = secrets.token_hex(3)
         """Part of the names of our jobs: those of another run are none of ours."""
         self._jobs: list[str] = []
-        self._seen: list[Operation] = []
+        self._seen: list[HistoryOperation] = []
         self._lock = threading.Lock()
         self._until = 0
         self._failures: list[BaseException] = []
 
-    def run(self) -> list[Operation]:
+    def run(self) -> list[HistoryOperation]:
         """All that was seen, by when it was asked; Ctrl-C ends it early.
 
         Raises `ZlbError`: UNREACHABLE if no tracker leads, FAILED if peers have enrolled, who would end the jobs.
@@ -134,7 +134,7 @@ class HistoryClients:
         except ZlbError:
             pass  # the outcome is unknown, and so it is written down
         with self._lock:
-            self._seen.append(Operation(client, operation, arguments, result, invoked_at, returned_at))
+            self._seen.append(HistoryOperation(client, operation, arguments, result, invoked_at, returned_at))
         return returned_at is not None
 
 

@@ -19,8 +19,8 @@ from zlb.core.replica import (
     Configuration,
     Entry,
     EntryKind,
+    FoundingRefused,
     Index,
-    Refused,
     ReplicaRecord,
     Saved,
     Snapshot,
@@ -99,14 +99,14 @@ def _read_snapshot(db: sqlite3.Connection, state: StoredState) -> Snapshot | Non
     return Snapshot(index, term, time_ns, configuration, data, trimmed, bool(replaces_log))
 
 
-def _read_refused(db: sqlite3.Connection) -> Refused | None:
+def _read_refused(db: sqlite3.Connection) -> FoundingRefused | None:
     if not _has_table(db, "refused"):
         return None
     rows = db.execute("SELECT * FROM refused").fetchall()
     if len(rows) != 1 or _sum(rows[0][:-1]) != rows[0][-1]:
         raise ValueError("its refusal fails its checksum")
     founders, why, _ = rows[0]
-    return Refused(tuple(map(tuple, json.loads(founders))), why)
+    return FoundingRefused(tuple(map(tuple, json.loads(founders))), why)
 
 
 def _has_table(db: sqlite3.Connection, name: str) -> bool:
@@ -151,7 +151,7 @@ def write_records(
             case Snapshot():
                 _flush(db, rows)
                 state = _put_snapshot(db, state, record)
-            case Refused(founders, why):
+            case FoundingRefused(founders, why):
                 row = json.dumps(founders), why
                 db.execute(CREATE_REFUSED)
                 db.execute("DELETE FROM refused")

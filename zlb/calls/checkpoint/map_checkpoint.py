@@ -22,7 +22,7 @@ from zlb.calls.call_queue import Options
 from zlb.calls.checkpoint.digests import FUNCTION, Cache, RowDigest, ValueWalk, digest_files, digest_row
 from zlb.calls.checkpoint.store import ResultStore, StoredRow
 from zlb.calls.checkpoint.stored_outputs import check_output, describe_output
-from zlb.calls.deliveries import Delivery
+from zlb.calls.deliveries import MapDelivery
 from zlb.calls.input_files import File
 from zlb.calls.map_input import StoredResult
 from zlb.calls.output_files import sync_outputs
@@ -51,7 +51,7 @@ class CodeChanged(ZlbError):
 
 class _Arrival(NamedTuple):
     first: int
-    delivery: Delivery
+    delivery: MapDelivery
     outputs: Sequence[str]
     shared: Collection[str]
 
@@ -128,7 +128,7 @@ class MapCheckpoint:
                 )
 
     def start(
-        self, deliver: Callable[[int, Delivery], None], on_closed: Callable[[ZlbError | None], None]
+        self, deliver: Callable[[int, MapDelivery], None], on_closed: Callable[[ZlbError | None], None]
     ) -> None:
         """Both callbacks run in the writing thread. An error ends the writing, and is passed to `on_closed` at once."""
         self._deliver, self._on_closed = deliver, on_closed
@@ -186,7 +186,7 @@ class MapCheckpoint:
 
     # -- writing
 
-    def add(self, first: int, delivery: Delivery, outputs: Sequence[str], shared: Collection[str]) -> None:
+    def add(self, first: int, delivery: MapDelivery, outputs: Sequence[str], shared: Collection[str]) -> None:
         """Store the results that are no failures, and then deliver all. Other calls have written `shared` too."""
         with self._lock:
             if not self._is_finishing:

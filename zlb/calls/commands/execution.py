@@ -28,7 +28,7 @@ class CommandNotFound(CommandFailed, ImportError):
     """As an `ImportError`, it makes the submitter try another peer."""
 
 
-class Command:
+class ShellCommand:
     """See `CommandTemplate` for the arguments. A call returns the command's stdout and stderr."""
 
     def __init__(self, text: str, script: str, words: Sequence[Sequence[str]], program: str) -> None:
@@ -89,9 +89,9 @@ def _read_output(process: subprocess.Popen[bytes]) -> tuple[bytes, bytes]:
     raise CommandFailed("interrupted", None, *output)
 
 
-def _load(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> Command:
+def _load(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> ShellCommand:
     """Calls whose function does not load go to other peers, and lose no attempt."""
     for needed in (program, "" if words else "sh"):
         if needed and shutil.which(needed) is None:
             raise CommandNotFound(f"{needed}: command not found", NOT_FOUND, b"", b"")
-    return Command(text, script, words, program)
+    return ShellCommand(text, script, words, program)

@@ -12,7 +12,7 @@ from itertools import chain
 from queue import Empty, Queue
 from typing import NamedTuple
 
-from zlb.calls.commands.execution import Command
+from zlb.calls.commands.execution import ShellCommand
 from zlb.calls.commands.template import CommandTemplate, Item, Template
 from zlb.calls.input_files import File, OutputPatterns, check_relative
 from zlb.core.text_input import InputError, split_items
@@ -76,12 +76,12 @@ class CommandPlan(NamedTuple):
     sends: Sequence[Template]
     returns: Sequence[Template]
 
-    def make_function(self) -> Command:
+    def make_function(self) -> ShellCommand:
         command = self.command
-        return Command(command.text, command.script, command.words, command.program)
+        return ShellCommand(command.text, command.script, command.words, command.program)
 
     def make_arguments(self, item: Item, number: int) -> tuple[object, ...]:
-        """Return the argument for `Command`. It is also what a checkpoint knows the item by."""
+        """Return the argument for `ShellCommand`. It is also what a checkpoint knows the item by."""
         values = self.command.read(item, number)
         if "\0" in "".join(item):
             return values, "the item has a zero byte: use -0 for input from find -print0"

@@ -28,7 +28,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from zlb.calls.worker.buffers import SHARED_MARK, MappedFile, Source, open_source
 from zlb.calls.worker.initializer import InitializedState
 from zlb.calls.worker.results import notices
-from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, Snapshot
+from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, StateSnapshot
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 
 FUNCTIONS_MAX = 32
@@ -126,8 +126,8 @@ class _Function(_Loaded):
         self.variables = {name: dict(namespace) for name, namespace in self.modules.items()}
         """The content of `modules` before any arguments have added to it."""
         self.helpers = _list_helpers(self.functions)
-        self.snapshot = Snapshot([self.value], self)
-        self._cache_snapshots = [Snapshot([cache], self) for cache in self.caches]
+        self.snapshot = StateSnapshot([self.value], self)
+        self._cache_snapshots = [StateSnapshot([cache], self) for cache in self.caches]
         self.reload_s: float = stale.reload_s + time.thread_time() - began if stale else 0.0
         if self.reload_s > RELOAD_NOTICE_S:
             notices.add(
@@ -304,7 +304,7 @@ class CallLoader:
                 del namespace[added]
             namespace.update(variables)
 
-    def _load_arguments(self, arguments: Arguments) -> tuple[Any, dict[str, Any], Snapshot | None]:
+    def _load_arguments(self, arguments: Arguments) -> tuple[Any, dict[str, Any], StateSnapshot | None]:
         head, tail, buffers = arguments
         if not (head or buffers or b"cloudpickle" in tail):
             rows, keywords = pickle.loads(tail)
@@ -319,9 +319,9 @@ class CallLoader:
             return rows, keywords, None
         # Rows share only classes and globals, and functions with the same code use the same globals.
         distinct = {function.__code__: function for function in loaded.functions}
-        return rows, keywords, Snapshot([*loaded.classes, *distinct.values()], loaded)
+        return rows, keywords, StateSnapshot([*loaded.classes, *distinct.values()], loaded)
 
-    def _has_changed(self, arguments: Snapshot | None) -> bool:
+    def _has_changed(self, arguments: StateSnapshot | None) -> bool:
         assert self._current is not None
         self._current.check_variables()
         self._current.check_data(CALL_CHECK_BYTES_MAX)

@@ -77,7 +77,7 @@ class Scope(Protocol):
         """Objects that belong to the process, and may change."""
 
 
-class Snapshot:
+class StateSnapshot:
     """The state that can be reached from `roots`."""
 
     def __init__(self, roots: Iterable[object], scope: Scope) -> None:

@@ -73,14 +73,14 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
 def check(path: Path) -> None:
     """Check that a recorded history is linearizable."""
     from zlb.sim.history import linearizability
-    from zlb.sim.history.operations import Operation, load
+    from zlb.sim.history.operations import HistoryOperation, load
     from zlb.tracker.history_clients import LIST
 
     try:
         found = load(decode_lines(read_chunks(path, RECORDED_RUN_BYTES_MAX), str(path)))
         if any(not operation.arguments for operation in found):
             raise ValueError("an operation without a key")
-        parts: dict[bool, list[Operation]] = {True: [], False: []}
+        parts: dict[bool, list[HistoryOperation]] = {True: [], False: []}
         for operation in found:
             parts[str(operation.arguments[0]).startswith(LIST)].append(operation)
         verdicts = (

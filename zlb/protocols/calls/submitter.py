@@ -32,7 +32,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
-from zlb.protocols.calls.volunteer import Violation, clean_text
+from zlb.protocols.calls.volunteer import VolunteerViolation, clean_text
 from zlb.wire.call_messages import (
     TEMPORARY_REFUSALS,
     TOKEN_BYTES,
@@ -275,7 +275,7 @@ class CallScheduler(Core):
         assert session.filter is not None
         try:
             return [checked for item in items if (checked := session.filter.check(item)) is not None]
-        except Violation as violation:
+        except VolunteerViolation as violation:
             self._emit(CallsNotice(f"{session.node} gets no more calls: it has sent {violation}"))
             self.expel(now, find_machine(session.node), f"{session.node} has sent {violation}")
             return []

@@ -35,7 +35,7 @@ class FinishedWithData(Finished, frozen=True):
     """Its results must never be unpickled. It is not sent."""
 
 
-class Violation(Exception):
+class VolunteerViolation(Exception):
     """The volunteer has sent what no honest peer does. The text completes "it has sent"."""
 
 
@@ -54,7 +54,7 @@ class VolunteerFilter:
         """The blob that is arriving, or 0, and the offset. A channel sends one blob after another."""
 
     def check(self, item: FrameItem | BlobPiece) -> FrameItem | BlobPiece | None:
-        """Return the item as the scheduler may see it; None to ignore it. Raise `Violation`."""
+        """Return the item as the scheduler may see it; None to ignore it. Raise `VolunteerViolation`."""
         if isinstance(item, BlobPiece):
             self._check_piece(item)
         elif isinstance(item, BatchEnded):
@@ -69,14 +69,16 @@ class VolunteerFilter:
         if not self._next_piece[0] and piece.blob not in self._sizes:
             stored = sum(self._sizes.values()) + piece.size
             if piece.size > limits.VOLUNTEER_BLOB_BYTES_MAX or stored > 2 * limits.VOLUNTEER_BLOB_BYTES_MAX:
-                raise Violation(f"results and files of more than {limits.VOLUNTEER_BLOB_BYTES_MAX:,} bytes")
+                raise VolunteerViolation(
+                    f"results and files of more than {limits.VOLUNTEER_BLOB_BYTES_MAX:,} bytes"
+                )
             if len(self._sizes) >= limits.VOLUNTEER_BLOBS_MAX:
-                raise Violation("too many results that belong to no call")
+                raise VolunteerViolation("too many results that belong to no call")
             self._sizes[piece.blob], self._next_piece = piece.size, (piece.blob, 0)
         end = piece.offset + len(piece.data)
         is_next = (piece.blob, piece.offset) == self._next_piece and piece.size == self._sizes[piece.blob]
         if not is_next or not piece.offset < end <= piece.size:
-            raise Violation("a piece of a result out of order")
+            raise VolunteerViolation("a piece of a result out of order")
         self._next_piece = (0, 0) if piece.is_last else (piece.blob, end)
         if piece.is_last and piece.blob in self._named:
             self._named.remove(piece.blob)
@@ -97,7 +99,7 @@ class VolunteerFilter:
 
     def _name_blob(self, blob: int) -> None:
         if not blob or blob in self._named or len(self._named) >= limits.VOLUNTEER_BLOBS_MAX:
-            raise Violation("the end of a call without its results")
+            raise VolunteerViolation("the end of a call without its results")
         if blob in self._sizes and blob != self._next_piece[0]:
             del self._sizes[blob]
         else:

@@ -272,7 +272,7 @@ TRACKER_CALLS: dict[str, Operation] = {
 """By the name that starts the encoding of a command (`tracker.commands`) or of a request (`tracker.admin`)."""
 
 
-class _Call(Struct, array_like=True):
+class _CallHead(Struct, array_like=True):
     """The first fields of any of these, undecoded. Those of `Submit` are named."""
 
     name: str
@@ -282,7 +282,7 @@ class _Call(Struct, array_like=True):
     kernel: msgspec.Raw = msgspec.Raw()
 
 
-_decode_call = msgspec.msgpack.Decoder(_Call).decode
+_decode_call = msgspec.msgpack.Decoder(_CallHead).decode
 _decode_session = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
 
 

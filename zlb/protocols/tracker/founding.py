@@ -26,7 +26,7 @@ from zlb.core.events import Notice
 from zlb.core.ids import NodeId
 from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.replica import Refused
+from zlb.core.replica import FoundingRefused
 from zlb.protocols.membership.links import Links
 from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
@@ -77,7 +77,12 @@ class Founding(Core):
     """Decides with which trackers Raft messages must not be exchanged because their lists differ from `founders`."""
 
     def __init__(
-        self, founders: Founders, refused: Refused | None, links: Links, replica: Replica, registry: Registry
+        self,
+        founders: Founders,
+        refused: FoundingRefused | None,
+        links: Links,
+        replica: Replica,
+        registry: Registry,
     ) -> None:
         super().__init__()
         self._founders, self._links, self._replica, self._registry = founders, links, replica, registry
@@ -153,7 +158,7 @@ class Founding(Core):
         """Save that the tracker `node` has refused our list. Return nothing if that is no news."""
         is_known = self._refused is not None and self._is_unchanged(self._refused)
         if not is_known and not self._registry.history and self._links.cluster_of(node):
-            self._refused = Refused(tuple(sorted(self._founders.items())), why)
+            self._refused = FoundingRefused(tuple(sorted(self._founders.items())), why)
             self._persist(self._refused)
         return self.flush()
 
@@ -161,7 +166,7 @@ class Founding(Core):
         for by_node in (self._incarnations, self._conflicts, self._reported):
             by_node.pop(node, None)
 
-    def _is_unchanged(self, refused: Refused) -> bool:
+    def _is_unchanged(self, refused: FoundingRefused) -> bool:
         return not compare_lists("", self._founders, "", dict(refused.founders)).text
 
     def _has_formed(self, node: NodeId) -> bool:

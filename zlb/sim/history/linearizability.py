@@ -15,7 +15,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from zlb.sim.history.operations import Operation
+from zlb.sim.history.operations import HistoryOperation
 
 S = TypeVar("S", bound=Hashable)
 
@@ -30,13 +30,13 @@ class Model(Protocol[S]):
     def initial(self) -> S:
         """The state of each key at the beginning."""
 
-    def key(self, operation: Operation) -> Hashable:
+    def key(self, operation: HistoryOperation) -> Hashable:
         """Return the key of an operation. Operations with different keys must not influence each other."""
 
     def step(self, state: S, operation: str, arguments: tuple[Hashable, ...]) -> tuple[S, Any]:
         """Return the state after an operation, and its result. `state` must not be changed."""
 
-    def is_read(self, operation: Operation) -> bool:
+    def is_read(self, operation: HistoryOperation) -> bool:
         """Return whether an operation with this result never changes the state. False is always right, but slower."""
 
 
@@ -45,7 +45,7 @@ class Register(NamedTuple):
 
     initial: Hashable = None
 
-    def key(self, operation: Operation) -> Hashable:
+    def key(self, operation: HistoryOperation) -> Hashable:
         """Return the first argument."""
         return operation.arguments[0]
 
@@ -60,7 +60,7 @@ class Register(NamedTuple):
                 return (new, True) if state == old else (state, False)
         raise ValueError(f"a register has no {operation}{arguments}")
 
-    def is_read(self, operation: Operation) -> bool:
+    def is_read(self, operation: HistoryOperation) -> bool:
         """Return whether it is a read, or a compare_and_set that changed nothing."""
         return operation.operation == "read" or operation.result is False
 
@@ -75,7 +75,7 @@ class AppendLog(NamedTuple):
 
     initial: tuple[Hashable, ...] = ()
 
-    def key(self, operation: Operation) -> Hashable:
+    def key(self, operation: HistoryOperation) -> Hashable:
         """Return the first argument."""
         return operation.arguments[0]
 
@@ -92,7 +92,7 @@ class AppendLog(NamedTuple):
                 return (*state, value), value
         raise ValueError(f"a log has no {operation}{arguments}")
 
-    def is_read(self, operation: Operation) -> bool:
+    def is_read(self, operation: HistoryOperation) -> bool:
         """Return whether it is a read."""
         return operation.operation == "read"
 
@@ -100,7 +100,7 @@ class AppendLog(NamedTuple):
 class Stuck(NamedTuple):
     """An operation that could come next, if its result were `answer`."""
 
-    operation: Operation
+    operation: HistoryOperation
     answer: Any
 
 
@@ -112,7 +112,7 @@ class Violation(NamedTuple):
     """
 
     key: Hashable
-    prefix: tuple[Operation, ...]
+    prefix: tuple[HistoryOperation, ...]
     state: Hashable
     stuck: tuple[Stuck, ...]
     returned: int
@@ -148,7 +148,9 @@ class TooHard(Exception):
     """Raised if a check would take too long. The history may be linearizable or not."""
 
 
-def check(history: Iterable[Operation], model: Model[S], steps_max: int = 5_000_000) -> LinearizabilityResult:
+def check(
+    history: Iterable[HistoryOperation], model: Model[S], steps_max: int = 5_000_000
+) -> LinearizabilityResult:
     """Check whether a history is linearizable. The result explains the first key that is not.
 
     Operations with an unknown outcome may have taken effect or not. Those that are known to have failed must not be in
@@ -158,7 +160,7 @@ def check(history: Iterable[Operation], model: Model[S], steps_max: int = 5_000_
     never pause, 2,000 operations of a key take a tenth of a second, and a second if 100 of them (20 of a log) have an
     unknown outcome. A violation takes a few seconds.
     """
-    keys: dict[Hashable, list[Operation]] = {}
+    keys: dict[Hashable, list[HistoryOperation]] = {}
     for operation in history:
         if operation.returned_at is not None and operation.returned_at < operation.invoked_at:
             raise ValueError(f"returned before it was invoked: {operation}")
@@ -183,7 +185,7 @@ class _Events:
 
     HEAD = 0
 
-    def __init__(self, operations: list[Operation]) -> None:
+    def __init__(self, operations: list[HistoryOperation]) -> None:
         times = [(operation.invoked_at, 0, index) for index, operation in enumerate(operations)]
         for index, operation in enumerate(operations):
             if operation.returned_at is not None:
@@ -254,7 +256,9 @@ class _Search:
     A read is placed as soon as it fits, and is not tried later: any order that has it later is also valid with it now.
     """
 
-    def __init__(self, key: Hashable, operations: list[Operation], model: Model[Any], steps_max: int) -> None:
+    def __init__(
+        self, key: Hashable, operations: list[HistoryOperation], model: Model[Any], steps_max: int
+    ) -> None:
         self.key, self.operations, self.model, self.steps_max = key, operations, model, steps_max
         self.events = _Events(operations)
         self.reads = [model.is_read(operation) for operation in operations]
@@ -315,7 +319,7 @@ class _Search:
         self.left -= is_known
         return True
 
-    def _is_independent(self, operation: Operation, state: Any) -> bool:
+    def _is_independent(self, operation: HistoryOperation, state: Any) -> bool:
         """Return whether the operation before has an unknown outcome, and `operation` does not depend on it."""
         if not self.placed or self.events.end[self.placed[-1].call]:
             return False
@@ -332,7 +336,7 @@ class _Search:
         else:
             self.unknown ^= bit
 
-    def _step(self, state: Any, operation: Operation) -> tuple[Any, Any]:
+    def _step(self, state: Any, operation: HistoryOperation) -> tuple[Any, Any]:
         if self.steps == self.steps_max:
             raise TooHard(f"undecided after {self.steps} steps at {self.key!r}")
         self.steps += 1
@@ -346,7 +350,7 @@ class _Search:
         return Violation(self.key, prefix, state, tuple(map(Stuck, stuck, answers)), self.returned)
 
 
-def _find_same_calls(operations: list[Operation]) -> list[int]:
+def _find_same_calls(operations: list[HistoryOperation]) -> list[int]:
     """For each operation with an unknown outcome, return the bit of the last earlier one with the same arguments."""
     same_before = [0] * len(operations)
     newest: dict[tuple[str, tuple[Hashable, ...]], int] = {}

@@ -13,7 +13,7 @@ FORMAT = StoredFormat("cluster history", 1)
 FIELDS = ("client", "operation", "arguments", "result", "invoke_ns", "return_ns")
 
 
-class Operation(NamedTuple):
+class HistoryOperation(NamedTuple):
     """An operation of a client, and its result. Times are in ns, by one clock for all clients.
 
     `returned_at` is None if the client never learned the outcome: the operation may take effect at any time after
@@ -35,7 +35,7 @@ class Operation(NamedTuple):
         return f"{call} -> {self.result!r} [{self.invoked_at}, {self.returned_at}]"
 
 
-def dump(history: Iterable[Operation]) -> Iterator[str]:
+def dump(history: Iterable[HistoryOperation]) -> Iterator[str]:
     """Yield a line for each operation. Raise ValueError if `load` would not return the same operation."""
     for operation in history:
         values = (*operation[:2], _thaw(operation.arguments), _thaw(operation.result), *operation[4:])
@@ -44,9 +44,9 @@ def dump(history: Iterable[Operation]) -> Iterator[str]:
         yield line + "\n"
 
 
-def load(lines: Iterable[str]) -> list[Operation]:
+def load(lines: Iterable[str]) -> list[HistoryOperation]:
     """Return the operations in lines that `dump` wrote. Raise ValueError for the first wrong line."""
-    history: list[Operation] = []
+    history: list[HistoryOperation] = []
     for number, line in enumerate(lines, 1):
         if line.strip():
             if not history:
@@ -58,7 +58,7 @@ def load(lines: Iterable[str]) -> list[Operation]:
     return history
 
 
-def _parse(line: str) -> Operation:
+def _parse(line: str) -> HistoryOperation:
     fields = json.loads(line, parse_constant=_refuse)
     if not isinstance(fields, dict) or fields.keys() - {"format"} != set(FIELDS):
         raise ValueError(f"not an object of exactly {', '.join(FIELDS)}")
@@ -76,7 +76,7 @@ def _parse(line: str) -> Operation:
     elif type(returned_at) is not int or returned_at < invoked_at:
         raise ValueError(f"return_ns is {returned_at!r}, neither null nor an integer from {invoked_at} on")
     frozen = tuple(_freeze(argument) for argument in arguments)
-    return Operation(client, name, frozen, _freeze(result), invoked_at, returned_at)
+    return HistoryOperation(client, name, frozen, _freeze(result), invoked_at, returned_at)
 
 
 def _refuse(constant: str) -> None:
