@@ -116,6 +116,7 @@ class Searching:
             os.environ[cpu_variants.VARIABLE] = self._path
         try:
             self._search: Any = load_kernel(self._kernel).prepare(self._params)
+            self._search.expect_long_run()
         finally:
             if self._path:
                 del os.environ[cpu_variants.VARIABLE]
@@ -333,7 +334,8 @@ def figures(names: Iterable[str]) -> list[Figure]:
 def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
     """Return the figures of each round for a search for one digest: millions per CPU-second, and ratios.
 
-    Both programs use all cores. Only the share of the instruction bound is measured on one.
+    Both programs use all cores. Only the share of the instruction bound is measured on one. The main figure is without
+    samples, as `zlb submit --digest` searches on its own threads; peers of a grid report samples by default.
     """
     found: Any = load_kernel(kernel)
     (digest,) = found.algorithm.digests(b"", [b"not in the mask"])

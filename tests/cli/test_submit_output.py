@@ -408,7 +408,7 @@ def test_dry_run_for_a_digest(submit: Call, measured: Measured) -> None:
         f"goal    digest {HIT.split()[1]}",
         "stop    at the first hit",
         "hits    one, if the range holds its integer",
-        "checked shares: every hit, and samples of all work",
+        "checked none: every hit",
         "grid    this process, 1 thread of 1.05 M/s",
         "subjob  52428 integers at first, then up to 349525",
         "time    about 0.50 s, the whole range 1.00 s, at 1.05 M/s (measured here before)",
@@ -449,6 +449,20 @@ def test_kernels_say_what_takes_long(
 
 
 # -- --dry-run
+
+
+@pytest.mark.parametrize(
+    ("more", "verify"),
+    [
+        ("--local 1", "none"),
+        ("--local 1 --verify shares", "shares"),
+        ("--local 1 --certificate {}/job.cert", "shares"),
+        ("--peer tcp://127.0.0.1:7001", "shares"),
+    ],
+)
+def test_only_a_local_search_for_a_digest_drops_samples(submit, grid, tmp_path, more, verify):
+    submit("--digest", HIT.split()[1], *(word.format(tmp_path) for word in more.split()))
+    assert grid.calls[0].options.verify == verify
 
 
 def test_dry_run(submit: Call, grid: Any, measured: Measured) -> None:

@@ -8,21 +8,27 @@ with `--kernel-seed` it takes every position and every message length up to two 
 """
 
 import hashlib
+import itertools
 import subprocess
 import sys
 from random import Random
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 from llvmlite import ir
 from msgspec.structs import replace
 
+from zlb.calls.call_queue import Options
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes import compile_cache, cpu_variants, partial_evaluation, search_loop
+from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
 from zlb.kernels.hashes.cpu_variants import NUMBA, VARIABLE, VARIANTS, list_supported
 from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.md5 import MD5
 from zlb.kernels.interface import Found, Hit, Pattern
+from zlb.membership.grid_target import GridTarget
+from zlb.search.grid_search import make_request
 
 BLOCK_BYTES = {"md5": 64, "sha1": 64, "sha256": 64, "sha512": 128, "sha3_256": 136}
 ENCODINGS = {
@@ -71,7 +77,7 @@ def emulated_avx512(monkeypatch):
     monkeypatch.setattr(partial_evaluation, "declare", declare_with_ternary)
 
 
-def check_planted(rng, kernel, encoding, prefix_bytes, suffix_bytes, times=1):
+def check_planted(rng, kernel, encoding, prefix_bytes, suffix_bytes, times=1, also_quick=False):
     row, encode = ENCODINGS[encoding]
     prefix, suffix = rng.randbytes(prefix_bytes), rng.randbytes(suffix_bytes)
     start = rng.randrange(1, 9000) * row - rng.randrange(WINDOW)
@@ -80,12 +86,16 @@ def check_planted(rng, kernel, encoding, prefix_bytes, suffix_bytes, times=1):
         digests = {n: hashlib.new(kernel, message).digest() for n, message in digests.items()}
     planted = rng.choice(list(digests))
     params = {"prefix": prefix, "suffix": suffix, "encoding": encoding, "times": times}
-    search = load_kernel(kernel).prepare(params | {"digest": digests[planted]})
+    quick, fast = (load_kernel(kernel).prepare(params | {"digest": digests[planted]}) for _ in range(2))
+    fast.expect_long_run()
     words = {n: int.from_bytes(digest[-4:], "little") for n, digest in digests.items()}
     for patterns in ((), (Pattern(3, 1), Pattern(2**32 - 1, rng.choice(list(words.values()))))):
         samples = tuple(tuple(n for n in words if words[n] & mask == value) for mask, value in patterns)
-        found = search.search(start, start + WINDOW, np.zeros(1, np.uint8), 2, patterns)
-        assert found == Found(start + WINDOW, (Hit(planted, digests[planted]),), samples), (params, start)
+        wanted = Found(start + WINDOW, (Hit(planted, digests[planted]),), samples)
+        with patch.object(loop_tiers.LoopTiers, "_prepare_fast", return_value=False):
+            for search in (quick, fast) if also_quick else (fast,):
+                found = search.search(start, start + WINDOW, np.zeros(1, np.uint8), 2, patterns)
+                assert found == wanted, (params, start)
 
 
 @pytest.mark.slow
@@ -105,7 +115,7 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
     for prefix, suffix in layouts:
         for encoding in ENCODINGS:
             if seed is not None or encoding == "[a-z]:7":
-                check_planted(rng, kernel, encoding, prefix, suffix)
+                check_planted(rng, kernel, encoding, prefix, suffix, also_quick=seed is not None)
 
 
 @pytest.mark.slow
@@ -180,12 +190,60 @@ def test_early_rejection_needs_only_the_first_rounds(function, varying, rounds, 
     assert max(t for t, words in enumerate(ends) if words & set(needed)) + 1 == rounds
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kernel", ["sha1", "sha3_256"])
+def test_the_fast_loop_is_compiled_only_for_a_long_search_and_then_kept(kernel, monkeypatch, tmp_path):
+    def search(seconds_per_reading):
+        """Return for each call of a loop whether it was the fast one."""
+        clock = SimpleNamespace(monotonic=itertools.count(0, seconds_per_reading).__next__)
+        monkeypatch.setattr(loop_tiers, "time", clock)
+        monkeypatch.setattr(compile_cache, "_loaded", {})
+        called.clear()
+        found = load_kernel(kernel).prepare(params).search(0, 4000, np.zeros(1, np.uint8), 4000)
+        assert [hit.n for hit in found.hits] == hits
+        return [
+            spec.looks_up_schedule or bool(spec.function.sponge and spec.variant.slices) for spec in called
+        ]
+
+    called, load = [], compile_cache.load
+    monkeypatch.setattr(compile_cache, "load", lambda spec: called.append(spec) or load(spec))
+    monkeypatch.setattr(loop_tiers, "QUICK_CALL_NUMBERS", 1001)
+    monkeypatch.setitem(VARIANTS, "generic", replace(VARIANTS["generic"], slices=True))
+    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["generic"],))
+    monkeypatch.setenv(VARIABLE, "generic")
+    monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path))
+    params = {"encoding": "[a-z]:7", "difficulty": 1}
+    hits = list(filter(load_kernel(kernel).checker(params), range(4000)))
+    assert not any(search(0))
+    switching = search(0.4 * loop_tiers.QUICK_S)
+    assert switching[:2] == [False, False]
+    assert set(switching[2:]) == {True}
+    assert all(search(0))
+
+
+@pytest.mark.parametrize(
+    ("engine", "verify", "goal", "wanted"),
+    [
+        (None, None, {"digest": bytes(16)}, "none"),
+        (None, "shares", {"digest": bytes(16)}, "shares"),
+        (object(), None, {"digest": bytes(16)}, "shares"),
+        (None, None, {"digest": "00..."}, "shares"),
+    ],
+)
+def test_a_grid_of_own_threads_searches_a_digest_without_samples(engine, verify, goal, wanted, tmp_path):
+    target = GridTarget(tmp_path, 1, engine=engine)
+    assert (
+        make_request(target, "md5", range(9), "first", Options(verify=verify), goal).options.verify == wanted
+    )
+
+
 def test_searches_take_the_shortcuts(monkeypatch):
     def load(spec):
         raise LookupError(spec)
 
     def spec_of(kernel, goal, patterns=()):
         search = load_kernel(kernel).prepare({"encoding": "[a-z]:7", **goal})
+        search.expect_long_run()
         with pytest.raises(LookupError) as raised:
             search.search(0, 9, np.zeros(1, np.uint8), 1, patterns)
         return raised.value.args[0]

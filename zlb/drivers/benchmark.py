@@ -113,7 +113,10 @@ def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:
 
     from zlb.kernels import load_kernel
 
-    search = load_kernel(kernel).prepare(values.unpack(params)).search
+    prepared = load_kernel(kernel).prepare(values.unpack(params))
+    if hasattr(prepared, "expect_long_run"):  # otherwise it may compile again within a round that counts
+        prepared.expect_long_run()
+    search = prepared.search
     flag = np.zeros(1, dtype=np.uint8)
 
     def time_search(count: int) -> int:

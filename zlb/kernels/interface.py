@@ -51,8 +51,8 @@ class Search(Protocol):
         """Test the integers of [start, stop) in ascending order, without holding the interpreter lock.
 
         It returns early in two cases: within 50 ms after `stop_flag[0]` became non-zero, and right after hit number
-        `hits_max`, when `stopped_at` is that hit plus one. The first search may have to compile; it then notices the
-        flag only when that is done.
+        `hits_max`, when `stopped_at` is that hit plus one. A search may have to compile, once on each machine; it
+        then notices the flag only when that is done.
 
         `stop_flag` is a contiguous array of one element. Any thread may set it; the search only reads it.
         Raises KernelError if the range is reversed or does not fit the puzzle, or if `hits_max` is below 1.

@@ -43,7 +43,9 @@ def make_request(
     request = SearchRequest.create(
         target, kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
     )
-    if options.verify is not None:
+    if options.verify is None:
+        request = request.drop_needless_samples()
+    else:
         try:
             method, copies = parse_verification(options.verify)
         except ValueError:

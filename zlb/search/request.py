@@ -91,6 +91,17 @@ class SearchRequest(NamedTuple):
     def can_verify(self, method: Method) -> bool:
         return method in (Method.NONE, Method.QUORUM) or hasattr(self.kernel, "sampler")
 
+    def drop_needless_samples(self) -> SearchRequest:
+        """Return the request without samples if they only cost time. Not for a level that the user has chosen.
+
+        Samples check the work of others, and a certificate records them. In a search for one digest they rule out
+        `early_reject`; in other searches they are nearly free.
+        """
+        is_alone = not self.target.endpoints and self.target.engine is None
+        if is_alone and self.certificate is None and self.hashes and self.tests_per_hit is None:
+            return self.with_options(verify=Method.NONE)
+        return self
+
     def make_oracle(self) -> Oracle:
         assert self.kernel is not None, "a submitter has the kernel of its job"
         return make_oracle(self.kernel, self.params)

@@ -146,14 +146,15 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
 
 
 def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[SearchRequest, str]:
-    """Lower the default verification to what the kernel supports, with a note. An explicit level is never lowered."""
+    """Lower the default verification if it is needless or, with a note, unsupported. Never lower an explicit level."""
+    is_explicit = "verify" in flags.typed | flags.from_environment
     method, text = request.options.verify, request.options.verify_text
     if method is Method.QUORUM and not request.target.endpoints:
         raise click.UsageError(f"--verify {text} needs --peer or --tracker: this process is one peer")
     if request.can_verify(method):
-        return request, ""
+        return request if is_explicit else request.drop_needless_samples(), ""
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"
-    if "verify" in flags.typed | flags.from_environment:
+    if is_explicit:
         raise click.UsageError(f"--verify {text}: {why}. --verify quorum:2 has two peers search everything")
     note = f"note: {why}. To have two peers search everything: --verify quorum:2"
     return request.with_options(verify=Method.NONE), note

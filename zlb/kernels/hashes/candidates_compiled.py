@@ -42,7 +42,7 @@ class CompiledFinder:
     """
 
     def __init__(self, layout: Layout, times: int, variant: CpuVariant, digest: bytes | None = None) -> None:
-        self._layout = layout
+        self.layout = layout
         self._times = times
         self._variant = variant
         self._arguments = {
@@ -66,7 +66,7 @@ class CompiledFinder:
         enough: int,
     ) -> Candidates:
         """Test `rows`. Return early if the stop flag is set, after `enough` candidates, or if records run out."""
-        layout = self._layout
+        layout = self.layout
         spec = self.choose_spec(test, patterns)
         loop = compile_cache.load(spec)
         tests = pack_tests(layout.function, test, patterns)
@@ -96,7 +96,7 @@ class CompiledFinder:
 
     def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> search_loop.LoopSpec:
         """Return the loop for a search with these tests."""
-        layout = self._layout
+        layout = self.layout
         return search_loop.LoopSpec(
             layout.function,
             min(self._times, 3),
@@ -121,7 +121,7 @@ class CompiledFinder:
             index, prefix = index + place, 0
         else:
             index, prefix = index + lane, version_set * spec.streams + stream
-        return (row * self._layout.span + index) * spec.versions + prefix
+        return (row * self.layout.span + index) * spec.versions + prefix
 
 
 def _match_words(

@@ -62,6 +62,11 @@ def load(spec: search_loop.LoopSpec) -> Loop:
     return loop
 
 
+def contains(spec: search_loop.LoopSpec) -> bool:
+    """Return whether the loop for `spec` is in memory or has a file."""
+    return spec in _loaded or os.path.exists(_locate_file(spec))  # False also if the directory is unreadable
+
+
 def directory() -> Path:
     """Return where compiled code is kept: `ZLB_KERNEL_DIR`, or a directory in the user's cache."""
     if chosen := os.environ.get(DIRECTORY_VARIABLE):
@@ -75,11 +80,18 @@ def make_frame(table: Words, row_count: int, **arguments: int) -> np.ndarray[tup
     return np.array([values.get(name, 0) for name in search_loop.FRAME], np.uint64)
 
 
-def _load_code(spec: search_loop.LoopSpec) -> bytes:
-    name = spec.function.name + ("", "d", "-times")[spec.times - 1]
+def _make_name(spec: search_loop.LoopSpec) -> str:
+    return spec.function.name + ("", "d", "-times")[spec.times - 1]
+
+
+def _locate_file(spec: search_loop.LoopSpec) -> Path:
     # `repr(spec)` is the same in every process. If it names no CPU, the code is for this machine's.
     made_for = repr(spec) + ("" if spec.variant.cpu else repr(host()))
-    file = directory() / f"{name}-{spec.variant.name}-{fingerprint(made_for)}.o"
+    return directory() / f"{_make_name(spec)}-{spec.variant.name}-{fingerprint(made_for)}.o"
+
+
+def _load_code(spec: search_loop.LoopSpec) -> bytes:
+    file = _locate_file(spec)
     try:
         content = file.read_bytes()
     except OSError:
@@ -87,7 +99,7 @@ def _load_code(spec: search_loop.LoopSpec) -> bytes:
     checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
     if code and checksum == hashlib.sha256(code).digest():
         return code
-    _log_once(logging.INFO, "compiling %s (only the first time)", name)
+    _log_once(logging.INFO, "compiling %s (only the first time)", _make_name(spec))
     log.debug("... as %s", spec)
     started = time.perf_counter()
     code = compile_loop(spec)

@@ -92,7 +92,7 @@ class NumbaFinder(CompiledFinder):
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        layout, spec = self._layout, replace(self.choose_spec(test), only_hashes=True)
+        layout, spec = self.layout, replace(self.choose_spec(test), only_hashes=True)
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, frame.ctypes.data
         groups = max(1, BATCH_BLOCKS // (spec.step * (self._times + len(layout.tail))))

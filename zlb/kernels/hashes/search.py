@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 import numpy.typing as npt
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.bitcoin import NONCES
@@ -29,14 +30,10 @@ from zlb.kernels.interface import Found, Hit, Pattern
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 if TYPE_CHECKING:
-    from zlb.kernels.hashes.candidates_compiled import CompiledFinder
+    from zlb.kernels.hashes.loop_tiers import LoopTiers
 
 log = logging.getLogger(__name__)
 
-CALL_NUMBERS = 1 << 24
-"""Integers in one call of compiled code, which reads the stop flag itself. With so many, the call costs nothing."""
-CALL_ROWS = 2048
-"""The most short rows in one call. If it returns early, as when hits are frequent, the rest were made in vain."""
 ENOUGH_MAX = 1 << 32
 """More candidates than a call can report."""
 FEW = 10_000
@@ -112,8 +109,13 @@ class HashSearch:
         self._few = min(FEW, FEW_BYTES // hashed_bytes) if puzzle.algorithm.is_in_hashlib else 0
         self._hashed: Counter[int] = Counter()
         """Integers that hashlib has tested, by `Segment.key`."""
-        self._finders: dict[int, tuple[Layout, CompiledFinder]] = {}
+        self._finders: dict[int, LoopTiers] = {}
         self._lock = threading.Lock()
+        self._is_long = False
+
+    def expect_long_run(self) -> None:
+        """Use the fastest loops from the start, however long they take to compile. Call it before `search`."""
+        self._is_long = True
 
     def sampled_word(self, digest: bytes) -> int:
         return self._test.word_of(digest)
@@ -183,14 +185,12 @@ class HashSearch:
         found: _Findings,
     ) -> int:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
-        layout, finder = self._get_finder(segment)
-        at, call_numbers = segment.first, CALL_NUMBERS // self._prefix_count
-        if layout.looks_up_schedule:
-            call_numbers = min(call_numbers, CALL_ROWS * layout.span)
+        finders, at = self._get_finder(segment), segment.first
         while at < segment.end:
             if stop_flag[0]:
                 return max(integers.start, self._to_integer(segment, at))
-            rows = layout.rows(at, min(segment.end, at + call_numbers))
+            finder, call_numbers = finders.choose(self._test, patterns)
+            rows = finder.layout.rows(at, min(segment.end, at + call_numbers))
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
             candidates = finder.find(rows, self._test, patterns, stop_flag, enough)
             base = self._to_integer(segment, rows.base)
@@ -226,7 +226,7 @@ class HashSearch:
             if start < stop:
                 yield Segment(group, first, end, base)
 
-    def _get_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
+    def _get_finder(self, segment: Segment) -> LoopTiers:
         with self._lock:
             known = self._finders.get(segment.key)
             if known is None:
@@ -244,15 +244,22 @@ class HashSearch:
             digits = encoding.width or 0
         return Layout(self._function, prefixes, encoding, digits, puzzle.suffix, may_look_up)
 
-    def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
+    def _make_finder(self, segment: Segment) -> LoopTiers:
+        from zlb.kernels.hashes.candidates_compiled import CompiledFinder  # imports llvmlite
+        from zlb.kernels.hashes.loop_tiers import LoopTiers
+
         layout, times = self._make_layout(segment, may_look_up=True), self._puzzle.algorithm.times
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 
-            return layout, NumbaFinder(layout, times, self._variant)
-        from zlb.kernels.hashes.candidates_compiled import CompiledFinder  # imports llvmlite
-
-        return layout, CompiledFinder(layout, times, self._variant, self._puzzle.rule.digest)
+            return LoopTiers(NumbaFinder(layout, times, self._variant))
+        variant, digest = self._variant, self._puzzle.rule.digest
+        fast = CompiledFinder(layout, times, variant, digest)
+        is_slow_to_compile = layout.looks_up_schedule or (self._function.sponge and variant.slices)
+        if self._is_long or not is_slow_to_compile:
+            return LoopTiers(fast)
+        quick = CompiledFinder(self._make_layout(segment), times, replace(variant, slices=False), digest)
+        return LoopTiers(fast, quick)
 
     @cached_property
     def _variant(self) -> CpuVariant:

@@ -18,6 +18,7 @@ from llvmlite import binding
 from zlb.kernels.hashes import search_loop
 from zlb.kernels.hashes.candidates_compiled import RECORDS_MAX, CompiledFinder, find_shift, pack_tests
 from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.loop_tiers import LoopTiers
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout
 from zlb.kernels.hashes.search import HashSearch, Segment
@@ -111,8 +112,9 @@ class WasmSearch(HashSearch):
         """Describe the beginning of [start, stop), as far as it has one layout and fits a message."""
         self._puzzle.require_fit(start, stop)
         segment = next(self._split_range(start, stop))
-        layout, program = self._get_finder(segment)
+        program = self._get_finder(segment).fast
         assert isinstance(program, WasmProgram)
+        layout = program.layout
         rows = layout.rows(segment.first, min(segment.end, segment.first + ROWS_MAX * layout.span))
         table = np.ascontiguousarray(rows.table[:, :-2]).view(np.uint32)
         varying = np.flatnonzero((table != table[0]).any(axis=0))
@@ -155,6 +157,5 @@ class WasmSearch(HashSearch):
                 break
         return Found(stop, tuple(hits), tuple(tuple(n for n in found if n < stop) for found in samples))
 
-    def _make_finder(self, segment: Segment) -> tuple[Layout, CompiledFinder]:
-        layout = self._make_layout(segment)
-        return layout, WasmProgram(layout, self._puzzle.algorithm.times, self._test)
+    def _make_finder(self, segment: Segment) -> LoopTiers:
+        return LoopTiers(WasmProgram(self._make_layout(segment), self._puzzle.algorithm.times, self._test))
