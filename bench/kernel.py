@@ -58,6 +58,8 @@ HEADER = bytes(range(76))
 FIRST = 2**31
 NO_HIT = 1 << 40
 HASHLIB_COUNT = 400_000
+LOOP_COUNT, BOUND_PAIRS = 1 << 20, 5
+"""A loop and its bound are measured in short turns, so that a busy neighbour slows both."""
 BATCH = 256
 OPENSSL_BYTES = 16384
 BLOCK_BYTES = 64
@@ -116,12 +118,12 @@ class Searching:
             os.environ[cpu_variants.VARIABLE] = self._path
         try:
             self._search: Any = load_kernel(self._kernel).prepare(self._params)
-            self._search.expect_long_run()
         finally:
             if self._path:
                 del os.environ[cpu_variants.VARIABLE]
             if before is not None:
                 os.environ[cpu_variants.VARIABLE] = before
+        self._search.expect_long_run()
         self._rate()  # the first call compiles
         self._count = int(max(self._rate() for _ in range(3)) * self.seconds / self._threads)
 
@@ -341,39 +343,47 @@ def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
     (digest,) = found.algorithm.digests(b"", [b"not in the mask"])
     params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
     search = partial(Searching, kernel, params, first=0, clock=time.process_time)
-    alone, plain, sampling = (
-        search(),
-        search(threads=count_cores()),
-        search(threads=count_cores(), patterns=PATTERNS),
-    )
-    for each in (alone, plain, sampling):
+    plain, sampling = search(threads=count_cores()), search(threads=count_cores(), patterns=PATTERNS)
+    for each in (plain, sampling):
         each.compile()
-    spec = find_spec(found.puzzle(params))
+    spec, measure_loop = prepare_loop(found.puzzle(params))
     counted = count_instructions(spec)
     figures: dict[str, list[float]] = defaultdict(list)
     for _ in range(rounds):
         before, rival, after = (plain(), sampling()), hashcat.measure(kernel, digest), (plain(), sampling())
         ours, sampled = map(statistics.mean, zip(before, after, strict=True))
-        bound = bound_a_second(spec.variant, counted) * spec.step
+        pairs = [
+            (measure_loop(), bound_a_second(spec.variant, counted) * spec.step) for _ in range(BOUND_PAIRS)
+        ]
         for name, value in {
             "hashcat": rival / 1e6,
             "zlb": ours / 1e6,
             "ratio": ours / rival,
             "ratio with samples": sampled / rival,
             "instructions per hash": counted.total() / spec.step,
-            "bound": bound / 1e6,
-            "share of the bound": alone() / bound,
+            "bound": statistics.median(bound for _, bound in pairs) / 1e6,
+            "loop's share of the bound": statistics.median(loop / bound for loop, bound in pairs),
         }.items():
             figures[name].append(value)
     return figures
 
 
-def find_spec(puzzle: Puzzle) -> LoopSpec:
-    """Return the loop that searches a puzzle without samples. Its messages are only digits, of a fixed width."""
+def prepare_loop(puzzle: Puzzle) -> tuple[LoopSpec, Measure]:
+    """Return the loop that searches a puzzle without samples, and a measure of it without the Python around it.
+
+    The puzzle's messages are only digits, of a fixed width.
+    """
     function = getattr(puzzle.algorithm.load_module(), puzzle.algorithm.function.upper())
     layout = Layout(function, [b""], puzzle.encoding, puzzle.encoding.width or 0, b"", may_look_up=True)
     finder = CompiledFinder(layout, 1, variant_trials.find_fastest(function), puzzle.rule.digest)
-    return finder.choose_spec(puzzle.rule.word_test())
+    rows, test = layout.rows(0, LOOP_COUNT), puzzle.rule.word_test()
+
+    def measure() -> float:
+        started = time.thread_time()
+        tested = finder.find(rows, test, (), np.zeros(1, np.uint8), NO_HIT).stopped_at
+        return tested / (time.thread_time() - started)
+
+    return finder.choose_spec(test), measure
 
 
 def print_hashcat_table(rounds: int, only: str, keep: Callable[[dict[str, Any]], None]) -> None:
