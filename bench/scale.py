@@ -94,7 +94,7 @@ class RealGrid:
         until = time.monotonic() + common.SILENCE_S
         while text not in (output := self._logs[process.pid].read_text()):
             if process.poll() is not None or time.monotonic() > until:
-                raise RuntimeError(f"{process.args} did not print {text!r}: {output}")
+                raise RuntimeError(f"{process.args!r} did not print {text!r}: {output}")
             time.sleep(0.05)
         return process
 
