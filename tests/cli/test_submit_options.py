@@ -47,7 +47,7 @@ def refused(result: Result) -> str:
 )
 def test_a_target_as_getwork_has_it_is_recognised(submit: Call, grid: Any, target: str) -> None:
     meant = bytes.fromhex(target)[::-1].hex()
-    assert f"as getwork has them: --target {meant}" in submit("--target", target).stderr
+    assert f"as in getwork: --target {meant}" in submit("--target", target).stderr
     assert "meets this target" not in submit("--target", meant).stderr
 
 
@@ -207,7 +207,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("", "what is searched? Give --difficulty, --digest, --target, --at-least, --nbits or"),
+        ("", "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits or"),
         ("-d 161 -a sha1", "difficulty must be an integer from 0 to 160"),
         (f"-d 9 --digest {SHA256_OF_7}", "--difficulty and --digest cannot be combined"),
         (
@@ -404,7 +404,7 @@ def test_verification_that_is_none(submit: Call, grid: Any, text: str) -> None:
 
 def test_one_peer_is_no_quorum(submit: Call, grid: Any) -> None:
     result = submit("-d", "9", "--verify", "quorum:2")
-    assert result.exit_code == 2 and "this process is one peer" in result.stderr and not grid.calls
+    assert result.exit_code == 2 and "a local search has no second peer" in result.stderr and not grid.calls
 
 
 @pytest.mark.parametrize("name", ["round-trip", "seed"])

@@ -222,7 +222,7 @@ def test_tells_who_dies_returns_or_never_answers(submit: Call, grid: Any) -> Non
     assert submit(*arguments).stderr.splitlines()[:-1] == [
         "p-1 does not answer: others take over what it had not finished",
         "p-1 is back",
-        "nobody answers at ipc://b: the job goes on without it",
+        "no peer answers at ipc://b: the job continues without it",
     ]
     assert submit(*arguments, "-q").stderr == ""
 
@@ -244,7 +244,7 @@ def test_tells_that_a_cheat_of_earlier_jobs_gets_no_work(submit: Call, grid: Any
 
 
 @pytest.mark.parametrize(
-    ("arguments", "how"), [("-d 30 -r :2^20", "1 chance in 1025"), ("-d 0 -r :5 -n 6", "next to no chance")]
+    ("arguments", "how"), [("-d 30 -r :2^20", "1 chance in 1025"), ("-d 0 -r :5 -n 6", "almost no chance")]
 )
 def test_warns_if_a_hit_is_unlikely(submit: Call, arguments: str, how: str) -> None:
     warning = (

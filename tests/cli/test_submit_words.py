@@ -27,7 +27,7 @@ def test_a_word_is_printed_with_its_line(call, words):
         ("-d 1 --range 1:9", "--words and --range cannot be combined"),
         ("-d 1 --verify none", "--words and --verify cannot be combined"),
         ("--algo spin", "kernel spin searches integers"),
-        ("--algo md5", "what is searched?"),
+        ("--algo md5", "the search has no goal"),
     ],
 )
 def test_what_makes_no_sense_is_one_line(call, words, arguments, why):

@@ -74,11 +74,11 @@ def test_a_job_can_be_cancelled_and_limited_in_time(grid):
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        ({"until": "last"}, "until is 'first'"),
-        ({"numbers": range(0)}, "not empty"),
-        ({"numbers": 100}, "numbers are a range of step 1"),
+        ({"until": "last"}, "until must be 'first'"),
+        ({"numbers": range(0)}, "non-empty"),
+        ({"numbers": 100}, "numbers must be a non-empty range with step 1"),
         ({"numbers": range(0, 9, 3)}, "step 1"),
-        ({"verify": "much"}, "verify is 'none'"),
+        ({"verify": "much"}, "verify must be 'none'"),
         ({"kernel": "sha257"}, "no kernel is named 'sha257'"),
         ({"kernel": abs}, "abs is not a kernel: put @zlb.kernel above its definition"),
         ({"timeout": "1 h"}, "timeout must be a number of seconds"),
@@ -99,7 +99,7 @@ def test_peers_search_and_say_how_busy_they_are(start_peer):
         ]
         (one,) = grid.peers()
         assert (one.name, one.endpoint, one.slots) == (peer.node, peer.endpoint, 1)
-        with pytest.raises(ValueError, match="are at trackers"):
+        with pytest.raises(ValueError, match="only trackers keep jobs"):
             grid.job("j-222222")
 
 

@@ -90,7 +90,7 @@ def test_a_search_of_words_is_cancelled_and_limited_in_time(grid, words):
         ("sleep", {}, "kernel sleep searches integers"),
         ("md5", {"digest": bytes(16), "encoding": "hex"}, "encoding applies only to integers"),
         ("md5", {"digest": bytes(16), "numbers": range(3)}, "cannot be combined with numbers"),
-        ("md5", {"digest": bytes(16), "until": "last"}, "until is 'first'"),
+        ("md5", {"digest": bytes(16), "until": "last"}, "until must be 'first'"),
     ],
 )
 def test_what_makes_no_sense_is_refused_at_once(grid, words, kernel, given, why):

@@ -38,7 +38,7 @@ def make_request(
     is_range = isinstance(numbers, range) and numbers.step == 1
     if not is_range or not 0 <= numbers.start < numbers.stop <= INTEGERS_MAX:
         raise ValueError(
-            f"numbers are a range of step 1 within 0 .. 2**64 that is not empty, not {numbers!r:.40}"
+            f"numbers must be a non-empty range with step 1 within 0 .. 2**64, not {numbers!r:.40}"
         )
     request = SearchRequest.create(
         target, kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
@@ -50,7 +50,7 @@ def make_request(
             method, copies = parse_verification(options.verify)
         except ValueError:
             raise ValueError(
-                f"verify is 'none', 'shares', 'spot' or like 'quorum:2', not {options.verify!r}"
+                f"verify must be 'none', 'shares', 'spot' or 'quorum:N', not {options.verify!r}"
             ) from None
         if not request.can_verify(method):
             raise ValueError(
@@ -69,7 +69,7 @@ def choose_rule(until: str | int) -> tuple[StopRule, int]:
     if until in ("first", "lowest", "all"):
         return StopRule(str(until)), 0 if until == "all" else 1
     raise ValueError(
-        f"until is 'first', 'lowest', 'all' or a number of hits up to {HITS_PER_JOB_MAX:,}, not {until!r}"
+        f"until must be 'first', 'lowest', 'all' or a number of hits up to {HITS_PER_JOB_MAX:,}, not {until!r}"
     )
 
 
@@ -93,7 +93,7 @@ def find_job(target: GridTarget, job: JobId) -> Job:
 
     if not target.trackers:
         raise ValueError(
-            "jobs that outlive their program are at trackers: name one, as in Grid('tcp://lab:7101')"
+            "only trackers keep jobs after their program exits: give one, as in Grid('tcp://lab:7101')"
         )
     try:
         with Trackers(target.trackers, state_dir=target.state_dir) as trackers:

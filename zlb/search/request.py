@@ -168,7 +168,7 @@ def parse_verification(text: str) -> tuple[Method, int]:
     if method not in list(Method) or bool(colon) != (method == Method.QUORUM):
         raise ValueError(f"{text!r} is not none, shares, spot or quorum:N, like quorum:2")
     if colon and not (re.fullmatch(r"[0-9]{1,9}", copies) and 2 <= int(copies) <= COPIES_MAX):
-        raise ValueError(f"a quorum has 2 to {COPIES_MAX} members, not {copies!r}")
+        raise ValueError(f"a quorum must have 2 to {COPIES_MAX} members, not {copies!r}")
     return Method(method), int(copies or 1)
 
 

@@ -150,7 +150,9 @@ def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[Sear
     is_explicit = "verify" in flags.typed | flags.from_environment
     method, text = request.options.verify, request.options.verify_text
     if method is Method.QUORUM and not request.target.endpoints:
-        raise click.UsageError(f"--verify {text} needs --peer or --tracker: this process is one peer")
+        raise click.UsageError(
+            f"--verify {text} needs --peer or --tracker: a local search has no second peer"
+        )
     if request.can_verify(method):
         return request if is_explicit else request.drop_needless_samples(), ""
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"
@@ -177,9 +179,7 @@ def _doubt_target(kernel: HashKernel, params: dict[str, object], target: bytes) 
         return []
     doubt = f"{'nearly every' if tests < EASY_TARGET_TESTS else 'no'} digest meets this target"
     if EASY_TARGET_TESTS <= reversed_tests <= TESTS_MAX:
-        doubt += (
-            f"; its bytes seem to be in reverse order, as getwork has them: --target {target[::-1].hex()}"
-        )
+        doubt += f"; its bytes seem to be in reverse order, as in getwork: --target {target[::-1].hex()}"
     return [doubt]
 
 
@@ -219,7 +219,7 @@ def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     kernel = _load_kernel(name, flags)
     if not goal and isinstance(kernel, HashKernel):
         raise click.UsageError(
-            "what is searched? Give --difficulty, --digest, --target, --at-least, --nbits or a block --header"
+            "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits or a block --header"
         )
     if flags.roll_version is not None:
         raise click.UsageError("--roll-version needs --header")

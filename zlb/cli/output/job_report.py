@@ -253,7 +253,7 @@ class Report:
                 how = "does not answer" if reason == SILENT else f"has left ({reason})"
                 self.inform(f"{node} {how}: others take over what it had not finished")
             case EndpointSilent(endpoint) if self._neighbours:
-                self.inform(f"nobody answers at {endpoint}: the job goes on without it")
+                self.inform(f"no peer answers at {endpoint}: the job continues without it")
             case NeighbourRefused(where, _, detail):
                 line = f"{where} refused: {detail}"
                 if line not in self.refusals:  # it is tried again and again: once is enough

@@ -45,5 +45,5 @@ def warn_of_bad_odds(request: SearchRequest) -> str:
     odds = 1.0 if tries is None else chance(request.size, tries, max(request.job.hits_wanted, 1))
     if odds >= ODDS_MIN:
         return ""
-    how = f"1 chance in {humanize.number(round(1 / odds))}" if odds else "next to no chance"
+    how = f"1 chance in {humanize.number(round(1 / odds))}" if odds else "almost no chance"
     return f"warning: a hit is unlikely, {how}: choose a wider --range or a lower --difficulty"
