@@ -1,7 +1,14 @@
 """A peer that passes a job on to very many slots."""
 
+import itertools
+
+import pytest
+
 from tests.protocols.worker.test_subleasing import Bench, C, J, K, part
+from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
+from zlb.protocols.worker.held_leases import HeldJob
+from zlb.protocols.worker.lease_requests import LeaseRequester
 from zlb.wire.messages import JobAdvert, LeaseGrant, TaskReport, TaskRequest, TaskTransfer
 
 
@@ -59,3 +66,11 @@ def test_a_peer_whose_role_is_denied_stops_advertising():
     hub.core.subleasing.on_denied(K)
     hub.tick(3 * SECOND)
     assert hub.published == []
+
+
+@pytest.mark.parametrize(("ancestors", "held", "wants"), [((C,), 13, []), ((C,), 12, [4]), ((), 15, [1])])
+def test_a_subworker_of_many_slots_asks_for_several_leases_at_once(ancestors, held, wants):
+    requester = LeaseRequester(1, WorkerConfig(slots=8), {}, itertools.count(), lambda job: 0)
+    job = HeldJob(J, K, "k", 0, 0, ancestors=ancestors, unleased=True)
+    job.add_leases(tuple(LeaseGrant(10 * number, 10, number + 1) for number in range(held)))
+    assert [want for _, want in requester.choose_jobs([job])] == wants
