@@ -13,6 +13,7 @@ from functools import lru_cache
 from itertools import chain, repeat
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
+from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.pickled_calls import PackedFunction, is_importable, pack_function
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
@@ -26,20 +27,21 @@ class FunctionCache:
         self._packed: dict[int, tuple[list[object], int, PackedFunction]] = {}
         """By the id of the code, which the references keep alive. Hashing code takes a microsecond."""
 
-    def pack(self, function: Callable[..., object]) -> PackedFunction:
+    def pack(self, function: Callable[..., object]) -> tuple[PackedFunction, CallFiles | None]:
+        """Also return the files that the function holds. A cached one has none, as they are mutable."""
         references: list[object] = []
         if type(function) is not FunctionType or not _collect(function, references):
-            return pack_function(function)
+            return collect_files(pack_function, function)
         if cached := self._packed.get(id(function.__code__)):
             known, modules, packed = cached  # the pickle also lists the submodules that were imported
             is_same = len(known) == len(references) and all(map(operator.is_, known, references))
             if is_same and modules == len(sys.modules):
-                return packed
+                return packed, None
         if len(self._packed) >= FUNCTIONS_MAX:
             self._packed.clear()
         packed = pack_function(function)
         self._packed[id(function.__code__)] = references, len(sys.modules), packed
-        return packed
+        return packed, None
 
 
 def _collect(value: object, references: list[object]) -> bool:

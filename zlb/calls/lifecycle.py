@@ -39,7 +39,7 @@ from zlb.calls.call_queue import CallQueue, Options
 from zlb.calls.data_setup import ask_for_data
 from zlb.calls.deliveries import MapDelivery
 from zlb.calls.file_blobs import FileBlob
-from zlb.calls.input_files import CallFiles, collect_files
+from zlb.calls.input_files import CallFiles
 from zlb.calls.output_files import has_outputs, write_outputs
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results, name_of
 from zlb.core.grid_errors import JobFailed, WorkerLost
@@ -96,7 +96,7 @@ def pack_spec(
     queue: CallQueue, options: Options, function: Callable[..., Any], arguments: PackedArguments | None = None
 ) -> CallSpec:
     """Take a snapshot of the function and the program."""
-    packed, files = collect_files(queue.functions.pack, function)
+    packed, files = queue.functions.pack(function)
     if options.outputs:
         files = CallFiles(outputs=options.outputs).merge(files)
     return CallSpec(name_of(function), packed, queue.capture(packed, arguments), options, files)
@@ -214,8 +214,13 @@ class Call(ABC):
             options.retries - len(deaths) + self._tried,
             "a call with files" if self._files else "" if options.retries else "retries=0",
         )
-        batch.calls, batch.cores, batch.deaths = self.count, options.cores, deaths
-        batch.files = self._files
+        if deaths or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
+            batch.calls, batch.cores, batch.deaths, batch.files = (
+                self.count,
+                options.cores,
+                deaths,
+                self._files,
+            )
         if poll := self._poll:
             batch.program, batch.needs = ask_for_data(program), "verify="
             batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)

@@ -13,6 +13,7 @@ from zlb.calls.input_files import collect_files
 from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 from zlb.calls.tally import CallTally, format_error
+from zlb.calls.worker.results import SCALARS
 
 if TYPE_CHECKING:
     from zlb.calls.answers import PeerAnswer
@@ -33,7 +34,10 @@ class SingleCall(Call):
         keywords: dict[str, Any],
     ) -> None:
         self.options = options
-        (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
+        if not keywords and SCALARS.issuperset(map(type, row)):  # they hold no file
+            (arguments, inputs), files = pack_calls([row], keywords, ""), None
+        else:
+            (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
         super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
         if files := spec.files.merge(files) if spec.files else files:
             self.add_files(files, os.getcwd())

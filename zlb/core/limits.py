@@ -246,7 +246,7 @@ OUTPUT_MANIFEST_BYTES_MAX = 16 << 20
 DATA_RESULT_BYTES_MAX = 1 << 30
 """The results of one batch as plain data, which volunteers and verified calls return."""
 DATA_VALUES_MAX = 2_000_000
-"""The values in them, where an array counts as a few. Decoding so many takes about 2 s and at most 450 MB."""
+"""The values in them, where an array counts as a few. It bounds the time and memory of decoding."""
 DATA_DEPTH_MAX = 100
 """How deeply they may be nested. Decoding and comparing recurse."""
 DATA_TEXT_MAX = 16 * 1024
