@@ -29,14 +29,14 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def volunteers(environment, tmp_path_factory):
     machines = GridMachines(SimpleNamespace(add_host=lambda: None), tmp_path_factory.mktemp("volunteers"))
-    lab, endpoints = machines.add("lab"), {}
+    lab, endpoints, state_dirs = machines.add("lab"), {}, {}
     with spawning(environment) as spawn:
         for name in ("ann", "bob", "eve"):
-            state_dir = machines.add(name, GridRole.WORKER).state_dir
+            state_dir = state_dirs[name] = machines.add(name, GridRole.WORKER).state_dir
             more = {"ZLB_STATE_DIR": str(state_dir), "IS_HOSTILE": "yes" * (name == "eve")}
             peer = start_peer(spawn, "--functions-from", lab.fingerprint, "--nice", "0", more=more)
             endpoints[name] = with_key(shown(peer.endpoint), own_curve_key(state_dir).public)
-        yield SimpleNamespace(state_dir=lab.state_dir, endpoints=endpoints)
+        yield SimpleNamespace(state_dir=lab.state_dir, endpoints=endpoints, state_dirs=state_dirs)
 
 
 @pytest.fixture
@@ -68,6 +68,12 @@ def list_distrusted(volunteers):
 
 def test_volunteers_are_idle_unless_the_program_asks_for_them(open_grid):
     with open_grid("ann", volunteers=False) as grid, pytest.raises(zlb.Refused, match=r"volunteers=True"):
+        grid.submit(abs, -1)
+
+
+def test_a_worker_that_submits_learns_which_role_it_needs(volunteers):
+    grid = zlb.Grid(volunteers.endpoints["bob"], state_dir=volunteers.state_dirs["ann"], volunteers=True)
+    with grid, pytest.raises(zlb.Refused, match=r"^bob\S+: it refused: a worker may not .* as submitter"):
         grid.submit(abs, -1)
 
 

@@ -333,7 +333,7 @@ class PeerRunner:
             case FunctionsAnswered(node, _, why):
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
-                self._on_answer(NodeId(where), f"{where} refused: {detail}")
+                self._on_answer(NodeId(where), f"{where}: it refused: {detail}")
             case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
                 threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
             case SendToLegacy(number):
