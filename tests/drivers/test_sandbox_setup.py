@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from tests.support.sandboxed_peer import needs_sandbox
 from zlb.drivers.system.sandbox import SandboxUnavailable, bubblewrap
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox, suggest_remedy
-from zlb.drivers.system.sandbox.mounts import list_interpreter_paths
+from zlb.drivers.system.sandbox.mounts import list_interpreter_paths, list_python_paths
 
 pytestmark = needs_sandbox
 
@@ -25,9 +26,37 @@ def home(tmp_path, monkeypatch):
     return tmp_path / "home"
 
 
+def run_inside(sandbox, command, needed=()):
+    with sandbox.confine(command, needed) as (line, descriptors):
+        return subprocess.check_output(line, pass_fds=descriptors, text=True)
+
+
 def list_visible(sandbox, home, needed=()):
-    with sandbox.confine(["find", str(home), "-type", "f", "-printf", "%P\n"], needed) as (line, descriptor):
-        return set(subprocess.check_output(line, pass_fds=[descriptor], text=True).split())
+    return set(run_inside(sandbox, ["find", str(home), "-type", "f", "-printf", "%P\n"], needed).split())
+
+
+def test_programs_find_their_user_and_host_but_no_account_of_the_machine():
+    program = """
+import grp, os, pwd, socket
+print(pwd.getpwuid(os.getuid()).pw_dir, grp.getgrgid(os.getgid()).gr_name, *[user[0] for user in pwd.getpwall()])
+print(*map(socket.gethostbyname, ["localhost", socket.gethostname()]), os.access("/etc/passwd", os.W_OK))
+open("/var/tmp/file", "w").close()
+print(os.path.exists("/tmp/file"))
+"""
+    printed = run_inside(Sandbox(), [sys.executable, "-IS", "-c", program], list_python_paths())
+    assert printed.splitlines() == ["/tmp zlb zlb", "127.0.0.1 127.0.0.1 False", "True"]
+
+
+def test_what_the_owner_allows_replaces_the_stand_ins():
+    sandbox = Sandbox([], ["/etc/group"], has_network=True)
+    for path in ("/etc/group", "/etc/hosts"):
+        assert run_inside(sandbox, ["cat", path]) == Path(path).read_text()
+
+
+def test_a_directory_in_var_tmp_can_be_allowed():
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as data:
+        Path(data, "table").touch()
+        assert list_visible(Sandbox([], [data]), data) == {"table"}
 
 
 def test_an_interpreter_in_the_home_directory_exposes_only_itself(home):

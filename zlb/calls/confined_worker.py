@@ -88,7 +88,7 @@ class ConfinedWorker(WorkerHandle):
         sandbox = self._confinement.sandbox
         with ExitStack() as stack:
             own = [_reopen(stack, descriptor) for descriptor in inherited]
-            line, seccomp = stack.enter_context(
+            line, descriptors = stack.enter_context(
                 sandbox.confine(
                     [*command, *map(str, own)], [*list_python_paths(), *self._needed], self._inputs
                 )
@@ -96,7 +96,7 @@ class ConfinedWorker(WorkerHandle):
             variables = {name: environment[name] for name in WORKER_VARIABLES}
             process = subprocess.Popen(
                 line,
-                pass_fds=[*own, seccomp],
+                pass_fds=[*own, *descriptors],
                 env=sandbox.make_environment(command[0], variables),
                 start_new_session=True,
                 **streams,

@@ -23,14 +23,21 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.sandbox import SandboxUnavailable
-from zlb.drivers.system.sandbox.mounts import SCRATCH, FileView, list_python_paths
+from zlb.drivers.system.sandbox.mounts import (
+    HOSTNAME,
+    SCRATCH,
+    USER,
+    FileView,
+    list_python_paths,
+    make_name_files,
+)
 from zlb.drivers.system.sandbox.syscalls import compile_filter
 
 PROGRAMS = {"bwrap": "bubblewrap", "choom": "util-linux", "prlimit": "util-linux"}
@@ -38,7 +45,7 @@ PROGRAMS = {"bwrap": "bubblewrap", "choom": "util-linux", "prlimit": "util-linux
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 ISOLATION = (
     *("--unshare-user", "--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup"),
-    *("--disable-userns", "--cap-drop", "ALL", "--die-with-parent", "--hostname", "zlb-sandbox"),
+    *("--disable-userns", "--cap-drop", "ALL", "--die-with-parent", "--hostname", HOSTNAME),
 )
 SELF_TEST_S = 60
 SELF_TEST = """
@@ -93,33 +100,32 @@ class Sandbox:
     @contextmanager
     def confine(
         self, command: Sequence[str], needed: Sequence[str] = (), inputs: str = ""
-    ) -> Iterator[tuple[list[str], int]]:
-        """Yield a command line, and a descriptor that it must inherit. Start it in a new session.
+    ) -> Iterator[tuple[list[str], list[int]]]:
+        """Yield a command line, and the descriptors that it must inherit. Start it in a new session.
 
         `needed` are further paths to read. The directory `inputs` appears as `mounts.INPUTS`.
         """
-        reader, writer = os.pipe()
-        try:
-            with open(writer, "wb") as pipe:
-                pipe.write(self._filter)
+        with ExitStack() as stack:
+            readers = [_fill_pipe(stack, self._filter)]
             bounds = f"--data={self.limits.memory}", f"--nproc={self.limits.processes}", "--core=0"
             line = [self._programs["choom"], "-n", "1000", "--"]  # the OOM killer's first choice
-            line += self._programs["bwrap"], *ISOLATION, "--seccomp", str(reader)
+            line += self._programs["bwrap"], *ISOLATION, "--seccomp", str(readers[0])
             line += [] if self._has_network else ["--unshare-net"]
+            for path, text in make_name_files().items():  # first, so that what the owner allows covers them
+                readers.append(_fill_pipe(stack, text.encode()))
+                line += "--file", str(readers[-1]), path
             line += self._files.list_options(
                 [self._programs["prlimit"], *needed], inputs, self.limits.scratch
             )
             # Inside, where the limit on processes does not count the other ones of this user.
-            yield [*line, "--", self._programs["prlimit"], *bounds, "--", *command], reader
-        finally:
-            os.close(reader)
+            yield [*line, "--", self._programs["prlimit"], *bounds, "--", *command], readers
 
     def make_environment(self, python: str, variables: Mapping[str, str]) -> dict[str, str]:
         """Return all variables for `confine`'s command. bwrap itself must get no more, because its own are visible."""
         path = ":".join(
             dict.fromkeys([os.path.dirname(python), os.path.dirname(sys.executable), SYSTEM_PATH])
         )
-        basics = {"HOME": SCRATCH, "TMPDIR": SCRATCH, "USER": "zlb", "LOGNAME": "zlb", "LANG": "C.UTF-8"}
+        basics = {"HOME": SCRATCH, "TMPDIR": SCRATCH, "USER": USER, "LOGNAME": USER, "LANG": "C.UTF-8"}
         return {**variables, **basics, "PATH": path}
 
     def confine_installer(self, directory: Path) -> list[str]:
@@ -134,13 +140,13 @@ class Sandbox:
         try:
             with tempfile.NamedTemporaryFile() as canary:
                 command = [sys.executable, "-IS", "-c", SELF_TEST, canary.name, *namespaces]
-                with self.confine(command, list_python_paths()) as (line, descriptor):
+                with self.confine(command, list_python_paths()) as (line, descriptors):
                     ended = subprocess.run(
                         line,
                         stdin=subprocess.DEVNULL,
                         capture_output=True,
                         env=self.make_environment(sys.executable, {}),
-                        pass_fds=[descriptor],
+                        pass_fds=descriptors,
                         start_new_session=True,
                         timeout=SELF_TEST_S,
                         check=False,
@@ -163,6 +169,15 @@ def suggest_remedy(error: str, root: Path = Path("/")) -> str:
     if restriction.exists() and restriction.read_text().strip() == "1":
         return "AppArmor restricts user namespaces: enable the profile bwrap-userns-restrict of apparmor-profiles"
     return "it needs unprivileged user namespaces: check sysctl user.max_user_namespaces"
+
+
+def _fill_pipe(stack: ExitStack, data: bytes) -> int:
+    """Return a descriptor that yields `data`, which must fit into a pipe. `stack` closes it."""
+    reader, writer = os.pipe()
+    stack.callback(os.close, reader)
+    with open(writer, "wb") as pipe:
+        pipe.write(data)
+    return reader
 
 
 def _check_system() -> None:

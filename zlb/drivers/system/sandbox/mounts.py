@@ -19,6 +19,7 @@ from pathlib import Path
 from zlb.drivers.system.sandbox import SandboxUnavailable
 
 SCRATCH, INPUTS = "/tmp", "/zlb-inputs"
+USER, HOSTNAME = "zlb", "zlb-sandbox"
 SYSTEM = (
     *("/usr", "/bin", "/sbin", "/lib*", "/nix/store", "/sys/devices/system/cpu"),
     *(
@@ -67,6 +68,8 @@ class FileView:
         options = ["--proc", "/proc", "--dev", "/dev", "--chdir", SCRATCH]
         for writable in (SCRATCH, "/dev/shm"):
             options += "--size", str(scratch_bytes), "--tmpfs", writable
+        if not any(path.is_relative_to("/var/tmp") for path in mounts):
+            options += "--symlink", SCRATCH, "/var/tmp"
         covers = ["/proc", "/dev", "/"]
         for path in sorted(mounts):  # a directory before its contents
             is_visible = next((mounts[parent] for parent in path.parents if parent in mounts), False)
@@ -90,6 +93,17 @@ class FileView:
             raise SandboxUnavailable(
                 f"--allow-read {path} would expose other programs", "name only the directory with the data"
             )
+
+
+def make_name_files() -> dict[str, str]:
+    """Return stand-ins for the files in which libraries look up their user and host. The real ones are private."""
+    if sys.platform == "win32":  # for mypy: `Sandbox` has refused already
+        return {}
+    return {
+        "/etc/passwd": f"{USER}:x:{os.getuid()}:{os.getgid()}::{SCRATCH}:/bin/sh\n",
+        "/etc/group": f"{USER}:x:{os.getgid()}:\n",
+        "/etc/hosts": f"127.0.0.1 localhost {HOSTNAME}\n::1 localhost\n",
+    }
 
 
 @cache
