@@ -58,8 +58,9 @@ HEADER = bytes(range(76))
 FIRST = 2**31
 NO_HIT = 1 << 40
 HASHLIB_COUNT = 400_000
-LOOP_COUNT, BOUND_PAIRS = 1 << 20, 5
-"""A loop and its bound are measured in short turns, so that a busy neighbour slows both."""
+LOOP_COUNT, BOUND_PAIRS = 1 << 19, 8
+"""A loop and its bound are measured in short turns, and the best of each counts: a busy neighbour slows
+them by different amounts."""
 BATCH = 256
 OPENSSL_BYTES = 16384
 BLOCK_BYTES = 64
@@ -355,14 +356,15 @@ def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
         pairs = [
             (measure_loop(), bound_a_second(spec.variant, counted) * spec.step) for _ in range(BOUND_PAIRS)
         ]
+        loop, bound = map(max, zip(*pairs, strict=True))
         for name, value in {
             "hashcat": rival / 1e6,
             "zlb": ours / 1e6,
             "ratio": ours / rival,
             "ratio with samples": sampled / rival,
             "instructions per hash": counted.total() / spec.step,
-            "bound": statistics.median(bound for _, bound in pairs) / 1e6,
-            "loop's share of the bound": statistics.median(loop / bound for loop, bound in pairs),
+            "bound": bound / 1e6,
+            "loop's share of the bound": loop / bound,
         }.items():
             figures[name].append(value)
     return figures
