@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 import hashcat
@@ -51,6 +51,7 @@ from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.message_rows import Layout
 from zlb.kernels.hashes.puzzle import Puzzle
+from zlb.kernels.hashes.search import HashSearch
 from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 
@@ -118,7 +119,7 @@ class Searching:
         if self._path:
             os.environ[cpu_variants.VARIABLE] = self._path
         try:
-            self._search: Any = load_kernel(self._kernel).prepare(self._params)
+            self._search = cast("HashSearch", load_kernel(self._kernel).prepare(self._params))
         finally:
             if self._path:
                 del os.environ[cpu_variants.VARIABLE]
