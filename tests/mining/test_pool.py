@@ -115,7 +115,7 @@ def test_settled_work_is_not_rewarded_again(state_dir) -> None:
         work(address)
         assert "--settle" in call(*reward).stderr
         row = json.loads(call(*reward, "--settle", "--json").stdout)
-        assert (row["event"], row["address"], row["reward"]) == ("mining_credit", address, "100")
+        assert (row["address"], row["reward"]) == (address, "100")
     assert (
         call(*reward, "--settle").exit_code == 2
         and len(list(state_dir.glob("mining/pool/earlier/*.db"))) == 2

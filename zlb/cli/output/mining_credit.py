@@ -20,15 +20,7 @@ def mining_credit_lines(reports: list[MiningReport], reward: int | None, json: b
         for line in report.credit:
             extra = {} if reward is None else {"reward": str(parts[line.address])}
             objects.append(
-                as_json(
-                    {
-                        "event": "mining_credit",
-                        "chain": report.chain,
-                        **line._asdict(),
-                        "hashes": str(line.hashes),
-                        **extra,
-                    }
-                )
+                as_json({"chain": report.chain, **line._asdict(), "hashes": str(line.hashes), **extra})
             )
             workers = ", ".join(line.workers[:WORKERS_SHOWN]) + ", …" * (len(line.workers) > WORKERS_SHOWN)
             amounts = humanize.number(line.hashes), f"{line.owed:,}", f"{line.paid:,}"
