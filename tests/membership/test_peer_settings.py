@@ -108,6 +108,7 @@ def test_create_takes_and_remembers_the_options_of_a_peer(start, tmp_path):
 @pytest.mark.parametrize(
     ("role", "words", "remedy"),
     [
+        (GridRole.WORKER, ("--functions-from", KEY), "--role submitter"),
         (GridRole.WORKER, ("--publish", "127.0.0.1:7002"), "without it"),
         (
             GridRole.SUBMITTER,

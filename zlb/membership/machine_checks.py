@@ -28,7 +28,7 @@ from zlb.membership.addresses import list_owner_endpoints, locate_peers
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
-from zlb.membership.peer_settings import find_useless_options
+from zlb.membership.peer_settings import FUNCTIONS_FROM, find_useless_options
 from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
@@ -168,10 +168,11 @@ def _check_sandbox(state_dir: Path, grid: GridMembership | None) -> Finding:
 
 
 def _check_options(grid: GridMembership) -> Iterator[Finding]:
-    """Check the options of the peer that was started last."""
+    """Check the remembered settings, and the options of the peer that was started last."""
     record = grid.record
+    named = {*record.last_options, *([FUNCTIONS_FROM] if record.functions_from else [])}
     is_public = not record.local or endpoints.needs_key(record.local)
-    for useless in find_useless_options(grid, record.last_options, is_public):
+    for useless in find_useless_options(grid, named, is_public):
         yield Finding("options", *useless, is_problem=True)
 
 

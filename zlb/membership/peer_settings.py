@@ -10,8 +10,9 @@ from typing import NamedTuple
 
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
+from zlb.protocols.membership.permissions import Operation, permits
 
-ADVERTISE, PUBLISH = "--advertise", "--publish"
+FUNCTIONS_FROM, ADVERTISE, PUBLISH = "--functions-from", "--advertise", "--publish"
 
 
 class UselessOption(NamedTuple):
@@ -46,6 +47,13 @@ def find_useless_options(
 ) -> list[UselessOption]:
     """Check the named `options` of a peer, which `is_public` if it listens beyond loopback."""
     useless = []
+    if FUNCTIONS_FROM in options and not permits(role := grid.role, Operation.RETURN_PICKLES):
+        text = (
+            f"{FUNCTIONS_FROM} has no effect on ordinary programs: "
+            f"the role {role.name.lower()} gets calls only from those that ask for volunteers"
+        )
+        remedy = "run zlb grid invite --role submitter on the owner's machine, and zlb grid join with the result here"
+        useless.append(UselessOption(text, remedy))
     if ADVERTISE in options and not is_public:
         text = f"{ADVERTISE} has no effect: the peer listens on loopback only"
         useless.append(UselessOption(text, "start it with --listen 'tcp://*:7401'"))

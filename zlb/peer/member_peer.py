@@ -15,7 +15,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
-from zlb.membership.peer_settings import ADVERTISE, PUBLISH, find_useless_options
+from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, PUBLISH, find_useless_options
 
 if TYPE_CHECKING:
     from zlb.peer.run_peer import PeerOptions
@@ -40,7 +40,7 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
         allow_network=options.allow_network or record.allow_network,
     )
     assert options.grid is not None
-    values = {ADVERTISE: options.advertise, PUBLISH: options.publish}
+    values = {FUNCTIONS_FROM: options.functions_from, ADVERTISE: options.advertise, PUBLISH: options.publish}
     named = tuple(name for name, value in values.items() if value)
     for useless in find_useless_options(options.grid, named, endpoints.needs_key(options.listen)):
         log.warning("%s; %s", *useless)
