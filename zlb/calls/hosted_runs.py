@@ -106,9 +106,8 @@ class HostedRuns:
             if setup is not run.program.setup:
                 run.program = Program(setup, {blob: find(blob) for blob in setup.blobs})
             function = PackedFunction(sent.function_key, tuple(map(find, sent.function)))
-            arguments = PackedArguments(
-                tuple(map(find, sent.head)), sent.tail, tuple(map(find, sent.buffers))
-            )
+            head = tuple(map(find, sent.head)) if sent.head else ()
+            buffers = tuple(map(find, sent.buffers)) if sent.buffers else ()
             files = tuple(map(find, sent.files)) if sent.files else ()
         except KeyError:
             why = f"its data could not be stored in the temporary directory: {run.storage_error}"
@@ -119,6 +118,7 @@ class HostedRuns:
                     self._report(number, BlobWanted(blob))
             return None
         on_end = partial(self._on_end, number, run.batches)
+        arguments = PackedArguments(head, sent.tail, buffers)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
         batch.number, batch.cores, batch.files = sent.number, sent.cores, files
         run.batches[sent.number] = batch

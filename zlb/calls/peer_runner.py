@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import cached_property, partial
 from itertools import count
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -91,6 +92,7 @@ RELAYED_S = 10.0
 """How much longer to wait while peers behind a relay are being dialled."""
 
 log = logging.getLogger("zlb")
+_get_id = attrgetter("id")
 
 
 class PeerRunner:
@@ -268,7 +270,6 @@ class PeerRunner:
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
-        data = _list_ids(code), _list_ids(head), tail, _list_ids(buffers)
         is_last, died_on, percent = not batch.retries_left, (), 0
         if batch.deaths:
             died_on, deaths = zip(*batch.deaths, strict=True)
@@ -276,13 +277,16 @@ class PeerRunner:
         sent = CallBatch(
             number,
             key,
-            *data,
+            _list_ids(code),
+            _list_ids(head) if head else (),
+            tail,
+            _list_ids(buffers) if buffers else (),
             batch.memory,
             batch.timeout_ns,
             batch.cost_ns,
             batch.cores,
             percent,
-            _list_ids(batch.files),
+            _list_ids(batch.files) if batch.files else (),
         )
         needs = "cores=" if batch.cores else batch.needs
         attempt = CallAttempt(
@@ -370,7 +374,8 @@ class PeerRunner:
     def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
         batch, outcome = self._batches.pop(ended.number), ended.outcome
         batch.where, batch.expired = node, ended.expired
-        if (session := self._calls.sessions.get(node)) and session.attempts:
+        if (session := self._calls.sessions.get(node)) and session.has_advanced:
+            session.has_advanced = False  # once for all the ends in a message
             for attempt in session.list_running():
                 self._batches[attempt.batch.number].started = True
         if isinstance(outcome, Finished):
@@ -418,7 +423,7 @@ def _store_piece(results: dict[int, memoryview | Blob | int], piece: BlobPiece) 
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
-    return tuple([blob.id for blob in blobs]) if blobs else ()
+    return tuple(map(_get_id, blobs))
 
 
 def _refuses_connections(endpoint: str) -> bool:

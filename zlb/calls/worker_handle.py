@@ -80,15 +80,18 @@ class WorkerHandle(WorkerProcess):
         """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
         return batch.program.setup.generation == self.generation and batch.cores == self._cores
 
-    def has_room(self, now: int) -> bool:
-        """Return whether another batch may wait behind the running one."""
+    def is_on_time(self, now: int) -> bool:
+        """Return whether it runs a batch that is expected to end soon."""
+        return bool(self.batches) and now < self.overdue_at
+
+    def has_room(self) -> bool:
+        """Return whether another batch may wait behind the running one, if that is on time."""
         count = len(self.batches)
         return (
             0 < count < WORKER_QUEUE_MAX
             and 0 < self.answered < self._tasks_max - count
             and (cost_ns := self.batches[-1].cost_ns) > 0
             and (count - 1) * cost_ns < LEAD_NS
-            and now < self.overdue_at
             and self.kill_at == NEVER
             and not self.is_retired
         )
@@ -161,19 +164,24 @@ class WorkerHandle(WorkerProcess):
                 continue
             batch = self.batches.popleft()
             results: bytes | Blob = bytes(received[start:end])
-            error = received[REPLY.size : start].decode(errors="ignore")
+            error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
             del received[:end]
             if flags & loop.IN_FILE:
                 results = self._take_result(batch, size)
                 results.is_streamed = flags & loop.HAS_OUTPUTS > 0
-            failures = (
-                flags & loop.INTERRUPTED > 0,
-                flags & loop.LOAD_FAILED > 0,
-                flags & loop.IMPORT_FAILED > 0,
-            )
             on_end(
                 batch,
-                Returned(results, busy_ns, *failures, done, failed, error, flags & loop.STORE_FAILED > 0),
+                Returned(
+                    results,
+                    busy_ns,
+                    flags & loop.INTERRUPTED > 0,
+                    flags & loop.LOAD_FAILED > 0,
+                    flags & loop.IMPORT_FAILED > 0,
+                    done,
+                    failed,
+                    error,
+                    flags & loop.STORE_FAILED > 0,
+                ),
             )
             self.answered += 1
             self.is_retired |= flags & (loop.GROWN | loop.INTERRUPTED) > 0 or self.answered >= self._tasks_max
@@ -213,4 +221,4 @@ class WorkerHandle(WorkerProcess):
         return blob.to_source()
 
     def _list_sources(self, blobs: tuple[Blob, ...]) -> list[bytes | str]:
-        return [self._to_source(blob) for blob in blobs]
+        return list(map(self._to_source, blobs))

@@ -180,10 +180,11 @@ class WorkerPool:
     # -- starting batches
 
     def _dispatch(self) -> None:
-        for group in [group for group in self._groups if not group.is_closed]:
+        for group in list(self._groups):
             while self._fill_slot(group):
                 pass
-            self._send_ahead(group)
+            if not group.is_closed and (group.queue or not group.is_direct):
+                self._send_ahead(group)
         for worker in self._workers:
             if worker.unsent:
                 worker.flush()
@@ -193,7 +194,7 @@ class WorkerPool:
 
     def _fill_slot(self, group: WorkerGroup) -> bool:
         """Start or fail one batch if the group has a free slot. Return whether to go on."""
-        if group.count_busy() >= self.slots or group.is_closed:
+        if group.is_closed or group.count_busy() >= self.slots:
             return False
         batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
         if batch is None:
@@ -265,19 +266,23 @@ class WorkerPool:
 
     def _send_ahead(self, group: WorkerGroup) -> None:
         """Queue short batches in busy workers, which then never wait for this process."""
-        now, workers = time.monotonic_ns(), group.workers
-        while workers := [worker for worker in workers if worker.has_room(now)]:
-            for worker in workers:
-                batch = group.queue.popleft() if group.queue else group.feed(PREFETCHED_CALL_NS_MAX)
-                if batch is None:
-                    return
-                is_short = 0 < batch.cost_ns <= PREFETCHED_CALL_NS_MAX
-                if not is_short or not worker.suits(batch):
-                    group.queue.appendleft(batch)
-                    return
-                self._give(worker, batch)
-                if len(worker.batches) > 1:
-                    self._check_by(worker.overdue_at)
+        now = time.monotonic_ns()
+        workers = [worker for worker in group.workers if worker.is_on_time(now)]
+        turns = deque(workers)
+        while turns:
+            if not (worker := turns.popleft()).has_room():
+                continue
+            batch = group.queue.popleft() if group.queue else group.feed(PREFETCHED_CALL_NS_MAX)
+            if batch is None:
+                break
+            if not (0 < batch.cost_ns <= PREFETCHED_CALL_NS_MAX and worker.suits(batch)):
+                group.queue.appendleft(batch)
+                break
+            self._give(worker, batch)
+            turns.append(worker)
+        for worker in workers:
+            if len(worker.batches) > 1:
+                self._check_by(worker.overdue_at)
 
     def _give(self, worker: WorkerHandle, batch: Batch) -> None:
         if batch.stopped:

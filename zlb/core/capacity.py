@@ -69,8 +69,10 @@ class _Level:
     def add(self, owner: Hashable, needs: Needs, sign: int) -> None:
         slots = sign * needs.slots
         self.slots += slots
-        self.memory += sign * needs.memory
-        self.brief_slots += slots * needs.is_brief
+        if needs.memory:
+            self.memory += sign * needs.memory
+        if needs.is_brief:
+            self.brief_slots += slots
         if held := self.held.pop(owner, 0) + slots:
             self.held[owner] = held
 
@@ -104,7 +106,7 @@ class Capacity:
         """
         level = self._levels[needs.level]
         slots, memory = self.slots - level.slots, self.memory - level.memory
-        if level.has_rival(owner):
+        if level.waiting and level.has_rival(owner):
             may_queue = False
             for wanted in self._list_ahead(level, owner):
                 if not needs.is_brief or self._fits_soon(level, wanted):
@@ -125,8 +127,8 @@ class Capacity:
         level.add(owner, needs, -1)
         if level.waiting:
             self.has_changed = True
-        if level.has_rival(owner):
-            level.charge(owner, busy_ns * needs.slots)
+            if level.has_rival(owner):
+                level.charge(owner, busy_ns * needs.slots)
 
     def withdraw(self, owner: Hashable, level: int = 0) -> None:
         """Stop waiting."""
@@ -147,7 +149,7 @@ class Capacity:
     def should_unqueue(self, owner: Hashable, level: int) -> bool:
         """Return whether others now wait behind work that this owner has queued beyond the slots."""
         account = self._levels[level]
-        return account.held.get(owner, 0) > self.slots and account.has_rival(owner)
+        return account.has_rival(owner) and account.held.get(owner, 0) > self.slots
 
     def is_shared(self, owner: Hashable, level: int) -> bool:
         """Return whether other owners hold slots."""

@@ -127,8 +127,10 @@ class WorkerLoop:
             del large
             flags |= GROWN * (measure_memory() > self._memory_kept and is_memory_short())
         for stream in (sys.stdout, sys.stderr):
-            with suppress(ValueError, AttributeError):  # a call has closed or replaced it
+            try:
                 stream.flush()
+            except (ValueError, AttributeError):  # a call has closed or replaced it
+                continue
         self._parent.wait_until_output_is_read()
         self._parent.write(
             REPLY.pack(flags, spent, size, done, len(errors), len(summary)) + summary + results

@@ -102,8 +102,10 @@ class WorkerProgram:
 
     def report_written(self) -> None:
         """Tell the submitter once if calls leave files in a working directory that is not its own."""
+        if not self._discarded:
+            return
         with suppress(OSError):  # a call has removed it
-            if self._discarded and (names := os.listdir(self._discarded)):
+            if names := os.listdir(self._discarded):
                 report_discarded(names[0])
                 self._discarded = ""
 

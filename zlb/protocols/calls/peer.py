@@ -323,14 +323,8 @@ class CallHost(Core):
     def _receive(self, now: int, run: _HostedRun, message: ChannelMessage) -> None:
         for item in run.channel.receive(now, message):
             match item:
-                case CallBatch() if item.number in run.started or item.number in run.admission.ready:
-                    pass  # a faulty submitter: it must not acquire twice
-                case CallBatch() if self._pause_reason:
-                    run.channel.put(BatchEnded(item.number, Recalled()))
-                case CallBatch() if (item.cores or item.memory) and (why := self._explain_misfit(item)):
-                    run.channel.put(BatchEnded(item.number, NotRun(why)), len(why))
                 case CallBatch():
-                    run.waiting[item.number] = run.setup, item
+                    self._on_batch(run, item)
                 case RunSetup():
                     run.setup = item
                 case RunProgress(report):
@@ -354,7 +348,19 @@ class CallHost(Core):
                     self._out += self._data.fetch(now, item.name, run.submitter)
                     if self._data.find(now, item.name):
                         self._store_fetched(now, run, item.blob)
-        self._queue_complete(now, run)
+        if run.waiting:
+            self._queue_complete(now, run)
+
+    def _on_batch(self, run: _HostedRun, batch: CallBatch) -> None:
+        number = batch.number
+        if number in run.started or number in run.admission.ready:
+            return  # a faulty submitter: it must not acquire twice
+        if self._pause_reason:
+            run.channel.put(BatchEnded(number, Recalled()))
+        elif (batch.cores or batch.memory) and (why := self._explain_misfit(batch)):
+            run.channel.put(BatchEnded(number, NotRun(why)), len(why))
+        else:
+            run.waiting[number] = run.setup, batch
 
     def _explain_misfit(self, batch: CallBatch) -> str:
         return explain_misfit(Needs(batch.cores, batch.memory), self._capacity.slots, self._capacity.memory)
@@ -390,8 +396,12 @@ class CallHost(Core):
 
     def _queue_complete(self, now: int, run: _HostedRun) -> None:
         """Let the batches that have all their blobs wait for capacity."""
+        complete = None  # most batches share their set-up
         for setup, batch in list(run.waiting.values()):
-            if run.blobs.issuperset(batch.blobs + setup.blobs):
+            if setup is not complete and not run.blobs.issuperset(setup.blobs):
+                continue
+            complete = setup
+            if run.blobs.issuperset(batch.blobs):
                 del run.waiting[batch.number]
                 run.admission.add(now, setup, batch)
 
@@ -437,22 +447,21 @@ class CallHost(Core):
             run.channel.put(ended, len(repr(outcome)))
 
     def _tally(self, submitter: NodeId, ended: BatchEnded) -> None:
-        done, failed, error = 0, 1, ""
-        match ended.outcome:
-            case _ if ended.expired:
-                error = "timed out"
-            case Finished(interrupted=False) as outcome:
-                done, failed = outcome.done, outcome.failed
-                error = outcome.last_error and summarize_traceback(outcome.last_error)
-            case Died(how):
-                error = f"the worker died: {how}"
-            case NotRun(why):
-                error = why
-            case _:
-                failed = 0
+        outcome = ended.outcome
+        if ended.expired:
+            done, failed, error = 0, 1, "timed out"
+        elif isinstance(outcome, Finished) and not outcome.interrupted:
+            done, failed = outcome.done, outcome.failed
+            error = outcome.last_error and summarize_traceback(outcome.last_error)
+        elif isinstance(outcome, Died):
+            done, failed, error = 0, 1, f"the worker died: {outcome.how}"
+        elif isinstance(outcome, NotRun):
+            done, failed, error = 0, 1, outcome.why
+        else:
+            done, failed, error = 0, 0, ""
         self.totals = self.totals[0] + done, self.totals[1] + failed
         old_done, old_failed, old_error = self._tallies.pop(submitter, (0, 0, ""))
-        error = error[: limits.TEXT_BYTES_MAX] or old_error
+        error = error[: limits.TEXT_BYTES_MAX] if error else old_error
         self._tallies[submitter] = old_done + done, old_failed + failed, error
         if len(self._tallies) > limits.STATUS_PROGRAMS_MAX:
             del self._tallies[next(iter(self._tallies))]

@@ -109,6 +109,8 @@ class PeerSession:
         """In the order sent. Presumably the first ones are running, as many as fit."""
         self.used_slots = self.used_memory = self.calls = 0
         """The sums over `attempts`."""
+        self.has_advanced = False
+        """Whether an attempt has left, so that others may have started. Whoever acts on that resets it."""
         self.times: dict[int, CallTimes] = {}
         """By function key."""
         self.detached_at = NEVER
@@ -187,14 +189,18 @@ class PeerSession:
     def remove(self, attempt: CallAttempt) -> None:
         del self.attempts[attempt.batch.number]
         self._count(attempt, -1)
+        self.has_advanced = True
 
     def _count(self, attempt: CallAttempt, sign: int) -> None:
-        slots = sign * attempt.share.slots
-        self.used_slots += slots
-        self.used_memory += sign * attempt.share.memory
+        share = attempt.share
+        self.used_slots += sign * share.slots
         self.calls += sign * attempt.calls
-        self._weight_ns += sign * attempt.weight_ns
-        self._unpredictable += 0 if attempt.weight_ns else slots
+        if share.memory:
+            self.used_memory += sign * share.memory
+        if attempt.weight_ns:
+            self._weight_ns += sign * attempt.weight_ns
+        else:
+            self._unpredictable += sign * share.slots
 
     def recall(self, attempts: Collection[CallAttempt], running: bool) -> None:
         for attempt in attempts:
