@@ -178,6 +178,19 @@ def test_a_direct_group_gets_output_before_results(pool):
         assert printed[number:] == [b"%d" % number]
 
 
+@pytest.mark.parametrize(
+    ("queued", "result_bytes", "gathers"), [(40, 10, True), (3, 10, False), (40, 20_000, False)]
+)
+def test_replies_gather_only_behind_a_long_queue_with_small_results(
+    pool, monkeypatch, queued, result_bytes, gathers
+):
+    monkeypatch.setattr("zlb.calls.worker_handle.OVERDUE_NS", DEADLINE_S * 10**9)
+    pool.submit(group := WorkerGroup(is_direct=True), [first := Call(bytes, result_bytes)])
+    collect_until_ended(pool, first)
+    pool.submit(group, [Call(time.sleep, DEADLINE_S, cost_ns=1) for _ in range(queued)])
+    assert pool.collect() == gathers
+
+
 def test_a_reply_that_the_owner_has_not_collected_is_no_timeout(pool):
     call = Call(len, "word")
     call.timeout_ns = 30 * 10**9

@@ -1,5 +1,7 @@
 """The law of the list, as the reactor keeps it: what follows a Persist waits for it, and records share a save."""
 
+import socket
+import time
 from typing import Any
 
 import pytest
@@ -8,6 +10,7 @@ import zmq
 from zlb.core.effects import Effect, Emit, Persist, Send
 from zlb.core.events import Notice, Stopped
 from zlb.core.ids import NodeId
+from zlb.core.limits import MS
 from zlb.core.replica import Vote
 from zlb.core.timers import NEVER
 from zlb.drivers.reactor import Reactor
@@ -78,6 +81,23 @@ def test_what_follows_a_record_waits_for_it_and_records_are_saved_together() -> 
 
 def test_without_records_nothing_waits_and_nothing_is_saved() -> None:
     assert drive([send(1)], [send(2)]) == ["sent hello", "sent 1", "sent 2", "Stopped"]
+
+
+def test_a_paused_descriptor_is_read_again_after_the_pause() -> None:
+    world, read_at = Recording(), []
+    reactor = Reactor(Still(), world, world.on_event)  # type: ignore[arg-type]
+    ours, theirs = socket.socketpair()
+
+    def read(now: int) -> list[Effect]:
+        read_at.append(time.monotonic_ns())
+        reactor.pause(ours.fileno(), read_at[0] + 20 * MS)
+        return [Emit(Stopped())] if len(read_at) == 2 else []
+
+    with ours, theirs:
+        theirs.send(b"never taken")
+        reactor.watch(ours.fileno(), read)
+        reactor.run()
+    assert read_at[1] - read_at[0] >= 20 * MS
 
 
 def test_what_could_not_be_saved_ends_the_process_with_nothing_said() -> None:

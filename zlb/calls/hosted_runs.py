@@ -13,7 +13,7 @@ from zlb.calls.function_owners import PYTHON, FunctionOwners
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_group import WorkerGroup
-from zlb.calls.worker_pool import WorkerPool
+from zlb.calls.worker_pool import GATHER_NS, WorkerPool
 from zlb.core.effects import Effect
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.this_process import expect_large_messages
@@ -80,7 +80,7 @@ class HostedRuns:
             )
             group.confinement = self._find_confinement(self._peer.calls.find_key(number))
             if pool.collect_descriptor is not None:
-                self._reactor.watch(pool.collect_descriptor, self._collect)
+                self._reactor.watch(pool.collect_descriptor, partial(self._collect, pool.collect_descriptor))
             run = self._runs[number] = _RunResources(group)
         match event:
             case StartBatches():
@@ -144,9 +144,10 @@ class HostedRuns:
             self._is_due = True
             self._reactor.call(self._deliver)
 
-    def _collect(self, now: int) -> list[Effect]:
+    def _collect(self, descriptor: int, now: int) -> list[Effect]:
         self._is_due = True  # the reports need no wake-up
-        self._get_pool().collect()
+        if self._get_pool().collect():  # then more results share a wake-up and a message
+            self._reactor.pause(descriptor, now + GATHER_NS)
         return self._deliver(now)
 
     def _deliver(self, now: int) -> list[Effect]:

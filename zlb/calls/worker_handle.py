@@ -31,6 +31,8 @@ MEMORY_SHARE = 0.5
 LEAD_NS = 5 * MS
 """Work that waits in a busy worker. The pool's thread may have to wait this long for the GIL."""
 OVERDUE_NS = 20 * MS
+SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
+"""A whole queue of such replies fits the pipe."""
 
 _tickets = itertools.count(1)
 
@@ -63,6 +65,7 @@ class WorkerHandle(WorkerProcess):
         self._program: Program | None = None
         self._unissued: list[int] = []
         self._received = bytearray()
+        self._last_reply_bytes = 0
         self._decoders = {
             stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
         }
@@ -95,6 +98,13 @@ class WorkerHandle(WorkerProcess):
             and self.kill_at == NEVER
             and not self.is_retired
         )
+
+    def has_long_queue(self) -> bool:
+        return len(self.batches) > WORKER_QUEUE_MAX // 4
+
+    def can_work_ahead(self) -> bool:
+        """Return whether it gets through a long queue even if its pipes are not served meanwhile."""
+        return self.has_long_queue() and not self.unsent and self._last_reply_bytes <= SMALL_REPLY_BYTES
 
     def add(self, batch: Batch) -> None:
         """Queue a batch for the next `flush`. Raise `OSError` if its data cannot be stored."""
@@ -162,7 +172,7 @@ class WorkerHandle(WorkerProcess):
                 del received[:end]
                 self.is_ready, self.since = True, time.monotonic_ns()
                 continue
-            batch = self.batches.popleft()
+            batch, self._last_reply_bytes = self.batches.popleft(), end
             results: bytes | Blob = bytes(received[start:end])
             error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
             del received[:end]

@@ -30,7 +30,7 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, cast
 
@@ -39,7 +39,7 @@ from zlb.calls.environments import InstallFailed, RunEnvironment
 from zlb.calls.scratch import scratch_directory
 from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_handle import WorkerHandle
-from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKER_QUEUE_MAX, WORKERS_PER_SLOT_MAX
+from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.memory import memory_here
@@ -49,7 +49,7 @@ from zlb.wire.call_messages import Died, NotRun, Recalled
 
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
-GATHER_S = 0.0004
+GATHER_NS = 400_000
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 OUTDATED_IDLE_NS = 2 * SECOND
 DUTY_NS = 100 * MS
@@ -93,17 +93,20 @@ class WorkerPool:
         if self._callbacks:
             self.wake()
 
-    def collect(self) -> None:
-        """End the batches that workers of direct groups have answered."""
+    def collect(self) -> bool:
+        """End the batches that workers of direct groups have answered. Return whether to wait `GATHER_NS` now."""
+        should_gather = False
         try:
             with self._lock:
                 self._read_direct()
                 if any(map(_get_batches, self._workers)) or any(map(_get_queue, self._groups)):
                     self._dispatch()
+                    should_gather = self._check_busy(WorkerHandle.can_work_ahead)
         except Exception:  # noqa: BLE001 - logged there
             self._restart_workers()
         if self._callbacks:
             self.wake()
+        return should_gather
 
     def wait_for_dispatch(self) -> None:
         """Wait until the pool's thread has filled the free slots."""
@@ -326,10 +329,15 @@ class WorkerPool:
         self._call_back()
         with self._lock:
             self._dispatch()
-            queued = min([len(worker.batches) for worker in self._workers if worker.batches], default=0)
+            should_gather = self._check_busy(WorkerHandle.has_long_queue)
         self._call_back()
-        if queued > WORKER_QUEUE_MAX // 4:
-            time.sleep(GATHER_S)
+        if should_gather:
+            time.sleep(GATHER_NS / SECOND)
+
+    def _check_busy(self, test: Callable[[WorkerHandle], bool]) -> bool:
+        """Return whether some workers are busy, and all of those pass `test`."""
+        busy = list(filter(_get_batches, self._workers))
+        return bool(busy) and all(map(test, busy))
 
     def _call_back(self) -> None:
         while self._callbacks:

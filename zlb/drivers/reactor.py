@@ -69,6 +69,8 @@ class Reactor:
             links.role_of = bus.guard.role_of
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
+        self._resume_at = NEVER
+        """When the readers that are paused are polled again."""
         self._readers: dict[object, Step] = {}
         self._held: list[Effect] = []
         """Effects from the first `Persist` on that is not durable yet."""
@@ -89,6 +91,16 @@ class Reactor:
         self._readers[descriptor] = step
         self.bus.poller.register(descriptor, POLLIN)
 
+    def pause(self, descriptor: int, until: int) -> None:
+        """Ignore a watched descriptor until then; an idle reactor rounds up to 1 ms. Only for its own thread."""
+        self.bus.poller.register(descriptor, 0)
+        self._resume_at = min(self._resume_at, until)
+
+    def _resume_readers(self) -> None:
+        self._resume_at = NEVER
+        for descriptor in self._readers:
+            self.bus.poller.register(descriptor, POLLIN)
+
     def stop(self) -> None:
         """Have the node stop. May be called from any thread or signal handler."""
         self.call(self._on_stop)
@@ -103,7 +115,8 @@ class Reactor:
             self._make_durable()
             deadline = self.node.deadline()
             while not self._stopped:
-                for socket, _ in poller.poll(self._wait_ms(min(deadline, self.bus.deadline()))):
+                wake_at = min(deadline, self.bus.deadline(), self._resume_at)
+                for socket, _ in poller.poll(self._wait_ms(wake_at)):
                     if socket == wakeup_fd:
                         self._wakeup.answer()
                     elif socket in self._readers:
@@ -113,6 +126,8 @@ class Reactor:
                             self._perform(self.node.on_message(time.monotonic_ns(), src, message))
                 self._take_steps()
                 now = time.monotonic_ns()
+                if now >= self._resume_at:
+                    self._resume_readers()
                 for src, message in self.bus.resume(now):
                     self._perform(self.node.on_message(now, src, message))
                 deadline = self.node.deadline()

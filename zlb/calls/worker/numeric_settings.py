@@ -88,6 +88,7 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda _: {"maxdigits": sys.get_int_max_str_digits()},
         lambda _, values: sys.set_int_max_str_digits(**values),
         lambda _: {"maxdigits": sys.int_info.default_max_str_digits},
+        lambda _: sys.get_int_max_str_digits() == sys.int_info.default_max_str_digits,
     ),
     ("decimal", "context"): _attributes(lambda decimal: decimal.getcontext(), capitals=1, **_DECIMAL),
     ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS, _has_default_traps),
