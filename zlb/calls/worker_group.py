@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from zlb.calls.call_batch import Batch, NextBatch
 from zlb.calls.confinement import Confinement
@@ -16,6 +17,7 @@ from zlb.protocols.calls.admission import choose_slots_percent, find_needs
 
 SLOW_START_NS = 5 * SECOND
 ONE_SLOT = Needs()
+_get_batches = attrgetter("batches")
 
 
 @dataclass(eq=False)
@@ -53,7 +55,7 @@ class WorkerGroup:
         return self.environment is not None and not self.environment.python.done()
 
     def count_busy(self) -> int:
-        return len([worker for worker in self.workers if worker.batches])
+        return sum(map(bool, map(_get_batches, self.workers)))
 
     def acquire(self, worker: WorkerHandle, batch: Batch) -> bool:
         """Return whether an idle worker may start this batch. It holds its share until it is idle again."""

@@ -149,7 +149,7 @@ class Capacity:
     def should_unqueue(self, owner: Hashable, level: int) -> bool:
         """Return whether others now wait behind work that this owner has queued beyond the slots."""
         account = self._levels[level]
-        return account.has_rival(owner) and account.held.get(owner, 0) > self.slots
+        return account.held.get(owner, 0) > self.slots and account.has_rival(owner)
 
     def is_shared(self, owner: Hashable, level: int) -> bool:
         """Return whether other owners hold slots."""

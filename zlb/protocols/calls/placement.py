@@ -13,8 +13,10 @@ AVOID_NS = 30 * SECOND
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
     """Return the peers that can run a batch, and of those the ones on which it is least likely to fail."""
-    batch, failed = attempt.batch, dict(attempt.failures)
-    able = [session for session in sessions if session.node not in failed]
+    batch, able = attempt.batch, list(sessions)
+    if attempt.failures:
+        failed = dict(attempt.failures)
+        able = [session for session in able if session.node not in failed]
     if attempt.eligibility:
         able = list(filter(attempt.eligibility.admits, able))
     if batch.cores or batch.memory or attempt.has_files:

@@ -70,7 +70,7 @@ MISFITS_NAMED = 3
 PEER_LOST = Died("the loss of its peer")
 NO_ELIGIBLE_PEER = NotRun("no peer is eligible")
 NOWHERE = NodeId("")
-_get_slots = attrgetter("slots")
+_get_slots, _get_has_room = attrgetter("slots"), attrgetter("has_room")
 
 NextAttempt = Callable[[int], CallAttempt | None]
 """Returns the program's next batch: any for 0, else one that may be prefetched and takes at most so many ns."""
@@ -421,11 +421,11 @@ class CallScheduler(Core):
         sessions = self.sessions.values()
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
         while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not self._is_capped():
-            free = [session for session in sessions if session.has_room]
-            if not (free or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
+            has_room = any(map(_get_has_room, sessions))
+            if not (has_room or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
                 break
             if (attempt := self._take(now, feed, 0)) is None:
-                self._steal(now, free)
+                self._steal(now)
                 return
             if not self._place(now, attempt):
                 self.unplaced[attempt.batch.number] = attempt
@@ -510,7 +510,7 @@ class CallScheduler(Core):
             return False
         batch, suitable = attempt.batch, list_suitable(now, self.sessions.values(), attempt)
         suits_legacy = bool(self.legacy_slots) and not attempt.needs
-        if session := self._choose(now, [free for free in suitable if free.has_room], suitable, attempt):
+        if session := self._choose(now, list(filter(_get_has_room, suitable)), suitable, attempt):
             if session.can_start(attempt):
                 self._emit(AttemptStarted(batch.number))
             if batch.memory and not session.status.slots_max:
@@ -552,13 +552,20 @@ class CallScheduler(Core):
                 CallsNotice(f"memory= limits calls on {peers}, but reserves nothing there: upgrade its zlb")
             )
 
-    def _steal(self, now: int, free: list[PeerSession]) -> None:
+    def _steal(self, now: int) -> None:
         """Recall half of each queue for the peers that have run out of work."""
-        thieves = {session for session in free if not session.status.reason}
-        for session in self.sessions.values() if thieves else ():
+        thieves = None
+        for session in self.sessions.values():
+            if not session.attempts:
+                continue
             fits = session.used_slots <= session.slots and session.used_memory <= session.status.memory
             if not session.slots or (fits and not session.status.reason):
                 continue
+            thieves = thieves or {
+                other for other in self.sessions.values() if other.has_room and not other.status.reason
+            }
+            if not thieves:
+                return
             queued = session.list_queued()
             if not session.status.reason:
                 queued = queued[len(queued) // 2 :]
