@@ -44,7 +44,7 @@ class MapCalls:
         packed = self.spec.function
         self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
         self.directory = DirectoryReader().read()
-        source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
+        source = self.source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
         tally = queue.tallies.add_map(self.spec.name, source.size)
         self.mapping = Mapping(source, tally, read_ahead, ordered, self._kick, self._stop)
         self._is_queued = False
@@ -214,7 +214,7 @@ class _MapCall(Call):
     """One call of a map, or several short ones."""
 
     def __init__(self, owner: MapCalls, rows: CallRows, deaths: Deaths) -> None:
-        arguments, inputs = pack_rows(rows.rows, owner.spec.name)
+        arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
         owner.spec = owner.spec._replace(program=owner.queue.program.extend(owner.spec.program, arguments))
         super().__init__(owner.queue, owner.spec, arguments, inputs)
         self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths

@@ -7,6 +7,7 @@ the read-ahead is bounded. Rows that share a batch are pickles within the batch'
 
 from __future__ import annotations
 
+import io
 import operator
 import pickle
 import sys
@@ -22,6 +23,7 @@ from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.pickled_calls import PackedArguments, pack_calls
 from zlb.calls.process_state import CallOnLoad
 from zlb.calls.shared import Shared
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 from zlb.calls.worker.results import SCALARS
 
 SHORT_TEXT = 1024
@@ -93,6 +95,8 @@ class MapInput:
         self.is_collection = all(map(_is_collection, iterables))
         """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
         self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
+        self.has_only_scalars = True
+        """Whether that holds for all rows so far."""
         self._rows, self._name = zip(*iterables, strict=False), name
         self._chunk: deque[PlainRow] = deque()
         self._find_stored, self._looked_up = find_stored, 0
@@ -111,6 +115,7 @@ class MapInput:
                 chunk = self._replace_stored(self._find_stored, chunk)
             if is_plain:
                 return chunk, 0
+            self.has_only_scalars = False
             self._chunk.extend(chunk)
         rows: list[Row] = []
         size = 0
@@ -132,13 +137,24 @@ class MapInput:
         return [hit or row for hit, row in zip(found, rows, strict=True)]
 
 
-def pack_rows(rows: Sequence[Row], name: str) -> tuple[PackedArguments, dict[int, Future[Any]]]:
+def pack_rows(
+    rows: Sequence[Row], name: str, are_scalars: bool
+) -> tuple[PackedArguments, dict[int, Future[Any]]]:
     """Return the arguments of a batch, and the futures among them. Raise the error of a row that has one."""
+    if are_scalars and len(packed := _pickle_scalars(rows)) < BUFFER_BYTES_MIN:
+        return PackedArguments((), packed, ()), {}
     if len(rows) == 1 and isinstance(row := rows[0], PackedRow):
         if row.error:
             raise row.error
         return row.arguments, row.inputs
     return pack_calls(rows, {}, name)  # type: ignore[arg-type]  # see `PackedRow.__iter__`
+
+
+def _pickle_scalars(rows: Sequence[Row]) -> bytes:
+    pickler = pickle.Pickler(file := io.BytesIO(), 5)
+    pickler.fast = True  # no row is shared, and remembering each one would take most of the time
+    pickler.dump((rows, {}))
+    return file.getvalue()
 
 
 def order_by_cost(
