@@ -303,13 +303,14 @@ class Call(ABC):
     def _conclude(
         self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
     ) -> None:
+        returned = end if _has_results(end, batch) else None
         if error:
             is_repeated = False
         elif self._tried + 1 < self._spec.options.tries and (batch.expired or _has_raised(end)):
             self._tried, self.deaths = self._tried + 1, (*self.deaths, (batch.where, Died("an error")))
             is_repeated = True
-        elif _has_results(end, batch):
-            is_repeated = end.load_failed and self.count > 1  # perhaps for one argument only
+        elif returned:
+            is_repeated = returned.load_failed and self.count > 1  # perhaps for one argument only
         else:
             is_repeated = self._should_repeat(batch, end)
         if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
@@ -328,8 +329,8 @@ class Call(ABC):
             return
         elif is_repeated:
             self._separate()
-        elif not error and _has_results(end, batch):
-            self._on_returned(batch, end)
+        elif returned and not error:
+            self._on_returned(batch, returned)
         else:
             self._on_failed(error or self._explain(batch, end))
         self._release()

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from importlib import import_module
+from itertools import compress
 from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -117,6 +118,7 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
     )._replace(write=_write_jax),
 }
 """By module and a label. Both are sent to peers, so they must not change."""
+_MODULES = [name for name, _ in _LIBRARIES]
 
 _overwritten: dict[tuple[str, str], Values] = {}
 """In a worker: its own values of the settings that a submitter has changed."""
@@ -125,7 +127,8 @@ _overwritten: dict[tuple[str, str], Values] = {}
 def capture_settings() -> bytes:
     """Return the calling thread's settings; empty if all have their default values."""
     changed = {}
-    for key, library in _LIBRARIES.items():
+    # This runs at every `submit`, and most of the libraries are not imported.
+    for key, library in compress(_LIBRARIES.items(), map(sys.modules.__contains__, _MODULES)):
         if (module := sys.modules.get(key[0])) is None:
             continue
         try:
