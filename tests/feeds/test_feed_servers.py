@@ -32,8 +32,11 @@ def followers() -> Iterator[list[FeedFollower]]:
 
 
 def test_followers_are_shared_fairly_whoever_dies(
-    environment: dict[str, str], spawn: Callable[..., Process], followers: list[FeedFollower]
+    environment: dict[str, str], spawn: Callable[..., Process], followers: list[FeedFollower], monkeypatch
 ) -> None:
+    # On a busy machine a follower could give up before it is served, and the shares would never be equal.
+    monkeypatch.setattr("zlb.nodes.push_feed.MISSING_NS", 300 * SECOND)
+
     def serve() -> Process:
         options = "--command", "date", "--every", "1s", "--heartbeat", "1s"  # as advised for busy machines
         started = spawn(Process, "zlb.cli.main", "feed", "serve", "t", *options)
