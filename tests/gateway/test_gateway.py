@@ -163,8 +163,8 @@ def test_a_tracker_brings_gateways_and_servers_together(
     while not json.loads(get(status))["servers"]:
         pause()
     assert get(place) == servers[0].address
-    agent.wait_for("^telling g-")
-    agent.wait_for("^telling g-")
+    agent.wait_for("^reporting the load of .* to g-")
+    agent.wait_for("^reporting the load of .* to g-")
     assert agent.end(signal.SIGTERM) == 0
     while json.loads(get(status))["servers"]:
         pause()

@@ -60,12 +60,12 @@ class GossipConfig(Struct, frozen=True):
 
     period_ns: int = 500 * MS
     """The time between two adverts of a node. Below the length of a subjob, more frequent ones gain nothing."""
-    idle_period_ns: int = 1 * SECOND
-    """The same while the node has no work and its load is unchanged: a heartbeat, four within `silence_ns`."""
     forget_ns: int = 4 * SECOND
     """An advert older than this says nothing any more."""
     hearsay: int = HEARSAY_MAX
     """Reports of others that are passed on in one advert. More: a wider choice for new tasks, more traffic."""
+    idle_period_ns: int = 1 * SECOND
+    """`period_ns` of a node without work whose load is unchanged: a heartbeat, four within `silence_ns`."""
 
 
 class WorkerConfig(Struct, frozen=True):

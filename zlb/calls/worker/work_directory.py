@@ -210,7 +210,7 @@ def _sign(status: os.stat_result) -> tuple[object, ...]:
 
 
 def _link(source: Source, path: str, entry: FileEntry) -> bool:
-    if isinstance(source, bytes) or sys.platform == "win32":  # there, a read-only link cannot be removed
+    if isinstance(source, bytes) or os.name == "nt":  # on Windows, a read-only link cannot be removed
         return False
     try:
         os.link(source, path)
