@@ -170,9 +170,9 @@ def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, vol
 
 
 def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tmp_path):
-    def hang(marker):
+    def hang(marker, seconds=ENOUGH_S):
         Path(marker).touch()
-        time.sleep(ENOUGH_S)
+        time.sleep(seconds)
 
     def hang_the_second_time(marker):
         return hang(f"{marker}2") if os.path.exists(marker) else Path(marker).touch()
@@ -181,7 +181,8 @@ def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tm
         checked = grid.options(verify="quorum:2")
         assert checked.submit(sum, checked.submit(np.ones, 10_000)).result() == 10_000
         for variant in (grid, checked):
-            error = variant.options(timeout=0.2).submit(hang, tmp_path / "hung").exception()
+            checked.submit(hang, tmp_path / "hung", 0).result()  # a worker's first call imports this module
+            error = variant.options(timeout=1).submit(hang, tmp_path / "hung").exception()
             assert type(error) is TimeoutError and "in hang" in str(error.__cause__.__cause__)
         future = checked.submit(hang_the_second_time, tmp_path / "run")
         wait_until((tmp_path / "run2").exists)

@@ -2,18 +2,22 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from base64 import b64decode
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from tests.support.grid_machines import GridMachines
 from tests.support.processes import ENOUGH_S, Peer, Process, free_endpoints
+from zlb.core.endpoints import shown, with_key
+from zlb.drivers.curve import own_curve_key
 from zlb.drivers.system.cores import count_cores
-from zlb.membership.signing_key import own_key
 
 pytestmark = pytest.mark.slow
 
@@ -71,24 +75,23 @@ data = bytes(range(256)) * 1000
 with zlb.Grid(sys.argv[1]) as grid:
     print(*{platform for platform, back in grid.map(mine.where, [data] * 4) if back == data[::-1]})
 """
-    key = own_key(windows.home / "state")
-    linux = peer("--nice", "0", "--functions-from", key.fingerprint)
+    # A grid, because Windows cannot see whose account a Linux peer has.
+    machines = GridMachines(SimpleNamespace(add_host=lambda: None), tmp_path)
+    lab, desk = machines.add("lab"), machines.add("desk")
+    shutil.copytree(desk.state_dir, windows.home / "state")
+    in_lab = {"ZLB_STATE_DIR": str(lab.state_dir)}
+    linux = peer("--nice", "0", "--functions-from", desk.fingerprint, more=in_lab)
     guest = windows.start(
-        "peer",
-        "--listen",
-        "127.0.0.1:*",
-        "--slots",
-        "1",
-        "--nice",
-        "0",
-        "--functions-from",
-        own_key(tmp_path).fingerprint,
+        "peer", "--listen", "127.0.0.1:*", "--slots", "1", "--nice", "0", "--functions-from", lab.fingerprint
     )
-    answer = windows.python("-c", script, linux.endpoint)
+    answer = windows.python(
+        "-c", script, with_key(shown(linux.endpoint), own_curve_key(lab.state_dir).public)
+    )
     assert answer.out.split() == ["linux"], answer.err
 
-    command = [sys.executable, "-c", script, guest.wait_for(r"listening on (\S+),")[1]]
-    env = environment | {"ZLB_STATE_DIR": str(tmp_path), "PYTHONPATH": str(windows.home)}
+    address = shown(guest.wait_for(r"listening on (\S+),")[1])
+    command = [sys.executable, "-c", script, with_key(address, own_curve_key(desk.state_dir).public)]
+    env = environment | in_lab | {"PYTHONPATH": str(windows.home)}
     assert subprocess.check_output(command, env=env, text=True, timeout=2 * ENOUGH_S).split() == ["win32"]
     assert guest.end(signal.SIGINT) == 0
 

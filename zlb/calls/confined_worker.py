@@ -14,11 +14,10 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from typing import Any
+from typing import Any, Protocol
 
 from zlb.calls.blobs import Blob
 from zlb.calls.call_batch import Batch, Returned
-from zlb.calls.confinement import Confinement
 from zlb.calls.resources import WORKER_VARIABLES
 from zlb.calls.worker import loop
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source
@@ -27,6 +26,7 @@ from zlb.calls.worker_handle import WorkerHandle
 from zlb.core import limits
 from zlb.drivers.system.priorities import lower_new_session
 from zlb.drivers.system.sandbox import usage
+from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.sandbox.mounts import INPUTS, SCRATCH, list_python_paths
 from zlb.drivers.system.workers import READ_BYTES, REPLIES
 from zlb.wire.call_messages import RunSetup
@@ -43,6 +43,16 @@ class _BrokenProtocol(Exception):
     pass
 
 
+class SharedLimits(Protocol):
+    """What a worker needs of the `Confinement` that started it."""
+
+    sandbox: Sandbox
+
+    def create_blob(self, size: int) -> Blob: ...
+
+    def forget(self, worker: ConfinedWorker) -> None: ...
+
+
 class ConfinedWorker(WorkerHandle):
     """`needed` are the paths of the run's environment. The other arguments are those of `WorkerHandle`."""
 
@@ -50,7 +60,7 @@ class ConfinedWorker(WorkerHandle):
 
     def __init__(
         self,
-        confinement: Confinement,
+        confinement: SharedLimits,
         needed: Sequence[str],
         python: str,
         setup: RunSetup,

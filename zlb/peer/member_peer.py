@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
@@ -16,9 +15,7 @@ from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, PUBLISH, find_useless_options
-
-if TYPE_CHECKING:
-    from zlb.peer.run_peer import PeerOptions
+from zlb.peer.peer_options import PeerOptions
 
 log = logging.getLogger(__name__)
 

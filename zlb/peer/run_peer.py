@@ -6,7 +6,7 @@ import os
 import random
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -31,13 +31,12 @@ from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
 from zlb.drivers.system.memory import memory_here
 from zlb.membership.connections import open_bus
-from zlb.membership.grid_membership import GridMembership
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.member_peer import apply_settings, mention_known_peers
+from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
-from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.verification.trust import read_standing
@@ -46,42 +45,6 @@ from zlb.search.result_checker import checker
 if TYPE_CHECKING:
     from zlb.calls.function_owners import FunctionOwners
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
-
-
-@dataclass(frozen=True, slots=True)
-class PeerOptions:
-    """Where a peer listens, whom it dials, and what it lends.
-
-    `publish`: None is a free port of the same host. `slots`: None is one per core. `rtt_ns_max`: coordinators that are
-    further away get no work done; None is any distance. `advertise`: where others dial it, if that is not `listen`.
-    `idle_ns_max`: it stops after so long without work; None is never.
-    `functions_from`: fingerprints of keys whose Python functions run here, besides those of the same user.
-    `policy`: which peer gets a single task; None is the usual one.
-    `beacon`: whether peers of the grid on the local network find it, and it finds them, by UDP.
-    In a `grid`, the peer uses the remembered settings, dials that grid's peers, and may listen beyond this machine.
-    `insecure` (deprecated): it links with other machines without keys, and runs searches only.
-    """
-
-    listen: Endpoint
-    publish: Endpoint | None = None
-    peers: tuple[Endpoint, ...] = ()
-    trackers: tuple[Endpoint, ...] = ()
-    slots: int | None = None
-    lending: LendingPolicy = DEFAULT_LENDING
-    rtt_ns_max: int | None = None
-    advertise: Endpoint | None = None
-    functions_from: tuple[str, ...] = ()
-    idle_ns_max: int | None = None
-    grid: GridMembership | None = None
-    policy: Policy | None = None
-    beacon: bool = False
-    insecure: bool = False
-    pay_to: str | None = None
-    """The Bitcoin address that its mining work is paid to."""
-    sandbox: bool = False
-    """Whether functions of all other keys, and all named tasks, run confined. The next two widen what they may do."""
-    allow_read: tuple[str, ...] = ()
-    allow_network: bool = False
 
 
 class PeerStarted(NamedTuple):

@@ -8,7 +8,7 @@ marks each result as `FinishedWithData`, so that the mark stays with the result 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from msgspec.structs import astuple, replace
 
@@ -17,6 +17,7 @@ from zlb.core.humanize import escape_controls
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobPiece,
+    CallBatch,
     CallOutput,
     Died,
     Finished,
@@ -24,9 +25,6 @@ from zlb.wire.call_messages import (
     NotRun,
     RunStatus,
 )
-
-if TYPE_CHECKING:
-    from zlb.protocols.calls.session import CallAttempt
 
 TRUNCATED = b"\n[zlb: further output of this call is dropped]\n"
 
@@ -43,8 +41,15 @@ def clean_text(text: str) -> str:
     return escape_controls(" ".join(text[: limits.TEXT_BYTES_MAX].split()))
 
 
+class WatchedAttempt(Protocol):
+    """What the filter needs of a `CallAttempt`."""
+
+    batch: CallBatch
+    printed_bytes: int
+
+
 class VolunteerFilter:
-    def __init__(self, attempts: Mapping[int, CallAttempt]) -> None:
+    def __init__(self, attempts: Mapping[int, WatchedAttempt]) -> None:
         self._attempts = attempts
         self._sizes: dict[int, int] = {}
         """The blobs that the driver stores. Each waits for its last piece or for the end that names it."""

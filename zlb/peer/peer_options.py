@@ -1,0 +1,46 @@
+"""The settings of a peer."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from zlb.core.ids import Endpoint
+from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.membership.grid_membership import GridMembership
+from zlb.protocols.balancing.policy import Policy
+
+
+@dataclass(frozen=True, slots=True)
+class PeerOptions:
+    """Where a peer listens, whom it dials, and what it lends.
+
+    `publish`: None is a free port of the same host. `slots`: None is one per core. `rtt_ns_max`: coordinators that are
+    further away get no work done; None is any distance. `advertise`: where others dial it, if that is not `listen`.
+    `idle_ns_max`: it stops after so long without work; None is never.
+    `functions_from`: fingerprints of keys whose Python functions run here, besides those of the same user.
+    `policy`: which peer gets a single task; None is the usual one.
+    `beacon`: whether peers of the grid on the local network find it, and it finds them, by UDP.
+    In a `grid`, the peer uses the remembered settings, dials that grid's peers, and may listen beyond this machine.
+    `insecure` (deprecated): it links with other machines without keys, and runs searches only.
+    """
+
+    listen: Endpoint
+    publish: Endpoint | None = None
+    peers: tuple[Endpoint, ...] = ()
+    trackers: tuple[Endpoint, ...] = ()
+    slots: int | None = None
+    lending: LendingPolicy = DEFAULT_LENDING
+    rtt_ns_max: int | None = None
+    advertise: Endpoint | None = None
+    functions_from: tuple[str, ...] = ()
+    idle_ns_max: int | None = None
+    grid: GridMembership | None = None
+    policy: Policy | None = None
+    beacon: bool = False
+    insecure: bool = False
+    pay_to: str | None = None
+    """The Bitcoin address that its mining work is paid to."""
+    sandbox: bool = False
+    """Whether functions of all other keys, and all named tasks, run confined. The next two widen what they may do."""
+    allow_read: tuple[str, ...] = ()
+    allow_network: bool = False
