@@ -68,8 +68,10 @@ def digest_files(files: Iterable[tuple[File, FileSnapshot]]) -> bytes:
 
 def digest_row(row: Sequence[object], cache: Cache, salt: bytes = b"") -> RowDigest:
     if _SCALARS.issuperset(map(type, row)):
-        with suppress(ValueError):  # an integer with too many digits
+        try:
             return RowDigest(sha256(salt + ascii(row).encode()).digest()[:KEY_BYTES])
+        except ValueError:  # an integer with too many digits
+            pass
     walk = ValueWalk(cache)
     values = sha256(salt + b"#" + walk.digest_whole(row)).digest()[:KEY_BYTES]
     return RowDigest(values, walk.order.digest()[:ORDER_BYTES], tuple(walk.files))

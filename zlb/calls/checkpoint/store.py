@@ -32,6 +32,8 @@ HEADER = struct.Struct(">16s44xI4xI")
 """SQLite's mark, `user_version` and `application_id`."""
 PIECE_BYTES = 64 << 20
 """A result is stored in pieces, because an SQLite value holds less than 1 GB."""
+ROWS_PER_QUERY = 512
+"""A query for each row would take a third of the time of resuming. SQLite before 3.32 allows 999 parameters."""
 BUSY_S = 2.0
 """How long to wait for a writer that may be about to close the file."""
 SCHEMA = (
@@ -137,18 +139,35 @@ class ResultStore:
     def take(self, keys: Sequence[bytes | None]) -> list[StoredRow | None]:
         """Return a result of an earlier run for each key. Each is returned once, so repeated items stay separate."""
         with self._using("read"):
-            return [self._take(key) if key and self._tags else None for key in keys]
+            if not self._tags:
+                return [None] * len(keys)
+            rows = [self._claim_row(key) if key else 0 for key in keys]
+            records = {record[0]: record for record in self._select(list(filter(None, rows)))}
+            return [
+                self._to_stored(key, *records[row]) if key and row else None
+                for key, row in zip(keys, rows, strict=True)
+            ]
 
-    def _take(self, key: bytes) -> StoredRow | None:
+    def _claim_row(self, key: bytes) -> int:
+        """Return the id of the next unused row with the tag of `key`; 0 if there is none."""
         tags, tag = self._tags, _tag(key)
         if (first := bisect_left(tags, tag)) == len(tags):
-            return None
+            return 0
         if (index := first + self._taken[first]) == len(tags) or tags[index] != tag:
-            return None
+            return 0
         self._taken[first] += 1
-        row = self._rows[index]
-        query = "SELECT key, pieces, outputs, pickle FROM results WHERE id = ?"
-        whole_key, pieces, outputs, data = self._db.execute(query, (row,)).fetchone()
+        return self._rows[index]
+
+    def _select(self, rows: list[int]) -> Iterator[tuple[int, bytes, int, str | None, bytes]]:
+        for start in range(0, len(rows), ROWS_PER_QUERY):
+            some = rows[start : start + ROWS_PER_QUERY]
+            marks = ",".join("?" * len(some))
+            query = f"SELECT id, key, pieces, outputs, pickle FROM results WHERE id IN ({marks})"
+            yield from self._db.execute(query, some).fetchall()
+
+    def _to_stored(
+        self, key: bytes, row: int, whole_key: bytes, pieces: int, outputs: str | None, data: bytes
+    ) -> StoredRow | None:
         if pieces > 1:
             query = "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?"
             data = b"".join(piece for (piece,) in self._db.execute(query, (row, pieces)))
