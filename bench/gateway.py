@@ -130,6 +130,18 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+async def time_request(port: int, path: str = "/", headers: str = "") -> float:
+    """Return the latency in seconds of one request on a new connection. Each of `headers` ends with CRLF."""
+    began = time.perf_counter()
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(f"GET {path} HTTP/1.1\r\nHost: a\r\n{headers}Connection: close\r\n\r\n".encode())
+    answer = await reader.read()
+    writer.close()
+    if b" 200 " not in answer[:20]:
+        raise click.ClickException(f"the proxy answered {answer[:60]!r}")
+    return time.perf_counter() - began
+
+
 def measure(port: int, process: int | None, seconds: float) -> dict[str, float]:
     """Return requests a second, their 99th percentile in ms, and the CPU time that `process` had for one in us."""
     request = f"GET /page HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n\r\n".encode()

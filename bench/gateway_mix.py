@@ -19,7 +19,7 @@ from statistics import quantiles
 
 import click
 import common
-from gateway import configure_haproxy, find_haproxy, run
+from gateway import configure_haproxy, find_haproxy, run, time_request
 from rivals import free_ports
 
 BALANCERS, SERVERS = 4, 8
@@ -56,15 +56,7 @@ async def serve(first_slowness: float, ports: list[int]) -> None:
 
 async def ask(port: int, dice: random.Random) -> float:
     """Return how long a request takes, in s."""
-    began = time.perf_counter()
-    path = "report" if dice.random() < HEAVY_SHARE else "page"
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(f"GET /{path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n".encode())
-    answer = await reader.read()
-    writer.close()
-    if b" 200 " not in answer[:20]:
-        raise click.ClickException(f"HAProxy says {answer[:60]!r}")
-    return time.perf_counter() - began
+    return await time_request(port, "/report" if dice.random() < HEAVY_SHARE else "/page")
 
 
 async def drive(ports: list[int], seconds: float, seed: int) -> list[float]:

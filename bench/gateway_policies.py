@@ -22,7 +22,7 @@ from statistics import fmean, quantiles
 
 import click
 import common
-from gateway import START_S, is_listening, run
+from gateway import START_S, is_listening, run, time_request
 from rivals import free_ports
 
 from zlb.protocols.gateway.policies import DEFAULT_POLICY
@@ -52,18 +52,6 @@ async def serve(ports: list[int]) -> None:
     await asyncio.Event().wait()
 
 
-async def ask(port: int, takes_s: float) -> float:
-    """Return the latency of one request in seconds."""
-    began = time.perf_counter()
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(f"GET / HTTP/1.1\r\nHost: a\r\nTakes: {takes_s:f}\r\nConnection: close\r\n\r\n".encode())
-    answer = await reader.read()
-    writer.close()
-    if b" 200 " not in answer[:20]:
-        raise click.ClickException(f"a gateway answered {answer[:60]!r}")
-    return time.perf_counter() - began
-
-
 async def drive(ports: list[int], servers: int, service_s: float, seconds: float, seed: int) -> list[float]:
     """Send requests to random gateways, without waiting for responses. Return the latencies after the warm-up."""
     rng, at, asked = random.Random(seed), time.perf_counter(), []
@@ -71,7 +59,8 @@ async def drive(ports: list[int], servers: int, service_s: float, seconds: float
     for _ in range(round(per_s * seconds)):
         at += rng.expovariate(per_s)
         await asyncio.sleep(at - time.perf_counter())
-        asked.append(asyncio.create_task(ask(rng.choice(ports), rng.expovariate(1 / service_s))))
+        port, takes_s = rng.choice(ports), rng.expovariate(1 / service_s)
+        asked.append(asyncio.create_task(time_request(port, headers=f"Takes: {takes_s:f}\r\n")))
     return (await asyncio.gather(*asked))[int(WARM_UP * len(asked)) :]
 
 
