@@ -54,13 +54,20 @@ with zlb.Grid(sys.argv[1]) as grid:
 """
 
 
-def test_modules_of_a_program_travel_to_peers_which_keep_programs_apart(start_peer, tmp_path):
+def test_modules_of_a_program_travel_to_peers_which_keep_programs_apart(start_peer, tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
     peer = start_peer("--slots", "1")
     for name, factor in (("one", 2), ("other", 3), ("one", 4)):
         package = tmp_path / name / "shapes"
         package.mkdir(parents=True, exist_ok=True)
         (package.parent / "program.py").write_text(PROGRAM)
-        (package.parent / "factors.py").write_text(f"FACTOR = {factor}")
+        factors = package.parent / "factors.py"
+        second = int(factors.stat().st_mtime) if factors.exists() else 0
+        factors.write_text(f"FACTOR = {factor}")
+        if cached := next(package.parent.glob("__pycache__/factors.*"), None):
+            # An edit of the same size within the same second, which Python's own bytecode cache misses.
+            os.utime(cached, (second, second))
+            os.utime(factors, (second + 0.5, second + 0.5))
         (package / "__init__.py").write_text(
             "class Square:\n    def __init__(self, side):\n        self.side = side"
         )

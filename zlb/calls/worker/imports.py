@@ -105,8 +105,11 @@ class ProgramFinder:
         spec = PathFinder.find_spec(name, path)
         if name in self.sent and spec and spec.origin and (not self.is_at_home or is_installed(spec.origin)):
             spec = PathFinder.find_spec(name, [self._directory]) or spec
-        if spec and spec.origin and type(spec.loader) is SourceFileLoader and name in self.imported:
-            spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
+        if spec and spec.origin and type(spec.loader) is SourceFileLoader:
+            if name in self.imported:
+                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
+            elif _is_newer_than_cache(spec):
+                spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(spec.origin))
         if spec and spec.origin and name in self.own:
             self.check_origin(name, spec.origin)
         return spec
@@ -129,15 +132,22 @@ class ProgramFinder:
         notices.add(f"{self._mismatches[module]}, {advice}", "versions")
 
 
+def _is_newer_than_cache(spec: ModuleSpec) -> bool:
+    """Python compares whole seconds and sizes, so it can run old bytecode here while other machines run the edit."""
+    try:
+        return os.stat(spec.origin or "").st_mtime_ns >= os.stat(spec.cached or "").st_mtime_ns
+    except OSError:  # nothing is cached
+        return False
+
+
 class _ImportedLoader(SourceFileLoader):
-    """Runs the code that the submitter has imported, whatever the file holds by now."""
+    """Runs the given source or code, whatever the file and its bytecode cache hold by now."""
 
     def __init__(self, name: str, path: str, imported: bytes | CodeType) -> None:
         super().__init__(name, path)
         self._imported = imported
 
     def get_code(self, fullname: str) -> CodeType | None:
-        # Not from `__pycache__`, which misses an edit that keeps the file's size within the same second.
         if isinstance(self._imported, CodeType):
             return self._imported
         return self.source_to_code(self._imported, self.path)
