@@ -68,7 +68,8 @@ class Grid(Executor):
     With `volunteers`, calls also go to members with the worker role and to guests. These see the code and the data,
     and their results are plain data, never pickles. See `options` for how to check them.
 
-    With an `engine`, such as a `ProcessPoolExecutor`, a Dask client or `ray.init()`, all work runs there.
+    With an `engine`, such as a `ProcessPoolExecutor`, a Dask client, `ray.init()` or the address of a cluster
+    (`"dask:tcp://HOST:8786"`, `"ray:auto"`), all work runs there.
     """
 
     def __init__(
@@ -105,12 +106,11 @@ class Grid(Executor):
                 raise ValueError(
                     "an engine starts its own workers: set initializer, max_tasks_per_child and requirements there"
                 )
-            from zlb.calls.engine_adapters import adapt_engine
-            from zlb.calls.engine_runs import count_workers
+            from zlb.calls.engine_connection import open_engine
 
-            engine = adapt_engine(engine)
-            slots = max_workers or count_workers(engine)
-            self._target = GridTarget(Path(state_dir or default_state_dir()), slots, engine=engine)
+            directory = Path(state_dir or default_state_dir())
+            self._target = GridTarget(directory, max_workers or 0, engine=open_engine(engine))
+        self._runs_commands = False
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
         self._calls = CallQueue(
@@ -349,17 +349,13 @@ class Grid(Executor):
                 raise ValueError("words cannot be combined with numbers, verify or name")
             from zlb.search.word_search import WordJob, start_word_search
 
+            hits, on_engine = choose_rule(until)[1], self._find_target().engine is not None
             return WordJob(
-                start_word_search(
-                    self, kernel, words, choose_rule(until)[1], rules.timeout, params, checkpoint
-                )
+                start_word_search(self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine)
             )
         if numbers is None:
             raise ValueError("search() needs a range of integers or words=FILE")
-        target = self._find_target()
-        if target.engine is not None:  # a cluster may have grown or shrunk
-            target = target._replace(slots=self.count_slots())
-        request = make_request(target, kernel, numbers, until, rules, params)
+        request = make_request(self._find_target(), kernel, numbers, until, rules, params)
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)
 
@@ -433,7 +429,7 @@ class Grid(Executor):
         if target.engine is not None:
             from zlb.calls.engine_runs import EngineRunner
 
-            return EngineRunner(target.engine, self._worker_limit, feed)
+            return EngineRunner(target.engine, self._worker_limit, feed, self._runs_commands)
         if target.endpoints:
             from zlb.calls.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
             from zlb.core.grid_errors import Refused, Unreachable
@@ -530,6 +526,7 @@ def open_grid(
         files=files,
         volunteers=volunteers,
     )
+    grid._runs_commands = True
     if target.engine is None:
         if not (target.is_named or target.endpoints):
             target = find_target((), target.state_dir, 0)

@@ -6,17 +6,34 @@ such a task fails with `EngineWorkerDied` instead.
 
 from __future__ import annotations
 
+import pickle
 import sys
 import uuid
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import cloudpickle
+
+from zlb.calls.process_state import CallOnLoad
+
 
 class EngineWorkerDied(Exception):
     """The engine lost the process that had a task, which may have started."""
+
+
+class Cluster(ABC):
+    """An engine whose size changes."""
+
+    @abstractmethod
+    def count_slots(self) -> int:
+        """Ask the cluster. This blocks, so it must not be called from the callback of a task."""
+
+    @abstractmethod
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]: ...
 
 
 def adapt_engine(engine: object) -> Any:
@@ -28,10 +45,23 @@ def adapt_engine(engine: object) -> Any:
     is_ray_context = type(engine).__name__ in ("RayContext", "ClientContext")
     if (ray := sys.modules.get("ray")) and (engine is ray or is_ray_context):
         return RayEngine(ray)
-    raise TypeError(f"engine must have a submit method or be the result of ray.init(), not {engine!r}")
+    others = "be the result of ray.init(), or be an address such as 'dask:tcp://HOST:8786'"
+    raise TypeError(f"engine must have a submit method, {others}, not {engine!r}")
 
 
-class DaskEngine:
+def is_task_cancelled() -> bool:
+    """Return whether the Dask task of this thread was cancelled, or its client has gone. Ray interrupts its tasks."""
+    if not (distributed := sys.modules.get("distributed")):
+        return False
+    try:
+        worker = distributed.get_worker()
+    except ValueError:  # not in a Dask worker
+        return False
+    task = worker.state.tasks.get(worker.get_current_task())
+    return task is None or task.state == "cancelled"
+
+
+class DaskEngine(Cluster):
     """Dask cannot turn reruns off per task. Each task therefore marks its start at the scheduler, and checks that."""
 
     def __init__(self, client: Any) -> None:
@@ -42,8 +72,10 @@ class DaskEngine:
 
     def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
         key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
-        task = self._client.submit(_run_once, key.encode(), function, *arguments, key=key)
-        future = _make_future(task.cancel)
+        # Packed, so that the scheduler imports nothing of ours.
+        packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
+        task = self._client.submit(pickle.loads, packed, key=key)
+        future = make_future(task.release)  # `cancel` would wait for the scheduler
         task.add_done_callback(partial(self._on_done, future))
         return future
 
@@ -56,7 +88,7 @@ class DaskEngine:
 
 
 def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -> object:
-    """Run in a Dask worker. `key` is bytes because Dask takes a string that equals a key for a dependency."""
+    """Run in a Dask worker."""
     from distributed import Event
 
     started = Event(key.decode())
@@ -66,11 +98,12 @@ def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -
     return function(*arguments)
 
 
-class RayEngine:
+class RayEngine(Cluster):
     def __init__(self, ray: Any) -> None:
         self._ray = ray
         self._check_connection()
-        self._call = ray.remote(max_retries=0)(_call)
+        # A lambda travels by value, so a worker can load it without zlb.
+        self._call = ray.remote(max_retries=0)(lambda function, *arguments: function(*arguments))
         errors = ray.exceptions
         self._deaths = (
             errors.WorkerCrashedError,
@@ -86,7 +119,7 @@ class RayEngine:
     def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
         self._check_connection()
         reference = self._call.remote(function, *arguments)
-        future = _make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
+        future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
         reference.future().add_done_callback(partial(_copy_outcome, future, self._deaths))
         return future
 
@@ -95,11 +128,7 @@ class RayEngine:
             raise RuntimeError("Ray is not connected: call ray.init() first")
 
 
-def _call(function: Callable[..., object], *arguments: object) -> object:
-    return function(*arguments)
-
-
-def _make_future(cancel_task: Callable[[], object]) -> Future[Any]:
+def make_future(cancel_task: Callable[[], object]) -> Future[Any]:
     future: Future[Any] = Future()
     future.add_done_callback(lambda done: done.cancelled() and cancel_task())
     return future

@@ -14,6 +14,7 @@ import pickle
 import tempfile
 import threading
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from functools import lru_cache, partial
@@ -21,7 +22,8 @@ from typing import Any
 
 from zlb.calls.call_batch import Batch, NextBatch, Returned
 from zlb.calls.call_queue import DEFAULT_OPTIONS
-from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
+from zlb.calls.engine_adapters import Cluster, EngineWorkerDied
+from zlb.calls.engine_host import HostedBatch, HostedEnd, run_hosted
 from zlb.calls.pickled_calls import was_sent
 from zlb.calls.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
@@ -29,8 +31,9 @@ from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, notices, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
+from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
-from zlb.core.limits import PREFETCHED_CALL_NS_MAX
+from zlb.core.limits import PREFETCHED_CALL_NS_MAX, SLOTS_MAX
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.workers.child import identify_machine
@@ -49,9 +52,33 @@ _thread = threading.local()
 
 def count_workers(engine: Any) -> int:
     """Return how many calls an engine runs at once; if it does not tell, the number of this machine's cores."""
-    if isinstance(engine, DaskEngine | RayEngine):
-        return max(1, engine.count_slots())
+    if isinstance(engine, Cluster):
+        return min(engine.count_slots() or 1, SLOTS_MAX)  # one that scales on demand must see a task first
     return int(getattr(engine, "_max_workers", 0)) or cores_here()
+
+
+def _follow_size(
+    engine: Any, closed: threading.Event, is_busy: Callable[[], object], on_size: Callable[[int], None]
+) -> None:
+    """Pass the size of a cluster to `on_size` from a thread, while it has work and until `closed` is set."""
+
+    def follow() -> None:
+        while not closed.wait(RECOUNT_S):
+            if not is_busy():
+                continue
+            try:
+                slots = count_workers(engine)
+            except Exception:  # any error of any engine; if the cluster is gone, its tasks say so
+                logging.getLogger("zlb").debug("cannot count the engine's workers", exc_info=True)
+            else:
+                on_size(slots)
+
+    if isinstance(engine, Cluster):
+        threading.Thread(target=follow, name="zlb-engine-size", daemon=True).start()
+
+
+def _describe(error: Exception) -> str:
+    return str(error) if isinstance(error, ZlbError) else f"{type(error).__name__}: {error}"
 
 
 class EngineRuns(RunExecutor):
@@ -61,6 +88,11 @@ class EngineRuns(RunExecutor):
         super().__init__()
         self._engine = engine
         self._futures: dict[RunId, Any] = {}
+        self._closed = threading.Event()
+
+    def follow_size(self, on_size: Callable[[int], None]) -> None:
+        """Tell `on_size` the size of a cluster regularly, in another thread, until `close`."""
+        _follow_size(self._engine, self._closed, lambda: True, on_size)
 
     def run(self, run_id: RunId, work: Work) -> None:
         """Begin `work`."""
@@ -71,18 +103,19 @@ class EngineRuns(RunExecutor):
         try:
             future = self._engine.submit(search_slice, run_id, *work[:5], tuple(map(tuple, work.patterns)))
         except Exception as error:  # noqa: BLE001 - any error of any engine
-            self._end(run_id, Failed(f"{type(error).__name__}: {error}"))
+            self._end(run_id, Failed(_describe(error)))
             return
         self._futures[run_id] = future
         future.add_done_callback(partial(self._on_done, run_id, work, retries))
 
     def stop(self, run_id: RunId) -> None:
         """Cancel a run, if it has not begun."""
-        if run_id in self._futures:
-            self._futures[run_id].cancel()
+        if future := self._futures.get(run_id):
+            future.cancel()
 
     def close(self) -> None:
         """Cancel all runs. The engine stays open."""
+        self._closed.set()
         for run_id in list(self._futures):
             self.stop(run_id)
 
@@ -97,10 +130,10 @@ class EngineRuns(RunExecutor):
                 stopped_at, hits, busy_ns, samples = future.result()
                 outcome = Searched(stopped_at, tuple(Hit(*hit) for hit in hits), busy_ns, samples)
             except Exception as error:  # noqa: BLE001 - any error of any engine
-                if retries and isinstance(error, EngineWorkerDied):
+                if retries and isinstance(error, EngineWorkerDied | CancelledError):
                     self._submit(run_id, work, retries - 1)
                     return
-                outcome = Failed(f"{type(error).__name__}: {error}")
+                outcome = Failed(_describe(error))
         self._end(run_id, outcome)
 
 
@@ -108,35 +141,28 @@ class EngineRunner:
     """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`.
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
-    the engine's own threads.
+    the engine's own threads. With `runs_commands`, batches go through `engine_host`.
     """
 
     is_remote = False
 
-    def __init__(self, engine: Any, slots: int | None, feed: NextBatch) -> None:
+    def __init__(self, engine: Any, slots: int | None, feed: NextBatch, runs_commands: bool = False) -> None:
         self.slots = slots or count_workers(engine)
-        self._engine, self._feed = engine, feed
+        self._engine, self._feed, self._limit = engine, feed, slots
+        self._hosted_run = uuid.uuid4().hex if runs_commands else ""
         self._running: dict[Batch, Any] = {}
+        """The future of each batch; None while it is being submitted."""
         self._numbers = itertools.count()
         self._feed_lock = threading.RLock()
         self._closed = threading.Event()
-        self._is_elastic = slots is None and isinstance(engine, DaskEngine | RayEngine)
-        if self._is_elastic:
-            threading.Thread(target=self._follow_cluster, name="zlb-engine-size", daemon=True).start()
+        _follow_size(engine, self._closed, lambda: self._running, self._on_size)
 
     def discover(self) -> None:
-        if self._is_elastic:
-            self.slots = count_workers(self._engine)
+        self.slots = self._limit or count_workers(self._engine)
 
-    def _follow_cluster(self) -> None:
-        while not self._closed.wait(RECOUNT_S):
-            if not self._running:
-                continue
-            try:
-                self.discover()
-            except Exception:  # any error of any engine; if the cluster is gone, its calls say so
-                logging.getLogger("zlb").debug("cannot count the engine's workers", exc_info=True)
-            self.kick()
+    def _on_size(self, slots: int) -> None:
+        self.slots = self._limit or slots
+        self.kick()
 
     def explain_misfit(self, cores: int, memory: int) -> str:
         return "cores= cannot be passed on to an engine" if cores else ""
@@ -145,33 +171,45 @@ class EngineRunner:
         """Calls that have not reached the engine count as waiting."""
 
     def kick(self) -> None:
-        """Take batches from the feed: one for each worker of the engine, and one more that waits there."""
-        while (room := 2 * self.slots - len(self._running)) > 0:
+        """Take batches from the feed: one for each worker of the engine, and one more that waits there.
+
+        Under a limit none waits, because a larger cluster would start it at once.
+        """
+        ahead = 0 if self._limit and isinstance(self._engine, Cluster) else self.slots
+        while True:
             with self._feed_lock:
-                batch = self._feed(PREFETCHED_CALL_NS_MAX if room <= self.slots else 0)
-            if batch is None:
-                return
-            calls, batch.started = batch.flatten(), True
-            state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
-            settings = state["numeric"]
-            if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
-                settings = settings, _identify_process(), state["variables"]
-            common = [batch.program.blobs[blob].to_bytes() for blob in batch.program.setup.files]
-            files = common, [blob.to_bytes() for blob in batch.files]
-            run = partial(call_with_files, *files) if any(files) else call_all
+                free = self.slots - len(self._running)
+                if free + ahead <= 0 or not (batch := self._feed(0 if free > 0 else PREFETCHED_CALL_NS_MAX)):
+                    return
+                self._running[batch], batch.started = None, True
             try:
-                future = self._engine.submit(run, next(self._numbers), settings, *calls)
+                future = self._running[batch] = self._submit(batch)
             except Exception as error:  # noqa: BLE001 - any error of any engine
-                batch.end(NotRun(f"{type(error).__name__}: {error}"))
+                del self._running[batch]
+                batch.end(NotRun(_describe(error)))
                 continue
-            self._running[batch] = future
             future.add_done_callback(partial(self._on_done, batch))
+            if batch.stopped:  # before it had a future
+                future.cancel()
+
+    def _submit(self, batch: Batch) -> Any:
+        if self._hosted_run:
+            return self._engine.submit(run_hosted, HostedBatch.pack(self._hosted_run, batch))
+        state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
+        settings = state["numeric"]
+        if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
+            settings = settings, _identify_process(), state["variables"]
+        common = [batch.program.blobs[blob].to_bytes() for blob in batch.program.setup.files]
+        files = common, [blob.to_bytes() for blob in batch.files]
+        run = partial(call_with_files, *files) if any(files) else call_all
+        return self._engine.submit(run, next(self._numbers), settings, *batch.flatten())
 
     def stop(self, batch: Batch, running: bool = True) -> None:
         """Cancel a batch, if it has not begun."""
-        if running and (future := self._running.get(batch)) is not None:
+        if running:
             batch.stopped = True
-            future.cancel()
+            if (future := self._running.get(batch)) is not None:
+                future.cancel()
 
     def close(self) -> None:
         """The engine stays open."""
@@ -180,7 +218,7 @@ class EngineRunner:
     def _on_done(self, batch: Batch, future: Any) -> None:
         self._running.pop(batch, None)
         try:
-            results, busy_ns = future.result()
+            result = future.result()
         except Exception as error:  # noqa: BLE001 - any error of any engine
             if batch.stopped:
                 batch.end(Returned(b"", 0, interrupted=True))
@@ -191,9 +229,13 @@ class EngineRunner:
                 threading.Thread(target=self._on_cancelled, args=(batch,), daemon=True).start()
                 return
             else:
-                batch.end(NotRun(f"{type(error).__name__}: {error}"))
+                batch.end(NotRun(_describe(error)))
         else:
-            batch.end(Returned(results, busy_ns, interrupted=False))
+            if isinstance(result, HostedEnd):
+                end, batch.expired, batch.where = result
+                batch.end(end)
+            else:
+                batch.end(Returned(result[0], result[1], interrupted=False))
         self.kick()
 
     def _on_cancelled(self, batch: Batch) -> None:

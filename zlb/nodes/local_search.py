@@ -64,6 +64,12 @@ class LocalSearch(Core):
         self._deliver(now, self.worker.on_done(now, run_id, outcome))
         return self.flush()
 
+    def on_resize(self, now: int, slots: int) -> list[Effect]:
+        """Follow the size of an engine's cluster."""
+        now = self._leave_out_pauses(now)
+        self._deliver(now, self.worker.on_resize(now, slots))
+        return self.flush()
+
     def on_stop(self, now: int) -> list[Effect]:
         """Cancel the job if it has not ended."""
         now = self._leave_out_pauses(now)

@@ -24,6 +24,7 @@ from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.runtime import OnEvent, count_cores, run_reactor
 from zlb.drivers.state_dir import State, new_identity
 from zlb.drivers.stop_token import StopToken
+from zlb.membership.grid_target import GridTarget
 from zlb.protocols.scheduling.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
@@ -93,7 +94,7 @@ def coordinate(
         raise (
             ZlbError(refusals[-1], ExitCode.UNREACHABLE) if refusals else NobodyAnswers("peer", target.peers)
         )
-    if request.hashes and not target.peers:
+    if request.hashes and not target.peers and target.engine is None:
         _remember_rate(state, job.kernel, ended[0])
     return ended[0]
 
@@ -135,8 +136,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
 
     job, target = request.job, request.target
     me, incarnation = new_identity()
-    slots = target.slots or count_cores()
-    config = WorkerConfig(slots=slots)
+    config = WorkerConfig(slots=count_slots(target))
     if target.engine is not None:
         config = replace(config, slice_ns=ENGINE_SLICE_NS, run_ns=ENGINE_SLICE_NS)
     worker = Worker(me, incarnation, config, itertools.count(1))
@@ -152,19 +152,30 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     )
     coordinator.emits_snapshots = True
     node = LocalSearch(coordinator, worker, request.timeout_ns)
-    return Reactor(node, None, watch, _choose_executor(slots, target.engine, _is_task(job)), state.save)
+    if target.engine is None:
+        return Reactor(node, None, watch, _choose_executor(config.slots, _is_task(job)), state.save)
+    from zlb.calls.engine_runs import EngineRuns
+
+    reactor = Reactor(node, None, watch, runs := EngineRuns(target.engine), state.save)
+    runs.follow_size(lambda slots: reactor.call(lambda now: node.on_resize(now, target.slots or slots)))
+    return reactor
+
+
+def count_slots(target: GridTarget) -> int:
+    """Return how many slices run at once in a search without peers."""
+    if target.slots or target.engine is None:
+        return target.slots or count_cores()
+    from zlb.calls.engine_runs import count_workers
+
+    return count_workers(target.engine)
 
 
 def _is_task(job: SearchJob) -> bool:
     return job.kernel.startswith(f"{TASK_FAMILY}:")
 
 
-def _choose_executor(slots: int, engine: object, runs_tasks: bool) -> RunExecutor:
-    """Return what performs searches: threads, child processes for named tasks, or somebody else's engine."""
-    if engine is not None:
-        from zlb.calls.engine_runs import EngineRuns
-
-        return EngineRuns(engine)
+def _choose_executor(slots: int, runs_tasks: bool) -> RunExecutor:
+    """Return what performs searches: threads, or child processes for named tasks."""
     from zlb.drivers.kernel_threads import Workers
 
     workers = Workers(slots)

@@ -16,6 +16,7 @@ from typing import Any
 
 from zlb.calls.map_results import Results
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
+from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND, TASK_DATA_BYTES_MAX
 from zlb.core.text_input import InputError, decode_words
@@ -112,6 +113,8 @@ class WordSearch:
             status, detail = "cancelled", "interrupted"
         except TimeoutError:
             status, detail = "cancelled", "timeout"
+        except JobFailed as error:  # a part could not be run
+            status, detail = "failed", str(error).rpartition(" was not run: ")[2]
         finally:
             self._results.close()
         return self._end(status, detail, done)
@@ -140,6 +143,7 @@ def start_word_search(
     timeout: float | None,
     params: Mapping[str, object],
     checkpoint_file: str | Path | None = None,
+    on_engine: bool = False,
 ) -> WordSearch:
     """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
 
@@ -168,9 +172,12 @@ def start_word_search(
     checkpoint.load(Oracle(check))
     checkpoint.save()
     first = word_list.find_part(dict(checkpoint.done).get(1, 1))
-    results = grid.map(
-        partial(search_part, tester, dict(params), content), word_list.parts[first:], timeout=timeout
-    )
+    search, parts = partial(search_part, tester, dict(params)), word_list.parts[first:]
+    if on_engine:  # it would get the whole list again with each batch
+        pieces, bounds = (content[a:b] for a, b in parts), [(0, b - a) for a, b in parts]
+        results = grid.map(search, pieces, bounds, timeout=timeout)
+    else:
+        results = grid.map(partial(search, content), parts, timeout=timeout)
     assert isinstance(results, Results)
     return WordSearch(results, word_list, checkpoint, word_list.lines_before[first])
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Generator, Iterable, Iterator, Sized
 from contextlib import closing
 from typing import Any
 
@@ -18,7 +18,7 @@ def run_commands(
     ordered: bool,
     shows_progress: bool,
     **options: object,
-) -> Iterator[tuple[Item, CallOutcome]]:
+) -> Generator[tuple[Item, CallOutcome]]:
     """Yield each item with its outcome. `grid` is a `zlb.Grid`, and `options` are for its `map`."""
     pending: dict[int, Item] = {}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -23,9 +23,16 @@ if TYPE_CHECKING:
     from zlb.api.grid import Grid
     from zlb.calls.commands.items import CommandPlan
     from zlb.calls.commands.template import Item
+    from zlb.cli.output.run_report import RunReport
+    from zlb.membership.grid_target import GridTarget
 
 FILES, LIMITS, RESUME, WHERE, OUTPUT = "Input and files", "Limits", "Resuming", "Where", "Output"
 TRIES_MAX = 1000
+ENGINE_CONFLICTS = {
+    "cores": "each command takes one slot of the cluster",
+    "volunteers": "a cluster has no volunteers",
+    "verify": "only peers can check each other",
+}
 
 EPILOG = """\b
 Placeholders:
@@ -39,7 +46,7 @@ Examples:
   zlb run --send {} --return {}.xz --checkpoint xz.db 'xz -k {}' ::: *.log
   find . -name '*.wav' | zlb run --send {} --return {.}.flac 'flac {}'
 
-Exit codes: 0 all succeeded, 2 wrong option, 5 no peer answers, 6 some failed, 130 Ctrl-C.
+Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 Ctrl-C.
 """
 
 
@@ -104,6 +111,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 no peer answers, 6 some failed, 1
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
 @shared.peer_option(WHERE, "A peer to run on; the others are discovered. Repeatable.")
 @shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
+@shared.engine_option(WHERE)
 @shared.keys_option(WHERE)
 @shared.option(
     "--volunteers",
@@ -139,6 +147,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
         raise click.UsageError("--if-changed needs --checkpoint")
     if flags["tag"] and flags["json"]:
         raise click.UsageError("--tag and --json cannot be combined: each object names its item")
+    target, flags = _choose_target(ctx), ctx.params
     _check_verification(flags)
     plan, items = _read_plan(flags)
     report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"], flags["volunteers"])
@@ -146,16 +155,10 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
         report.show_commands(items)
         return
     from zlb.calls.checkpoint.map_checkpoint import CodeChanged
-    from zlb.calls.commands.running import run_commands
 
-    resuming = {"checkpoint": flags["checkpoint"], "if_changed": flags["if_changed"]}
     try:
-        with _interrupt_on_signals(), _open_grid(ctx, plan) as grid:
-            shows_progress = not flags["quiet"]
-            for item, outcome in run_commands(
-                grid, plan, items, flags["keep_order"], shows_progress, **resuming
-            ):
-                report.add(item, outcome)
+        with _interrupt_on_signals():
+            _run_items(ctx, target, plan, items, report)
     except CodeChanged:
         raise ZlbError(
             f"the checkpoint {flags['checkpoint']} was written for another command or other --send files: "
@@ -169,6 +172,28 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
 
 
 run.allow_interspersed_args = False  # the command's own options are not ours
+
+
+def _run_items(
+    ctx: click.Context, target: GridTarget, plan: CommandPlan, items: Iterable[Item], report: RunReport
+) -> None:
+    from zlb.calls.commands.running import run_commands
+    from zlb.core.grid_errors import JobFailed
+
+    flags, engine = ctx.params, None
+    if target.engine is not None:
+        from zlb.cli.options.engine import connect_quietly
+
+        engine = connect_quietly(ctx)
+    resuming = {"checkpoint": flags["checkpoint"], "if_changed": flags["if_changed"]}
+    with _open_grid(flags, target._replace(engine=engine), plan) as grid:
+        outcomes = run_commands(grid, plan, items, flags["keep_order"], not flags["quiet"], **resuming)
+        with closing(outcomes):
+            for item, outcome in outcomes:
+                if engine and engine.failure and isinstance(outcome.error, JobFailed):
+                    report.failure = engine.failure  # all other items would fail in the same way
+                    return
+                report.add(item, outcome)
 
 
 def _check_verification(flags: dict[str, Any]) -> None:
@@ -201,8 +226,7 @@ def _read_plan(flags: dict[str, Any]) -> tuple[CommandPlan, Iterable[Item]]:
     return plan, list(product(*sources)) if sources else read_items(0, flags["null"])
 
 
-def _open_grid(ctx: click.Context, plan: CommandPlan) -> Grid:
-    from zlb.api.grid import open_grid
+def _choose_target(ctx: click.Context) -> GridTarget:
     from zlb.cli.options.search_request import select_target
 
     flags = ctx.params
@@ -214,7 +238,20 @@ def _open_grid(ctx: click.Context, plan: CommandPlan) -> Grid:
         flags["peer"],
         flags["tracker"],
         typed,
+        flags["engine"],
     )
+    if target.engine is not None:
+        from zlb.cli.options.engine import drop_conflicts
+
+        drop_conflicts(ctx, ENGINE_CONFLICTS)
+        if flags["memory"]:
+            shared.complain(ctx, "warning: on an engine, --memory limits each command but reserves nothing")
+    return target
+
+
+def _open_grid(flags: dict[str, Any], target: GridTarget, plan: CommandPlan) -> Grid:
+    from zlb.api.grid import open_grid
+
     timeout = flags["timeout"] and flags["timeout"] / SECOND
     try:
         grid = open_grid(

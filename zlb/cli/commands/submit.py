@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 RANGE_FLAGS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
 JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run", "simd")
 """Neither group applies to a word list."""
+ENGINE_CONFLICTS = {"simd": "set ZLB_SIMD on the cluster's workers instead"} | dict.fromkeys(
+    ("detach", "priority", "deadline"), "only trackers keep and schedule jobs"
+)
 
 EPILOG = """\b
 Examples:
@@ -40,6 +43,7 @@ Examples:
   zlb-submit --words list.txt --algo md5 --digest 5f4dcc3b5aa765d61d8327deb882cf99
   zlb-submit -d 28 --all --json --peer tcp://127.0.0.1:7001 --peer tcp://127.0.0.1:7002
   zlb-submit -d 36 --tracker tcp://127.0.0.1:7101 --detach
+  zlb-submit -d 36 --engine dask:tcp://127.0.0.1:8786
   printf %s 828028 | sha256sum             checks a hit of the default encoding
 
 \b
@@ -60,6 +64,11 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     """
     flags = SubmitFlags(ctx)
     target = search_request.choose_target(flags)
+    if target.engine is not None:
+        from zlb.cli.options.engine import drop_conflicts
+
+        drop_conflicts(ctx, ENGINE_CONFLICTS)
+        flags = SubmitFlags(ctx)
     ignored = search_request.drop_inapplicable(flags, target)
     search_request.refuse_conflicts(flags)
     if flags.words is not None:
@@ -73,6 +82,7 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     for line in filter(None, (note, warn_of_bad_odds(request))):
         if not flags.quiet and not flags.dry_run:
             shared.complain(ctx, line)
+    request = request._replace(target=_connect_engine(request.target))
     if flags.dry_run or flags.verbose:
         _print_plan(ctx, request, flags)
     if flags.dry_run:
@@ -94,6 +104,14 @@ def main() -> None:
 
         add_noglob_alias()
     submit(prog_name="zlb-submit")
+
+
+def _connect_engine(target: GridTarget) -> GridTarget:
+    if target.engine is None:
+        return target
+    from zlb.cli.options.engine import connect_quietly
+
+    return target._replace(engine=connect_quietly(click.get_current_context()))
 
 
 def _print_plan(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> None:
@@ -149,16 +167,24 @@ def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode
                 return error.exit_code
             raise
         code = report.finish(search, ended)
-    _settle_checkpoint(checkpoint, ended, output)
-    return code
+    _settle_checkpoint(checkpoint, ended, output, search.request.target)
+    return _find_engine_failure(search.request.target, ended) or code
 
 
-def _settle_checkpoint(checkpoint: SearchCheckpoint, ended: JobEnded, output: shared.OutputOptions) -> None:
+def _find_engine_failure(target: GridTarget, ended: JobEnded) -> ExitCode | None:
+    """Return the exit code if the job has failed because its cluster has."""
+    failure: ZlbError | None = getattr(target.engine, "failure", None)
+    return failure.exit_code if failure and ended.status == "failed" else None
+
+
+def _settle_checkpoint(
+    checkpoint: SearchCheckpoint, ended: JobEnded, output: shared.OutputOptions, target: GridTarget
+) -> None:
     """Say how to continue an interrupted search, or clean up after a finished one."""
     ctx = click.get_current_context()
     if ended.status in ("found", "complete", "exhausted"):
         checkpoint.delete_if_automatic(ctx.params["state_dir"])
-    elif ended.status == "cancelled" and not output.quiet:
+    elif (ended.status == "cancelled" or _find_engine_failure(target, ended)) and not output.quiet:
         from zlb.cli.output.resume_command import describe_resumption
 
         # Not through the screen, which shortens the keys in endpoints.
@@ -179,13 +205,17 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     kernel, name, params = search_request.choose_kernel(flags)
     rule, hits_wanted = search_request.choose_stop_rule(flags, is_short=False)
     timeout = None if flags.timeout is None else flags.timeout / SECOND
-    slots = target.slots or cores_here() if target.is_named and not target.endpoints else None
+    target = _connect_engine(target)
+    on_engine = target.engine is not None
+    slots = target.slots or cores_here() if target.is_named and not (target.endpoints or on_engine) else None
     with (
-        Grid(*target.endpoints, max_workers=slots, state_dir=target.state_dir) as grid,
+        Grid(*target.endpoints, max_workers=slots, state_dir=target.state_dir, engine=target.engine) as grid,
         stop_on_signals() as stop,
     ):
         try:
-            search = start_word_search(grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint)
+            search = start_word_search(
+                grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine
+            )
         except ValueError as error:
             raise click.UsageError(str(error)) from None
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
@@ -197,8 +227,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             report.accept(len(target.endpoints) or 1)
             ended = search(report.on_event, stop)
             report.end(ended)
-    _settle_checkpoint(search.checkpoint, ended, flags.output)
-    return exit_code(ended)
+    _settle_checkpoint(search.checkpoint, ended, flags.output, target)
+    return _find_engine_failure(target, ended) or exit_code(ended)
 
 
 if __name__ == "__main__":

@@ -259,6 +259,18 @@ def tracker_option(
     )
 
 
+def engine_option(heading: str) -> Callable[[Function], Function]:
+    return option(
+        "--engine",
+        heading=heading,
+        type=types.EngineType(),
+        envvar="ZLB_ENGINE",
+        show_envvar=True,
+        help="An existing cluster to use instead of peers: dask:tcp://HOST:8786, ray:HOST:6379 or ray:auto. "
+        "Its workers need this version of zlb.",
+    )
+
+
 def tracker_question_options(heading: str, json_help: str) -> Callable[[Function], Function]:
     """`--tracker`, `--state-dir` and `--json` of a command that asks the trackers; by default one on this machine."""
     where = tracker_option(heading, "Any of the trackers; repeatable.", default=(types.DEFAULT_TRACKER,))

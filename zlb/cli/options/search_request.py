@@ -46,7 +46,7 @@ _TRACKER_FLAGS = ("detach", "priority", "deadline")
 
 
 def choose_target(flags: SubmitFlags) -> GridTarget:
-    return select_target(flags.state_dir, flags.local, flags.peer, flags.tracker, flags.typed)
+    return select_target(flags.state_dir, flags.local, flags.peer, flags.tracker, flags.typed, flags.engine)
 
 
 def select_target(
@@ -55,14 +55,20 @@ def select_target(
     peer: tuple[Endpoint, ...],
     tracker: tuple[Endpoint, ...],
     typed: set[str],
+    engine: object = None,
 ) -> GridTarget:
-    """The command line wins over the environment, and within the environment trackers win over peers."""
-    typed = {"local", "peer", "tracker"} & typed
+    """The command line wins over the environment. Within that the order is: local, engine, trackers, peers.
+
+    An `engine` is still an address in the result.
+    """
+    typed = {"local", "engine", "peer", "tracker"} & typed
     if len(typed) > 1:
         raise click.UsageError(f"{_join_options(sorted(typed)[:2])} cannot be combined")
     target = GridTarget(state_dir, ONE_PER_CORE, is_named=True)
     if local is not None and typed <= {"local"}:
         return target._replace(slots=local)
+    if engine is not None and typed <= {"engine"}:
+        return target._replace(engine=engine)
     if tracker and "peer" not in typed:
         return target._replace(trackers=tracker)
     return target._replace(peers=peer, is_named=bool(peer))
@@ -150,9 +156,8 @@ def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[Sear
     is_explicit = "verify" in flags.typed | flags.from_environment
     method, text = request.options.verify, request.options.verify_text
     if method is Method.QUORUM and not request.target.endpoints:
-        raise click.UsageError(
-            f"--verify {text} needs --peer or --tracker: a local search has no second peer"
-        )
+        where = "a local search" if request.target.engine is None else "an engine"
+        raise click.UsageError(f"--verify {text} needs --peer or --tracker: {where} has no second peer")
     if request.can_verify(method):
         return request if is_explicit else request.drop_needless_samples(), ""
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"

@@ -242,6 +242,7 @@ class SubmitFlags:
     tracker: tuple[Endpoint, ...] = shared_flag(
         shared.tracker_option(WHERE, "A tracker, which keeps the job while you are away. Repeatable.")
     )
+    engine: object = shared_flag(shared.engine_option(WHERE))
     state_dir: Path = shared_flag(
         shared.state_dir_option(
             WHERE, "Where this machine keeps measured rates, compiled kernels, its key, and whom it trusts."

@@ -87,6 +87,17 @@ class RangeType(TextType[Span]):
         return parse_range(text)
 
 
+class EngineType(TextType[object]):
+    """An `EngineAddress`, whose module only commands with `--engine` import."""
+
+    name = "address"
+
+    def parse(self, text: str) -> object:
+        from zlb.calls.engine_address import parse_engine
+
+        return parse_engine(text)
+
+
 class DurationType(TextType[int]):
     """`90` (seconds), `90s`, `250ms`, `5m`, `1h30m` as ns."""
 

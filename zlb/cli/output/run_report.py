@@ -14,7 +14,7 @@ from zlb.calls.commands.execution import CommandFailed
 from zlb.calls.commands.template import CommandTemplate, Item
 from zlb.cli.options import command as shared
 from zlb.core import humanize
-from zlb.core.errors import ExitCode
+from zlb.core.errors import ExitCode, ZlbError
 
 if TYPE_CHECKING:
     from zlb.calls.map_results import CallOutcome
@@ -44,6 +44,8 @@ class RunReport:
         """Whether output may come from strangers, who must not control the terminal."""
         self._done = self._resumed = 0
         self._failures: list[tuple[int, str]] = []
+        self.failure: ZlbError | None = None
+        """Why the run has ended before all items were tried."""
 
     def show_commands(self, items: Iterable[Item]) -> None:
         for number, item in enumerate(items, 1):
@@ -79,8 +81,11 @@ class RunReport:
     def finish(self, checkpoint: Path | None, is_interrupted: bool) -> ExitCode:
         failed = len(self._failures)
         code = ExitCode.INTERRUPTED if is_interrupted else ExitCode.FAILED if failed else ExitCode.FOUND
+        if self.failure and not is_interrupted:
+            shared.complain(self._ctx, str(self.failure))
+            code = self.failure.exit_code
         if self._as_json:
-            status = "cancelled" if is_interrupted else "failed" if failed else "complete"
+            status = "cancelled" if is_interrupted else "failed" if code else "complete"
             self._write_json(
                 "done",
                 {"status": status, "succeeded": self._done, "failed": failed, "resumed": self._resumed},

@@ -15,6 +15,8 @@ import random
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 
+from msgspec.structs import replace
+
 from zlb.core import limits
 from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
@@ -76,7 +78,8 @@ class Worker(Core):
         self.ready = True
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
-        self._queue = RunQueue(config, run_ids, self.rates, capacity or Capacity(config.slots))
+        self._capacity = capacity or Capacity(config.slots)
+        self._queue = RunQueue(config, run_ids, self.rates, self._capacity)
         sequence, rng = sequence or itertools.count(1), rng or random.Random(incarnation)
         self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
@@ -193,6 +196,14 @@ class Worker(Core):
     def on_capacity(self, now: int) -> list[Effect]:
         """Start the runs whose turn has come."""
         self._start_runs()
+        return self.flush()
+
+    def on_resize(self, now: int, slots: int) -> list[Effect]:
+        """Keep this many slots busy from now on. Runs beyond them finish their slices."""
+        if slots != self.config.slots:
+            self.config = self._queue.config = self._requester.config = replace(self.config, slots=slots)
+            self._capacity.slots, self._ask_at = slots, now
+            self._start_runs()
         return self.flush()
 
     def on_job_advert(self, now: int, message: JobAdvert) -> list[Effect]:
