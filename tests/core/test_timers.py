@@ -1,6 +1,6 @@
 """Deadlines by name: set, moved, cancelled, and taken out in order."""
 
-from zlb.core.timers import NEVER, Timers
+from zlb.core.timers import NEVER, Backoff, Timers
 
 
 def test_due_timers_are_taken_out_earliest_first() -> None:
@@ -27,3 +27,10 @@ def test_cancelled_timers_do_not_ring() -> None:
     timers.cancel("a")
     timers.cancel("a")
     assert timers.next() == NEVER and timers.due(NEVER) == []
+
+
+def test_a_backoff_doubles_up_to_its_limit_until_it_is_reset():
+    backoff = Backoff(3, 20)
+    assert [backoff.take() for _ in range(5)] == [3, 6, 12, 20, 20]
+    backoff.reset()
+    assert (backoff.wait, backoff.take(), backoff.wait) == (3, 3, 6)

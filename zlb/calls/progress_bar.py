@@ -16,6 +16,7 @@ from zlb.calls import notebook_bar
 from zlb.calls.status_line import STREAM_ERRORS, is_terminal, status_line
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress
+from zlb.core.timers import Backoff
 
 TERMINAL_REFRESH_S = 0.25
 LOG_FIRST_S, LOG_LAST_S = 2.0, 60.0
@@ -50,10 +51,10 @@ class ProgressBar:
         """Draw the final state. It is there when any call of this has returned."""
         self._refresh(is_last=True)
 
-    def _follow(self, wait_s: float, wait_s_max: float) -> None:
-        while not self._closed.wait(wait_s):
+    def _follow(self, first_s: float, longest_s: float) -> None:
+        backoff = Backoff(first_s, longest_s)
+        while not self._closed.wait(backoff.take()):
             self._refresh()
-            wait_s = min(2 * wait_s, wait_s_max)
 
     def _refresh(self, is_last: bool = False) -> None:
         progress = self._read()

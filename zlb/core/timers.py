@@ -1,4 +1,8 @@
-"""Named deadlines. The driver asks for the earliest, so no timer can be left running."""
+"""Named deadlines, and exponential backoff. The driver asks for the earliest deadline, so none is left running."""
+
+from typing import Generic, TypeVar
+
+Duration = TypeVar("Duration", int, float)
 
 NEVER = 1 << 62
 """ns; later than any deadline."""
@@ -35,3 +39,20 @@ class Timers:
         for name in names:
             del self._at[name]
         return names
+
+
+class Backoff(Generic[Duration]):
+    """A wait that doubles from `first` up to `longest`, in any unit."""
+
+    def __init__(self, first: Duration, longest: Duration) -> None:
+        self.wait: Duration = first
+        self._first: Duration = first
+        self._longest: Duration = longest
+
+    def take(self) -> Duration:
+        """Return the present wait, and double the next one."""
+        wait, self.wait = self.wait, min(2 * self.wait, self._longest)
+        return wait
+
+    def reset(self) -> None:
+        self.wait = self._first

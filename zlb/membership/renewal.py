@@ -13,6 +13,7 @@ import time
 
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ZlbError
+from zlb.core.timers import Backoff
 from zlb.membership.addresses import list_owner_endpoints
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership, merge_revocation
@@ -72,7 +73,7 @@ class Renewal:
         """Several buses call `check`, each from its own thread."""
         self._attempt: threading.Thread | None = None
         self._retry_at = self._warn_at = 0.0
-        self._retry_s = RETRY_S_MIN
+        self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
 
     def check(self, grid: GridMembership, expires_s: int, may_wait: bool = False) -> None:
         """Start an attempt if one is due for a certificate that is valid until `expires_s`."""
@@ -84,8 +85,7 @@ class Renewal:
             is_running = self._attempt is not None and self._attempt.is_alive()
             if expires_s - now_s >= RENEWAL_S or now_s < self._retry_at or is_running:
                 return
-            self._retry_at = now_s + self._retry_s
-            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+            self._retry_at = now_s + self._backoff.take()
             self._attempt = threading.Thread(
                 target=self._try, args=(grid, expires_s), name="renewal", daemon=True
             )
@@ -101,7 +101,7 @@ class Renewal:
     def _try(self, grid: GridMembership, expires_s: int) -> None:
         failure, left_s = renew(grid), expires_s - time.time()
         if not failure:
-            self._retry_s = RETRY_S_MIN
+            self._backoff.reset()
         elif left_s < WARNING_S:
             left = humanize.seconds(max(left_s, 0))
             self._warn(f"the membership of this machine expires in {left}, and was not renewed: {failure}")

@@ -18,6 +18,7 @@ from functools import partial
 from zlb.core import humanize, limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import decode_pem
+from zlb.core.timers import Backoff
 from zlb.drivers.input_files import read_chunks
 from zlb.mining.hashers import HashingWork
 from zlb.mining.options import PoolOptions
@@ -93,7 +94,7 @@ class PoolMining:
 
     async def _stay_connected(self, rank: int) -> None:
         listed = url = self._options.pools[rank]
-        backoff_s, last_failure = BACKOFF_S_MIN, ""
+        backoff, last_failure = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX), ""
         while not self._rig.stopping.is_set():
             started = time.monotonic()
             try:
@@ -115,9 +116,8 @@ class PoolMining:
                 self._rig.on_status = lambda: None
                 self._rig.switch(None)
             if time.monotonic() - started > BACKOFF_S_MAX:
-                backoff_s = BACKOFF_S_MIN
-            await wait_until(self._rig.stopping, backoff_s * random.uniform(0.5, 1))
-            backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
+                backoff.reset()
+            await wait_until(self._rig.stopping, backoff.take() * random.uniform(0.5, 1))
 
     async def _converse(self, rank: int, url: ServerUrl) -> ServerUrl:
         """Work for a pool until the connection fails, or return where the pool redirects us."""

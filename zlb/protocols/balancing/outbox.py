@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND, TASKS_BYTES_PER_MESSAGE, TASKS_IN_FLIGHT_MAX, TASKS_PER_MESSAGE_MAX
-from zlb.core.timers import NEVER
+from zlb.core.timers import NEVER, Backoff
 
 Item = TypeVar("Item")
 RETRY_NS_MIN, RETRY_NS_MAX = 200 * MS, 2 * SECOND
@@ -20,7 +20,7 @@ RETRY_NS_MIN, RETRY_NS_MAX = 200 * MS, 2 * SECOND
 class _Receiver(Generic[Item]):
     """The items for one node, by task."""
 
-    wait_ns: int
+    backoff: Backoff[int]
     retry_at: int = NEVER
     unsent: dict[str, Item] = field(default_factory=dict)
     sent: dict[str, Item] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class Outbox(Generic[Item]):
 
     def put(self, to: NodeId, task: str, item: Item) -> None:
         """Send `item`, which is about `task`, to `to`."""
-        self._lanes.setdefault(to, _Receiver(RETRY_NS_MIN)).unsent[task] = item
+        self._lanes.setdefault(to, _Receiver(Backoff(RETRY_NS_MIN, RETRY_NS_MAX))).unsent[task] = item
         self._fresh[to] = None
 
     def holds(self, to: NodeId, task: str) -> bool:
@@ -55,7 +55,7 @@ class Outbox(Generic[Item]):
         if item is None:
             item = lane.unsent.pop(task, None)
         else:
-            lane.wait_ns = RETRY_NS_MIN
+            lane.backoff.reset()
         if lane.unsent:
             self._fresh[to] = None
         elif not lane.sent:
@@ -87,8 +87,8 @@ class Outbox(Generic[Item]):
     def _take(self, now: int) -> Iterator[tuple[NodeId, list[Item]]]:
         for to, lane in self._lanes.items():
             if now >= lane.retry_at:
-                lane.wait_ns = min(2 * lane.wait_ns, RETRY_NS_MAX)
-                lane.retry_at = now + lane.wait_ns
+                lane.backoff.take()  # that wait is over
+                lane.retry_at = now + lane.backoff.wait
                 yield from ((to, batch) for batch in split_into_batches(list(lane.sent.values())))
         if not self._fresh:
             return
@@ -101,7 +101,7 @@ class Outbox(Generic[Item]):
                 continue
             items = [lane.unsent.pop(task) for task in tasks]
             lane.sent.update(zip(tasks, items, strict=True))
-            lane.retry_at = min(lane.retry_at, now + lane.wait_ns)
+            lane.retry_at = min(lane.retry_at, now + lane.backoff.wait)
             yield from ((to, batch) for batch in split_into_batches(items))
 
 

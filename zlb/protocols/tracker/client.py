@@ -20,7 +20,7 @@ from zlb.core.events import Answered, NoTracker
 from zlb.core.ids import NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, BULK_STALL_NS, MS, SECOND
 from zlb.core.node import Core
-from zlb.core.timers import NEVER
+from zlb.core.timers import NEVER, Backoff
 from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentity, explain_conflict
 from zlb.protocols.raft.sessions import command, open_session, read_session_number, repeatable
 from zlb.wire.tracker_messages import Ask, AskKind, AskOutcome, TrackerReply, TrackerRequest
@@ -42,7 +42,7 @@ class _PendingAsk:
 
     ask: Ask
     send_at: int
-    wait_ns: int
+    backoff: Backoff[int]
     sent_at: int = NEVER
     """When it was sent last."""
 
@@ -191,14 +191,13 @@ class TrackerClient(Core):
         if now >= self._repeat_at:
             self._postpone_repeats(now)
             again = [waiting for waiting in self._waiting.values() if waiting.send_at <= now]
-            if any(waiting.wait_ns > RETRY_NS_MIN for waiting in again):
+            if any(waiting.backoff.wait > RETRY_NS_MIN for waiting in again):
                 self._try_last(self._target())  # it was asked before, and is silent
                 if not self._clusters:  # else it was said why those that answer are not asked
                     self._report_no_tracker(SILENCE)
             due = again  # all of them: what is fresh is in there too
         for waiting in due:
-            waiting.sent_at, waiting.send_at = now, now + waiting.wait_ns
-            waiting.wait_ns = min(2 * waiting.wait_ns, RETRY_NS_MAX)
+            waiting.sent_at, waiting.send_at = now, now + waiting.backoff.take()
             self._repeat_at = min(self._repeat_at, waiting.send_at)
         to = self._target()
         if to is not None:
@@ -265,7 +264,7 @@ class TrackerClient(Core):
         return self._next_number - 1
 
     def _ask(self, now: int, number: int, kind: AskKind, payload: bytes) -> int:
-        waiting = _PendingAsk(Ask(number, int(kind), payload), now, RETRY_NS_MIN)
+        waiting = _PendingAsk(Ask(number, int(kind), payload), now, Backoff(RETRY_NS_MIN, RETRY_NS_MAX))
         self._waiting[number] = waiting
         self._fresh.append(waiting)
         return number
@@ -295,7 +294,8 @@ class TrackerClient(Core):
             self._ask_again(waiting, now)
 
     def _ask_again(self, waiting: _PendingAsk, at: int) -> None:
-        waiting.send_at, waiting.sent_at, waiting.wait_ns = at, NEVER, RETRY_NS_MIN
+        waiting.send_at, waiting.sent_at = at, NEVER
+        waiting.backoff.reset()
         self._repeat_at = min(self._repeat_at, at)
 
     def _on_answered(self, now: int, number: int, outcome: AskOutcome, payload: bytes) -> None:

@@ -9,7 +9,7 @@ from zlb.core.events import Notice, NoTracker, RosterKnown
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import NEIGHBOURS_TOLD_MAX, PEERS_KNOWN_MAX, SECOND
 from zlb.core.node import Core
-from zlb.core.timers import NEVER
+from zlb.core.timers import NEVER, Backoff
 from zlb.core.work import Contacts
 from zlb.wire.tracker_messages import Heartbeat, HeartbeatAck, Roster
 
@@ -40,7 +40,7 @@ class Registration(Core):
         self._contacts: Contacts | None = None
         self._peers: dict[Endpoint, None] = {}
         """Where registered peers listen, including ourselves, the latest last."""
-        self._keep_at, self._keep_ns = 0, HEARTBEAT_NS
+        self._keep_at, self._keep_backoff = 0, Backoff(HEARTBEAT_NS, KEEP_NS_MAX)
 
     def deadline(self) -> int:
         """Return the time in ns at which the next heartbeat is due."""
@@ -88,8 +88,7 @@ class Registration(Core):
         for endpoint in list(self._peers)[:-PEERS_KNOWN_MAX]:
             del self._peers[endpoint]
         if now >= self._keep_at and self._keep_contacts():
-            self._keep_at = now + self._keep_ns
-            self._keep_ns = min(2 * self._keep_ns, KEEP_NS_MAX)
+            self._keep_at = now + self._keep_backoff.take()
         return self.flush()
 
     def on_roster(self, message: Roster) -> list[Effect]:
