@@ -136,6 +136,13 @@ def test_on_a_terminal_it_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) ->
     assert call(*SMALL, "--quiet").stderr == ""
 
 
+@pytest.mark.parametrize(("text", "shown"), [("x" * 30, "x" * 10), ("字" * 30, "字" * 5), ("short", "short")])
+def test_a_status_line_never_wraps(monkeypatch, capsys, text, shown):
+    monkeypatch.setenv("COLUMNS", "11")
+    status_line.replace_line(sys.stderr, text)
+    assert capsys.readouterr().err == f"\r{shown}"
+
+
 def test_it_is_a_command_of_zlb_too() -> None:
     said = CliRunner().invoke(zlb, ["sim", "jobs", "--help"], prog_name="zlb")
     assert said.stdout.startswith("Usage: zlb sim jobs [OPTIONS]")

@@ -24,7 +24,7 @@ def peer_fields(peer: PeerWatched) -> dict[str, Any]:
         "slots": load.slots,
         "busy_slots": load.busy_slots,
         "state": load.state,
-        "hashrate": load.rate * load.slots,
+        "hashrate": load.total_rate,
         "load_s": load.left_ns / SECOND,
         "tasks_s": load.tasks_ns / SECOND,
         "queue": load.queue,

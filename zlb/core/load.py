@@ -23,6 +23,11 @@ class Load(NamedTuple):
     """From its `Capacity`. Releases before 0.3.0 report 0."""
 
     @property
+    def total_rate(self) -> float:
+        """Integers a second on all slots."""
+        return self.rate * self.slots
+
+    @property
     def state(self) -> Literal["busy", "idle", "resting"]:
         if self.busy_slots or self.queue or self.left_ns:
             return "busy"

@@ -159,7 +159,7 @@ def seen_fields(seen: PeerSeen | None) -> dict[str, object]:
     return {
         "node": None if seen is None else seen.node,
         "slots": None if load is None else load.slots,
-        "hashrate": None if load is None else load.rate * load.slots,
+        "hashrate": None if load is None else load.total_rate,
         "load_s": None if load is None else load.left_ns / SECOND,
         "rtt_s": None if seen is None else seen.rtt_ns / SECOND,
     }
@@ -185,7 +185,7 @@ def _with_speed(request: SearchRequest, resources: Resources) -> Resources:
         slot_per_s = tell(request.params)
         speed_from = f"as its parameters say, on {humanize.count(slots, 'thread')}"
     elif loads and request.job.kernel == DEFAULT_KERNEL:
-        slot_per_s, speed_from = sum(load.rate * load.slots for load in loads) / slots, "as the peers say"
+        slot_per_s, speed_from = sum(load.total_rate for load in loads) / slots, "as the peers say"
     elif loads:
         speed_from = "if their slots are as fast as those here"
     elif resources.peers or resources.trackers:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 import time
 
 import msgspec
 
 from zlb.cli.options.command import OutputOptions
-from zlb.cli.output.status_line import is_terminal
-from zlb.cli.output.terminal import unfiltered
+from zlb.cli.output.status_line import is_terminal, replace_line
 from zlb.cli.output.writer import Writer, retry
 from zlb.core import humanize
 from zlb.core.limits import OUTPUT_LAST_NS
@@ -82,7 +80,7 @@ class MiningDisplay:
 
     def _draw(self, line: str) -> None:
         if self._is_live:
-            unfiltered(self._writer.err).write(f"\r{line[: shutil.get_terminal_size().columns - 1]}\x1b[K")
+            replace_line(self._writer.err, line)
 
 
 def describe_status(status: RigStatus) -> str:

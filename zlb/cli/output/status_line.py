@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import time
 from collections.abc import Callable
@@ -23,6 +24,14 @@ def is_terminal(stream: TextIO) -> bool:
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
+def replace_line(terminal: TextIO, text: str) -> None:
+    """Write over the cursor's line. The text is cut to fit, because a line that has wrapped cannot be replaced."""
+    from rich.cells import set_cell_size
+
+    line = set_cell_size(escape_controls(text), shutil.get_terminal_size().columns - 1).rstrip()
+    click.echo(f"\r{line}\x1b[K", unfiltered(terminal), nl=False)
+
+
 class StatusLine:
     """Writes to stderr, if that is a terminal, and unless `quiet`."""
 
@@ -34,12 +43,12 @@ class StatusLine:
     def show(self, describe: Callable[[], str]) -> None:
         """Write what `describe` returns, unless a line was written a moment ago."""
         if self._is_wanted and time.monotonic() >= self._next_s:
-            click.echo(f"\r{escape_controls(describe())}\x1b[K", unfiltered(sys.stderr), nl=False)
+            replace_line(sys.stderr, describe())
             self._next_s = time.monotonic() + EVERY_S
             self._is_shown = True
 
     def clear(self) -> None:
         """Take the line away."""
         if self._is_shown:
-            click.echo("\r\x1b[K", unfiltered(sys.stderr), nl=False)
+            replace_line(sys.stderr, "")
             self._is_shown = False

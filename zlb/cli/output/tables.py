@@ -64,7 +64,7 @@ def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
     away, load = humanize.seconds(seen.rtt_ns / SECOND), seen.load
     if load is None:
         return NOTHING, NOTHING, away
-    return humanize.rate(load.rate * load.slots), load.describe(), away
+    return humanize.rate(load.total_rate), load.describe(), away
 
 
 def job_lines(line: JobLine, request: SearchRequest) -> list[str]:

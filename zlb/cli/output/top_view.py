@@ -83,7 +83,7 @@ def draw(seen: Observation, jobs: Sequence[JobLine] | ZlbError, width: int, heig
 
 def _summarize(seen: Observation) -> str:
     slots = sum(peer.load.slots for peer in seen.peers)
-    rate = sum(peer.load.rate * peer.load.slots for peer in seen.peers)
+    rate = sum(peer.load.total_rate for peer in seen.peers)
     busy = sum(peer.load.state == "busy" for peer in seen.peers)
     counts = humanize.count(len(seen.peers), "peer"), humanize.count(slots, "slot")
     dead = f", {len(seen.dead)} dead" if seen.dead else ""
@@ -101,7 +101,7 @@ def _as_row(seen: Observation, peer: PeerWatched) -> tuple[str, ...]:
     load, cpu, memory = peer.load, "-", "-"
     if usage := seen.find_usage(peer.node):
         cpu, memory = f"{usage.cpu:.0%}", f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
-    figures = str(load.slots), humanize.rate(load.rate * load.slots), load.describe(), str(load.queue)
+    figures = str(load.slots), humanize.rate(load.total_rate), load.describe(), str(load.queue)
     return humanize.shorten(peer.node), *figures, cpu, memory, _show_endpoint(peer.endpoint)
 
 
