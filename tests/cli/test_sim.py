@@ -170,7 +170,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_study_is_a_table_a_file_and_a_figure(small: None, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     done = call("study", "loss", "--out", str(tmp_path / "new"))
-    assert (done.exit_code, done.stderr) == (0, f"{loss.STUDY.question} This takes minutes.\na line\n")
+    assert (done.exit_code, done.stderr) == (0, f"{STUDIES['loss']} This takes minutes.\na line\n")
     assert "73.786 %" in done.stdout
     (row,) = csv.DictReader((tmp_path / "new" / "loss.csv").read_text().splitlines())
     assert (row["devices"], row["levels"]) == ("5", "6")

@@ -217,11 +217,11 @@ def study(name: str, out: Path | None, quiet: bool) -> None:
     if out is not None:
         prepare_directory(out, (f"{name}.csv", f"{name}.png"))
     if not quiet:
-        click.echo(f"{asked.question} This takes minutes.", err=True)
+        click.echo(f"{STUDIES[name]} This takes minutes.", err=True)
     rows = asked.run((lambda _line: None) if quiet else lambda line: click.echo(line, err=True))
-    _show(asked, rows)
+    _show(name, asked, rows)
     if out is not None:
-        _keep(asked, rows, out)
+        _keep(name, asked, rows, out)
 
 
 def _check(fleet: Fleet, hours: float) -> None:
@@ -281,12 +281,12 @@ def _describe_run(run: FleetRun, wall_s: float) -> list[str]:
     return [f"{name:<12}{value}" for name, value in rows]
 
 
-def _show(asked: Study, rows: Sequence[Row]) -> None:
+def _show(name: str, asked: Study, rows: Sequence[Row]) -> None:
     from rich.table import Table
 
     from zlb.cli.output.console import SafeConsole
 
-    table = Table(title=asked.question, caption=f"This study runs {asked.basis}.")
+    table = Table(title=STUDIES[name], caption=f"This study runs {asked.basis}.")
     for shown in asked.columns.values():
         table.add_column(shown.heading, overflow="fold")
     for row in rows:
@@ -294,11 +294,11 @@ def _show(asked: Study, rows: Sequence[Row]) -> None:
     SafeConsole(width=None if sys.stdout.isatty() else FILE_COLUMNS).print(table)
 
 
-def _keep(asked: Study, rows: Sequence[Row], out: Path) -> None:
+def _keep(name: str, asked: Study, rows: Sequence[Row], out: Path) -> None:
     """Write the rows as CSV, and the figure if there is something to draw it with."""
     from zlb.sim.studies.rows import as_csv
 
-    write_whole(out / f"{asked.name}.csv", as_csv(rows).encode())
+    write_whole(out / f"{name}.csv", as_csv(rows).encode())
     try:
         import matplotlib as mpl
     except ImportError:
@@ -308,12 +308,12 @@ def _keep(asked: Study, rows: Sequence[Row], out: Path) -> None:
     from matplotlib import pyplot
 
     figure, axes = pyplot.subplots(figsize=FIGURE_INCHES, layout="constrained")
-    axes.set_title(asked.question)
+    axes.set_title(STUDIES[name])
     asked.draw(rows, axes)
     picture = io.BytesIO()
     figure.savefig(picture, dpi=FIGURE_DPI, format="png")
     pyplot.close(figure)
-    write_whole(out / f"{asked.name}.png", picture.getvalue())
+    write_whole(out / f"{name}.png", picture.getvalue())
 
 
 sim.add_command(balance)

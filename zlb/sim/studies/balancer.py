@@ -127,6 +127,4 @@ def draw(rows: Sequence[BalancerRow], axes: Any) -> None:
     variance.set(yscale="log", xlabel="load", ylabel="variance of their loads, s²")
 
 
-STUDY = Study(
-    "balancer", "How well do peers without a centre share their tasks?", BalancerRow, run, draw, "zlb"
-)
+STUDY = Study(BalancerRow, run, draw, "zlb")

@@ -247,4 +247,4 @@ def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     axes.legend(loc="upper right")
 
 
-STUDY = Study("cheats", "Who cheats, and how soon is it found out?", CheatRow, run, draw, "zlb")
+STUDY = Study(CheatRow, run, draw, "zlb")

@@ -343,11 +343,4 @@ def draw(rows: Sequence[ChunkRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "chunks",
-    "What does a rule for the size of subjobs cost?",
-    ChunkRow,
-    run,
-    draw,
-    "a model with zlb's sizing rule",
-)
+STUDY = Study(ChunkRow, run, draw, "a model with zlb's sizing rule")

@@ -103,11 +103,4 @@ def draw(rows: Sequence[ChurnRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "churn",
-    "How much of what volunteers offer is used?",
-    ChurnRow,
-    run,
-    draw,
-    "zlb with timers ten times slower",
-)
+STUDY = Study(ChurnRow, run, draw, "zlb with timers ten times slower")

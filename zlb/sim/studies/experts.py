@@ -129,11 +129,4 @@ def draw(rows: Sequence[ExpertRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "experts",
-    "Tokens are routed to experts with limited room: how many are dropped?",
-    ExpertRow,
-    run,
-    draw,
-    "a model with zlb's policies",
-)
+STUDY = Study(ExpertRow, run, draw, "a model with zlb's policies")

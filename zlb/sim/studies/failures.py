@@ -131,11 +131,4 @@ def draw(rows: Sequence[FailureRow], axes: Any) -> None:
     )
 
 
-STUDY = Study(
-    "failures",
-    "How soon is a dead peer noticed, and how often is a living one taken for dead?",
-    FailureRow,
-    run,
-    draw,
-    "zlb; SWIM is a model",
-)
+STUDY = Study(FailureRow, run, draw, "zlb; SWIM is a model")

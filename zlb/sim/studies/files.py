@@ -91,11 +91,4 @@ def draw(rows: Sequence[FileCacheRow], axes: Any) -> None:
             panel.get_legend().remove()
 
 
-STUDY = Study(
-    "files",
-    "What do caches of clients and of a file server gain, and what do users notice?",
-    FileCacheRow,
-    run,
-    draw,
-    "zlb's server with modelled caches",
-)
+STUDY = Study(FileCacheRow, run, draw, "zlb's server with modelled caches")

@@ -152,11 +152,4 @@ def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
     plot_bars(panels[MIXED], names, {"": [row.mean for row in mixed]}, f"{MIXED}:\nmean latency")
 
 
-STUDY = Study(
-    "gateways",
-    "How well do gateways share requests?",
-    GatewayRow,
-    run,
-    draw,
-    "zlb's router with modelled backends",
-)
+STUDY = Study(GatewayRow, run, draw, "zlb's router with modelled backends")

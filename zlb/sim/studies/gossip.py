@@ -129,4 +129,4 @@ def draw(rows: Sequence[GossipRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("gossip", "How soon does news reach every peer?", GossipRow, run, draw, "a model")
+STUDY = Study(GossipRow, run, draw, "a model")

@@ -110,6 +110,4 @@ def draw(rows: Sequence[LossRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "loss", "What does the death of one device cost?", LossRow, run, draw, "zlb; the trees are a model"
-)
+STUDY = Study(LossRow, run, draw, "zlb; the trees are a model")

@@ -123,11 +123,4 @@ def draw(rows: Sequence[MembershipRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "membership",
-    "How soon are peers one grid, and how soon again after a disaster?",
-    MembershipRow,
-    run,
-    draw,
-    "zlb",
-)
+STUDY = Study(MembershipRow, run, draw, "zlb")

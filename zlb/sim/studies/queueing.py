@@ -196,11 +196,4 @@ def draw(rows: Sequence[QueueRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "queueing",
-    "What is it worth to know the loads of others, and what if they are old?",
-    QueueRow,
-    run,
-    draw,
-    "a model",
-)
+STUDY = Study(QueueRow, run, draw, "a model")

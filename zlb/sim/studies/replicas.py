@@ -137,6 +137,4 @@ def draw(rows: Sequence[ReplicaRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study(
-    "replicas", "How soon are sinks served again when their server dies?", ReplicaRow, run, draw, "zlb"
-)
+STUDY = Study(ReplicaRow, run, draw, "zlb")

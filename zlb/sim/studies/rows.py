@@ -29,14 +29,12 @@ class Column:
 
 
 class Study(NamedTuple):
-    """A study of `zlb sim study`: its question, the dataclass of its rows, and its functions.
+    """A study of `zlb sim study`: the dataclass of its rows, and its functions. The command has its question.
 
     `run` returns the rows, and `draw` plots them on matplotlib's axes. `basis` says which parts are zlb's own code, and
     which are only a model.
     """
 
-    name: str
-    question: str
     row_type: type
     run: Callable[[Say], Sequence[Row]]
     draw: Callable[[Sequence[Row], Any], None]

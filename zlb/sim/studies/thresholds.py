@@ -246,11 +246,4 @@ def draw(rows: Sequence[ThresholdRow], axes: Any) -> None:
     plot_bars(networks, names, series, "imbalance left between halves, %", "{:.0f}")
 
 
-STUDY = Study(
-    "thresholds",
-    "How well do neighbours balance their loads by a rule with two thresholds?",
-    ThresholdRow,
-    run,
-    draw,
-    "a model with zlb's rule",
-)
+STUDY = Study(ThresholdRow, run, draw, "a model with zlb's rule")

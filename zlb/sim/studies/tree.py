@@ -93,4 +93,4 @@ def draw(rows: Sequence[TreeRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("tree", "How long does an update take to a leaf?", TreeRow, run, draw, "zlb")
+STUDY = Study(TreeRow, run, draw, "zlb")

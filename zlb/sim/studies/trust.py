@@ -108,4 +108,4 @@ def draw(rows: Sequence[TrustRow], axes: Any) -> None:
     axes.legend()
 
 
-STUDY = Study("trust", "What is it worth to avoid peers whose results are wrong?", TrustRow, run, draw, "zlb")
+STUDY = Study(TrustRow, run, draw, "zlb")
