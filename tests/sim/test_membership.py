@@ -11,18 +11,39 @@ FEW = 6
 """Links that each peer aims for, so that a small grid is no full mesh."""
 
 
+def count_links(grid):
+    """Return the number of links of each peer."""
+    return [len(grid.links_of(name)) for name in grid.names]
+
+
+def find_parts(grid):
+    """Return the connected components of the grid, the largest first."""
+    left, parts = set(grid.names), []
+    for first in grid.names:
+        if first not in left:
+            continue
+        part, edge = {first}, [first]
+        while edge:
+            new = set(grid.links_of(edge.pop())) - part
+            part |= new
+            edge += new
+        left -= part
+        parts.append(part)
+    return sorted(parts, key=len, reverse=True)
+
+
 @pytest.mark.parametrize("known", [EACH_KNOWS_THE_NEXT, ALL_KNOW_ONE])
 def test_up_to_16_peers_are_all_linked_with_each_other(known: list[list[int]]) -> None:
     grid = MembershipSimulation(known)
     grid.run(15)
-    assert grid.count_links() == [15] * 16
+    assert count_links(grid) == [15] * 16
 
 
 def test_a_hundred_that_join_at_once_are_one_grid_and_nobody_dials_without_bound() -> None:
     grid = MembershipSimulation([[], *([0] for _ in range(99))])
     grid.run(3)
-    assert len(grid.find_parts()) == 1
-    first, *others = grid.count_links()
+    assert len(find_parts(grid)) == 1
+    first, *others = count_links(grid)
     assert first == 99, "all were told its address, and keep the link"
     assert min(others) >= 15 and max(others) <= 2 * PEERS_DIALLED_MAX and sum(others) / 99 < 25
 
@@ -33,10 +54,10 @@ def test_halves_that_could_not_reach_each_other_become_one_grid_again() -> None:
     half = grid.names[::2]
     grid.separate(half)
     grid.run(30)
-    assert {len(part) for part in grid.find_parts()} == {10}
+    assert {len(part) for part in find_parts(grid)} == {10}
     grid.separate(())
     grid.run(20)
-    assert len(grid.find_parts()) == 1
+    assert len(find_parts(grid)) == 1
 
 
 def test_a_grid_survives_the_sudden_death_of_most_of_its_peers() -> None:
@@ -47,7 +68,7 @@ def test_a_grid_survives_the_sudden_death_of_most_of_its_peers() -> None:
         machine.returns = False
         grid.world.crash(machine)
     grid.run(30)
-    assert len(grid.find_parts()[0]) == 15
+    assert len(find_parts(grid)[0]) == 15
 
 
 def test_a_peer_that_slept_accuses_nobody_and_is_a_member_again() -> None:
@@ -60,4 +81,4 @@ def test_a_peer_that_slept_accuses_nobody_and_is_a_member_again() -> None:
     grid.separate(())
     assert set(grid.accusers) == {*grid.names} - {sleeper}
     grid.run(15)
-    assert grid.count_links() == [7] * 8 and grid.accusers[sleeper] == 0
+    assert count_links(grid) == [7] * 8 and grid.accusers[sleeper] == 0

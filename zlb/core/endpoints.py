@@ -11,7 +11,6 @@ from typing import NamedTuple
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ENDPOINT_BYTES_MAX
 
-KEY_BYTES = 32
 ENDPOINTS_CACHED = 1_024
 """Answers of `is_local` that are remembered: a node of a feed asks at each poll."""
 _TCP = re.compile(

@@ -36,9 +36,9 @@ class NumberedFiles(FileContents):
     A number may come again after its file was removed; the generation, its time of creation in ns, tells them apart.
     """
 
-    def __init__(self, root: Path, open_files_max: int = OPEN_FILES_MAX) -> None:
+    def __init__(self, root: Path) -> None:
         check_directory(root, FORMAT)
-        super().__init__(open_files_max)
+        super().__init__(OPEN_FILES_MAX)
         self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
         self.server = self._find_identity(root)
         found = [tuple(map(int, name.split("."))) for name in os.listdir(root) if name[:1].isdigit()]

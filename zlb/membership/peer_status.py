@@ -17,18 +17,16 @@ PATIENCE_NS = 1 * SECOND
 """Peers answer within some round trips. Who has not done so by then is left out."""
 
 
-def survey(
-    endpoints: Iterable[Endpoint], state_dir: Path, patience_ns: int = PATIENCE_NS, only_who: bool = False
-) -> list[PeerSeen]:
+def survey(endpoints: Iterable[Endpoint], state_dir: Path, only_who: bool = False) -> list[PeerSeen]:
     """Return what is known of each node that answers, `PEERS_KNOWN_MAX` at most, in the order of `endpoints`.
 
-    Blocks for `patience_ns` at most. With `only_who` it is not asked how busy and how far away they are.
+    Blocks for `PATIENCE_NS` at most. With `only_who` it is not asked how busy and how far away they are.
     """
     wanted = tuple(dict.fromkeys(endpoints))[:PEERS_KNOWN_MAX]
     if not wanted:
         return []
     bus = open_bus(draw_node_id("u"), state_dir, wanted, insecure=True)
-    node = Survey(bus.me, time.time_ns(), wanted, patience_ns, only_who)
+    node = Survey(bus.me, time.time_ns(), wanted, PATIENCE_NS, only_who)
     Reactor(node, bus, lambda event: None).run()
     by_node = {node.seen[one].node: node.seen[one] for one in reversed(wanted) if one in node.seen}
     return list(reversed(by_node.values()))

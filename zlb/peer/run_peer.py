@@ -213,8 +213,6 @@ def _serve(
 ) -> None:
     """Run a peer's reactor with its helper threads until it stops."""
     assert isinstance(reactor.node, Peer) and bus.listen is not None
-    if options.publish and bus.keys is not None:
-        on_event(Notice("--publish has no effect in a grid: adverts travel over the authenticated links"))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
     with (
         _rest_when_due(reactor, options.lending, on_event),

@@ -248,9 +248,9 @@ class FingerprintPickler(pickle.Pickler):
             self.size += len(view) // BUFFER_SPEEDUP
 
 
-def take_fingerprint(value: object, kept: Container[int] = ()) -> object:
+def take_fingerprint(value: object) -> object:
     """Return something that changes when the value is modified, or None if it cannot be pickled."""
-    return FingerprintPickler(kept).fingerprint(value)
+    return FingerprintPickler(()).fingerprint(value)
 
 
 def _list_mutable_ids(objects: list[Any]) -> set[int]:

@@ -27,7 +27,6 @@ LOOK_NS = 200 * MS
 COMMAND_NS = 10 * SECOND
 """A command that runs for longer is reported, unless it is to run less often than that."""
 LINE_END = os.linesep.encode()
-_never = threading.Event()
 
 
 def publish_lines(publish: Publish) -> None:
@@ -66,7 +65,7 @@ def publish_output(command: str, every_ns: int, publish: Publish, complain: Say)
                 complain("")
         else:
             complain(": ".join((f"the command ended with exit code {code}", *said.splitlines()[-1:])))
-        _never.wait((every_ns - time.time_ns() % every_ns) / SECOND)
+        time.sleep((every_ns - time.time_ns() % every_ns) / SECOND)
 
 
 def _run(tree: ProcessTree, command: str) -> tuple[int, bytes, str]:
@@ -114,4 +113,4 @@ def publish_file(path: Path, publish: Publish, complain: Say) -> None:
             complain(overdue if watched.is_overdue(now) else "")
         except OSError as error:  # it may come back
             complain(f"file {path}: {error.strerror}")
-        _never.wait(LOOK_NS / SECOND)
+        time.sleep(LOOK_NS / SECOND)

@@ -69,25 +69,6 @@ class MembershipSimulation:
         node = self.world.machines[name].node
         return node.neighbours.linked if isinstance(node, Peer) else ()
 
-    def count_links(self) -> list[int]:
-        """Return the number of links of each peer."""
-        return [len(self.links_of(name)) for name in self.names]
-
-    def find_parts(self) -> list[set[NodeId]]:
-        """Return the connected components of the grid, the largest first."""
-        left, parts = set(self.names), []
-        for first in self.names:
-            if first not in left:
-                continue
-            part, edge = {first}, [first]
-            while edge:
-                new = set(self.links_of(edge.pop())) - part
-                part |= new
-                edge += new
-            left -= part
-            parts.append(part)
-        return sorted(parts, key=len, reverse=True)
-
     def separate(self, half: Collection[NodeId]) -> None:
         """Begin a partition between `half` and the others. If `half` is empty, it ends."""
         apart = frozenset(half)
