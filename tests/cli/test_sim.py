@@ -128,7 +128,7 @@ def test_on_a_terminal_it_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(status_line, "EVERY_S", 0.0)
     monkeypatch.setattr(status_line, "is_terminal", lambda stream: True)
     said = call(*SMALL)
-    lines = said.stderr.split("\r")  # where there is no terminal, click leaves the codes of one out
+    lines = said.stderr.replace("\x1b[K", "").split("\r")
     assert lines[0] == lines[-1] == ""
     assert len(lines) > 10
     assert all(line.endswith(" of virtual time") for line in lines[1:-1])
@@ -140,7 +140,7 @@ def test_on_a_terminal_it_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_status_line_never_wraps(monkeypatch, capsys, text, shown):
     monkeypatch.setenv("COLUMNS", "11")
     status_line.replace_line(sys.stderr, text)
-    assert capsys.readouterr().err == f"\r{shown}"
+    assert capsys.readouterr().err == f"\r{shown}\x1b[K"
 
 
 def test_it_is_a_command_of_zlb_too() -> None:

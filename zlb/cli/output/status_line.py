@@ -9,8 +9,6 @@ import time
 from collections.abc import Callable
 from typing import TextIO
 
-import click
-
 from zlb.cli.output.terminal import unfiltered
 from zlb.core.humanize import escape_controls
 
@@ -29,7 +27,8 @@ def replace_line(terminal: TextIO, text: str) -> None:
     from rich.cells import set_cell_size
 
     line = set_cell_size(escape_controls(text), shutil.get_terminal_size().columns - 1).rstrip()
-    click.echo(f"\r{line}\x1b[K", unfiltered(terminal), nl=False)
+    # Not `click.echo`: with --no-color it would drop the code that erases the rest of the old line.
+    print(f"\r{line}\x1b[K", end="", file=unfiltered(terminal), flush=True)
 
 
 class StatusLine:
