@@ -369,7 +369,7 @@ def test_tokens_are_dropped_as_the_study_says() -> None:
         trust,
         experts,
     ],
-    ids=lambda module: module.STUDY.name,
+    ids=lambda module: module.__name__.rpartition(".")[2],
 )
 def test_a_study_can_be_shown_and_kept(study: object) -> None:
     asked = study.STUDY  # type: ignore[attr-defined]
@@ -388,7 +388,7 @@ def test_a_study_can_be_shown_and_kept(study: object) -> None:
         "trust": lambda: trust.run(TOLD.append, [0.5], ["random"], peers=5, seconds=1),
         "experts": lambda: experts.run(TOLD.append, ["random"], batches=1),
         "churn": lambda: churn.run(TOLD.append, peers=2, hours=0.002),
-    }[asked.name]()
+    }[study.__name__.rpartition(".")[2]]()
     assert all(len(asked.cells(row)) == len(asked.columns) for row in rows)
     parsed = list(csv.DictReader(io.StringIO(as_csv(rows))))
     assert len(parsed) == len(rows) and set(asked.columns) <= set(parsed[0])
