@@ -311,3 +311,10 @@ def test_prose_ends_at_120_characters(root: Path, project_files: list[Path]) -> 
             if len(line) > 120 and not re.match(r"\s*[|#<>!\[]", line) and " " in line[:120].strip():
                 long.append(f"{path}:{number}")
     assert not long
+
+
+def test_no_test_file_imports_another() -> None:
+    """What several of them need belongs in tests/support. Scripts within strings count too."""
+    importing = re.compile(r"(?:from|import) tests[\w.]*(?:\.| import )test_\w")
+    files = sorted(Path(__file__).parent.rglob("*.py"))
+    assert [file.name for file in files if importing.search(file.read_text(encoding="utf-8"))] == []

@@ -17,6 +17,7 @@ import pytest
 
 import zlb
 from tests.support.nodes import RunningNode
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60
@@ -72,13 +73,6 @@ def grid(where):
     with zlb.Grid(where) as grid:
         wait_until(lambda: grid.count_slots() == 2)
         yield grid
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def make_gate(path):

@@ -23,6 +23,7 @@ import numpy as np
 import pytest
 
 import zlb
+from tests.support.waiting import wait_until
 from zlb.calls import worker_handle
 from zlb.calls.scratch import scratch_directory
 
@@ -191,7 +192,7 @@ def test_what_a_call_prints_is_shown_and_kept(grid, capsys):
 def test_calls_share_large_arguments_and_let_go_of_them(grid, tmp_path):
     def wait(path):
         while not path.exists():
-            pass
+            time.sleep(0.01)
 
     table, names = np.zeros(1 << 20), [f"name {n}" for n in range(100_000)]
     running = [grid.submit(wait, tmp_path / "go") for _ in range(2)]
@@ -204,8 +205,7 @@ def test_calls_share_large_arguments_and_let_go_of_them(grid, tmp_path):
         assert [future.result() for future in running + futures] == [None, None, *range(10)]
         assert list(grid.map(len, [table] * 9)) == [len(table)] * 9
         assert held < 2 * table.nbytes
-        while tracemalloc.get_traced_memory()[0] > table.nbytes:
-            pass
+        wait_until(lambda: tracemalloc.get_traced_memory()[0] <= table.nbytes)
     finally:
         gc.enable()
         tracemalloc.stop()
@@ -237,8 +237,7 @@ def test_a_running_call_is_cancelled_at_once(grid):
             pass
 
     future = grid.submit(spin)
-    while not future.running():
-        pass
+    wait_until(future.running)
     assert future.cancel() and future.cancelled()
     with pytest.raises(CancelledError):
         future.result()

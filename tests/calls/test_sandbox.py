@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from zipfile import ZipFile
@@ -28,6 +27,7 @@ from tests.support.sandboxed_peer import (
     needs_sandbox,
     start_sandboxed_peer,
 )
+from tests.support.waiting import wait_until
 from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.worker import loop
 from zlb.drivers.system.workers.child import identify_machine
@@ -81,13 +81,6 @@ def grid(peer):
 @pytest.fixture(scope="module")
 def call(grid):
     return lambda *arguments: grid.options(retries=0).submit(*arguments).result(DEADLINE_S)
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def find_processes(peer, word):

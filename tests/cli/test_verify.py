@@ -13,48 +13,30 @@ from typing import Any
 import pytest
 from click.testing import Result
 
+from tests.support.certificates import (
+    HITS,
+    JOB,
+    ROWS,
+    certificate,
+    row,
+    written,
+)
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import JobId, NodeId
-from zlb.core.work import Hit, Row, SearchJob, StopRule
-from zlb.kernels.hashes.kernel import SHA256
+from zlb.core.work import Row, SearchJob, StopRule
 from zlb.membership.signing_key import FILE, is_signed, own_key
-from zlb.protocols.verification.certificate import Certificate, CertificateError, decode
+from zlb.protocols.verification.certificate import CertificateError, decode
 from zlb.protocols.verification.samples import share_pattern, share_word
 from zlb.search import certificate_writer
 from zlb.wire import values
 
 Call = Callable[..., Result]
-PARAMS: dict[str, object] = {"difficulty": 8}
-CHECK, WORD = SHA256.checker(PARAMS), SHA256.sampler(PARAMS)
-STARTED = 1_795_285_271_000_000_000
-JOB = SearchJob(JobId("j-7Q2MXK"), "sha256", values.pack(PARAMS), ((0, 1024),), StopRule.ALL, 0)
-PATTERN = share_pattern(share_word(JOB.id, JOB.params), 0xF)
-
-
-def row(start: int, stop: int, peer: str = "p-3f") -> Row:
-    shares = tuple(n for n in range(start, stop) if WORD(n) & PATTERN.mask == PATTERN.value)
-    return Row(start, stop, NodeId(peer), PATTERN, shares, start)
-
-
-ROWS = [row(512, 1024, "p-4a"), row(0, 512)]
-HITS = [Hit(n, digest) for n in range(1024) if (digest := CHECK(n))]
 
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
     """A certificate that this machine has signed, whose state is in `tmp_path`, too."""
     return written(tmp_path)
-
-
-def written(folder: Path, job: SearchJob = JOB, rows: list[Row] = ROWS, hits: list[Hit] = HITS) -> Path:
-    path = folder / "job.cert"
-    certificate_writer.write(path, certificate(job, rows, hits), folder)
-    return path
-
-
-def certificate(job: SearchJob = JOB, rows: list[Row] = ROWS, hits: list[Hit] = HITS) -> Certificate:
-    about = STARTED, NodeId("c-1"), b""
-    return Certificate(job, "complete", "quorum:2", tuple(hits), tuple(rows), *about)
 
 
 def verdict(call: Call, *arguments: str) -> dict[str, object]:
@@ -389,8 +371,8 @@ def test_a_certificate_does_not_replace_the_file_that_gets_the_output(
 
 
 def test_without_assertions_a_certificate_is_written_all_the_same(root: Path, tmp_path: Path) -> None:
-    test = "from tests.cli import test_verify; from pathlib import Path; import sys\n"
-    test += "test_verify.written(Path(sys.argv[1]))"
+    test = "from tests.support.certificates import written; from pathlib import Path; import sys\n"
+    test += "written(Path(sys.argv[1]))"
     subprocess.run([sys.executable, "-O", "-c", test, str(tmp_path)], cwd=root, check=True, timeout=60)
     assert decode((tmp_path / "job.cert").read_bytes()).certificate.job == JOB
 

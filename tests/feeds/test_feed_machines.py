@@ -7,8 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.membership.test_two_computers import Machine
-from tests.support.namespaces import Network, network
+from tests.support.namespaces import Machine, Network, network
 from tests.support.processes import Process, spawning
 from zlb.core.errors import ExitCode
 

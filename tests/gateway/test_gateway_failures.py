@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, pause
+from tests.support.waiting import wait_until
 from zlb.core.ids import Endpoint
 from zlb.drivers.state_dir import default_state_dir
 from zlb.gateway import gateway_link
@@ -148,13 +149,11 @@ def test_a_server_that_turns_slow_gets_next_to_nothing_within_a_second_and_retur
             """Of the next hundred, which take a second, those of the first server."""
             return Counter(clients.map(get, [place] * 100))[servers[0].address]
 
-        while count_its_requests() < 10:
-            pass
+        wait_until(lambda: count_its_requests() >= 10)
         servers[0].takes_s *= 12
         assert count_its_requests() < 10
         servers[0].takes_s /= 12
-        while count_its_requests() < 10:
-            pass
+        wait_until(lambda: count_its_requests() >= 10)
 
 
 def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> None:

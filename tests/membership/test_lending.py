@@ -8,8 +8,7 @@ import sys
 
 import pytest
 
-from tests.membership.test_two_computers import Machine
-from tests.support.namespaces import network
+from tests.support.namespaces import Machine, network
 from tests.support.processes import ENOUGH_S
 
 pytestmark = pytest.mark.slow

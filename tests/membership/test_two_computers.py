@@ -13,12 +13,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support.namespaces import network
-from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
+from tests.support.namespaces import Machine, network
+from tests.support.processes import ENOUGH_S, Peer, spawning
 from tests.support.waiting import wait_until
 from zlb.core.endpoints import parse, shown
 from zlb.membership.grid_files import GridRecord
@@ -27,7 +26,6 @@ from zlb.membership.grid_membership import find_grid
 pytestmark = pytest.mark.slow
 
 MARKER = "a prefix that is nobody else's business"
-ZLB = "import sys; from zlb.cli.main import main; main()"
 CAPTURE = """
 import socket, sys
 packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
@@ -37,38 +35,6 @@ with open(sys.argv[2], "wb", 0) as file:
     while True:
         file.write(packets.recv(65536))
 """
-
-
-@dataclass
-class Machine:
-    """A namespace and a home of its own."""
-
-    where: tuple[str, ...]
-    home: Path
-    spawn: Callable[..., Any]
-
-    @property
-    def environment(self) -> dict[str, str]:
-        return {"HOME": str(self.home), "ZLB_STATE_DIR": "", "XDG_STATE_HOME": ""}
-
-    def start(self, *arguments: str) -> Peer:
-        """Start `zlb ARGUMENTS`."""
-        started: Peer = self.spawn(Peer, "zlb.cli.main", *arguments, prefix=self.where, more=self.environment)
-        return started
-
-    def zlb(self, *arguments: str) -> Answer:
-        """Run `zlb ARGUMENTS` to its end."""
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
-        command = [*self.where, sys.executable, "-P", "-c", ZLB, *arguments]
-        ended = subprocess.run(
-            command,
-            capture_output=True,
-            text=True,
-            env=kept | self.environment,
-            timeout=ENOUGH_S,
-            check=False,
-        )
-        return Answer(ended.returncode, ended.stdout, ended.stderr)
 
 
 @dataclass

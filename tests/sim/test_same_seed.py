@@ -5,7 +5,8 @@ import subprocess
 import sys
 
 WORLDS = """
-from tests.sim.test_large_grids import FAULT_MIX, LargeGrid
+from tests.simulated.fault_mixes import FAULT_MIX
+from tests.support.large_grid import LargeGrid
 from tests.simulated import grid
 from tests.simulated import raft
 from tests.simulated import tracker

@@ -4,13 +4,18 @@ import itertools
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.support.processes import ENOUGH_S
+from tests.support.processes import ENOUGH_S, Answer, Peer
 
+ZLB = "import sys; from zlb.cli.main import main; main()"
 NETWORKS = itertools.cycle("abcdefgh")
 """What is taken down takes its time to go, and its name with it."""
 
@@ -74,3 +79,35 @@ def network(machines: int) -> Iterator[Network]:
         yield made
     finally:
         made.close()
+
+
+@dataclass
+class Machine:
+    """A namespace and a home of its own."""
+
+    where: tuple[str, ...]
+    home: Path
+    spawn: Callable[..., Any]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {"HOME": str(self.home), "ZLB_STATE_DIR": "", "XDG_STATE_HOME": ""}
+
+    def start(self, *arguments: str) -> Peer:
+        """Start `zlb ARGUMENTS`."""
+        started: Peer = self.spawn(Peer, "zlb.cli.main", *arguments, prefix=self.where, more=self.environment)
+        return started
+
+    def zlb(self, *arguments: str) -> Answer:
+        """Run `zlb ARGUMENTS` to its end."""
+        kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
+        command = [*self.where, sys.executable, "-P", "-c", ZLB, *arguments]
+        ended = subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            env=kept | self.environment,
+            timeout=ENOUGH_S,
+            check=False,
+        )
+        return Answer(ended.returncode, ended.stdout, ended.stderr)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from click.shell_completion import ShellComplete
 
+from tests.support.waiting import wait_until
 from zlb.cli.main import zlb as command
 from zlb.core.errors import ZlbError
 from zlb.tracker.tracker_client import Trackers
@@ -58,8 +59,7 @@ def test_a_job_outlives_its_client(cluster: Any, client: Callable) -> None:
 def test_steering(cluster: Any) -> None:
     cluster.peer()
     job = cluster.submit(*ENDLESS, "--priority", "2")
-    while int(cluster.job(job)["done"]) == 0:
-        pass
+    wait_until(lambda: int(cluster.job(job)["done"]))
     assert cluster("pause", job).out == f"{job} is paused\n"
     still = cluster.job(job)
     while (paused := cluster.job(job))["done"] != still["done"]:  # what was being searched is still reported
@@ -67,8 +67,8 @@ def test_steering(cluster: Any) -> None:
     assert (paused["status"], paused["priority"], paused["epoch"]) == ("paused", 2, 1)
     assert cluster("priority", job, "7").code == 0
     assert cluster("resume", job).out == f"{job} is running\n"
-    while int((running := cluster.job(job))["done"]) <= int(paused["done"]):
-        pass
+    wait_until(lambda: int(cluster.job(job)["done"]) > int(paused["done"]))
+    running = cluster.job(job)
     assert (running["status"], running["priority"]) == ("running", 7)
     unfinished = cluster("result", job)
     assert (unfinished.code, unfinished.out) == (4, "")

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.protocols.worker.test_subleasing import Bench, C, J, K, part
+from tests.support.subleases import Bench, C, J, K, part
 from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.worker.held_leases import HeldJob
