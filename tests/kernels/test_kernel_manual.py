@@ -32,11 +32,11 @@ def example(root: Path, containing: str) -> dict[str, Any]:
 
 
 def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    example(root, "def first_hit(")
+    example(root, "def first_square_hit(")
     found = int(capsys.readouterr().out)
 
     def is_hit(n: int) -> bool:
-        return sha256(sha256(n.to_bytes(8, "little")).hexdigest().encode()).digest().endswith(bytes(2))
+        return sha256((n * n).to_bytes(8, "little")).digest().endswith(bytes(2))
 
     assert [n for n in range(found + 1) if is_hit(n)] == [found]
 
