@@ -65,7 +65,7 @@ def test_a_previous_block_as_stratum_names_it_is_recognised() -> None:
 
 
 def test_data_of_getwork_is_refused_with_the_header_that_is_in_it() -> None:
-    with pytest.raises(click.BadParameter, match="whose words are reversed: --header ") as refused:
+    with pytest.raises(click.BadParameter, match="getwork byte order; use --header ") as refused:
         HeaderType().convert(GETWORK, None, None)
     meant = bytes.fromhex(str(refused.value).rpartition(" ")[2])
     assert find_id(meant).startswith("00000000"), "a share of difficulty 1"

@@ -228,8 +228,8 @@ def test_a_second_interrupt(call: Call, serve: FakeServe) -> None:
         ("--quiet-hours 22:00-25:00", "25:00 is not a valid time"),
         ("--quiet-hours 22:60-23:00", "22:60 is not a valid time"),
         ("--quiet-hours 22:00-24:01", "24:01 is not a valid time"),
-        ("--quiet-hours 09:00-09:00", "ends when it begins; all day is 00:00-24:00"),
-        ("--quiet-hours 24:00-00:00", "ends when it begins"),
+        ("--quiet-hours 09:00-09:00", "is an empty period; for the whole day, write 00:00-24:00"),
+        ("--quiet-hours 24:00-00:00", "is an empty period"),
     ],
 )
 def test_usage_errors(call: Call, serve: FakeServe, arguments: str, error: str) -> None:

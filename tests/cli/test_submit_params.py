@@ -147,7 +147,7 @@ def test_a_variable_holds_several(submit: Call, grid: Any, foreign: Foreign) -> 
         (["=1"], "'' is not a valid name: it must be printable"),
         (["\x1b[2J=1"], r"'\x1b[2J' is not a valid name: it must be printable"),
         (["a\udcff=1"], r"'a\udcff' is not a valid name: it must be printable"),
-        (["a" * 65 + "=1"], "a name has at most 64 characters, this one 65"),
+        (["a" * 65 + "=1"], "a name has at most 64 characters, not 65"),
         (["\n" * 100], r"\n' is not NAME=VALUE"),
         (["a=hex:0"], "a: an odd number of hex digits (1) (hex: starts hexadecimal)"),
         (["a=hex:0g"], "a: 'g' (digit 2) is not hexadecimal"),

@@ -190,8 +190,8 @@ def test_too_many_spans_for_one_entry(call: Call, tracked: Any) -> None:
     ranges = [word for n in range(4) for word in ("-r", f"{20 * n}:+10")]
     result = call("submit", "--header", HEADER, "--roll-version", "64Ki", "-d", "9", *ranges, *AT)
     assert (result.exit_code, result.stdout) == (6, "")
-    limit = "ranges and parameters together take 256 KiB at most, these "
-    assert result.stderr.startswith(f"zlb submit: it is too large: {limit}")
+    limit = "ranges and parameters may take 256 KiB at most, not "
+    assert result.stderr.startswith(f"zlb submit: the job is too large: its {limit}")
     assert not tracked.told
 
 

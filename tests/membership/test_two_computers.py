@@ -134,7 +134,7 @@ def test_a_grid_is_not_created_where_its_peer_could_not_listen(grid: Grid) -> No
     assert (again.code, "7401 is in use" in again.err) == (7, True), again.err
     there = "--state-dir", str(machine.home / "other"), "--listen", "tcp://127.0.0.1:7409"
     unreachable = machine.zlb("grid", "create", *there)
-    assert (unreachable.code, "no other machine reaches" in unreachable.err) == (2, True), unreachable.err
+    assert (unreachable.code, "no other machine can reach" in unreachable.err) == (2, True), unreachable.err
     assert not (machine.home / "other").exists()
 
 

@@ -140,9 +140,9 @@ def test_keys_are_apart() -> None:
 def test_what_cannot_be_checked() -> None:
     with pytest.raises(ValueError, match="returned before it was invoked: a read"):
         check(history("a read = null 5 4"), Register())
-    with pytest.raises(ValueError, match="a register has no add"):
+    with pytest.raises(ValueError, match="a register does not support add"):
         check(history("a add 1 = null 5 6"), Register())
-    with pytest.raises(ValueError, match="a log has no write"):
+    with pytest.raises(ValueError, match="a log does not support write"):
         check(history("a write 1 = null 5 6"), AppendLog())
     with pytest.raises(TooHard, match="undecided after 3 steps at 'k'"):
         check(history("a write 1 = null 0 1;" * 3 + "a write 1 = null 0 1"), Register(), steps_max=3)
@@ -323,14 +323,14 @@ def test_json_line() -> None:
         (
             LINE,
             "[]",
-            "line 2: not an object of exactly client, operation, arguments, result, invoke_ns, return_ns",
+            "line 2: expected exactly the fields client, operation, arguments, result, invoke_ns, return_ns",
         ),
-        ('"client": "a", ', "", "line 2: not an object of exactly"),
-        ('"client"', '"more": 1, "client"', "line 2: not an object of exactly"),
+        ('"client": "a", ', "", "line 2: expected exactly the fields"),
+        ('"client"', '"more": 1, "client"', "line 2: expected exactly the fields"),
         ('"a"', "1", "line 2: client is 1, not a string"),
         ('"write"', "null", "line 2: operation is None, not a string"),
         ('["k", [1]]', '"k"', "line 2: arguments is 'k', not an array"),
-        ("[1]", "{}", "line 2: an object within arguments or result"),
+        ("[1]", "{}", "line 2: arguments and result must not contain objects"),
         ("[1]", "NaN", "line 2: NaN is not valid JSON"),
         ("5", "5.0", "line 2: invoke_ns is 5.0, not an integer"),
         ("5", "true", "line 2: invoke_ns is True, not an integer"),

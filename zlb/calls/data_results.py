@@ -180,7 +180,7 @@ def _open_envelope(envelope: object, calls: int) -> Decoded:
     match envelope:
         case [list(values), dict(errors), list(notices)] if len(values) <= calls and (values or -1 in errors):
             if not all(type(index) is int and -1 <= index < len(values) for index in errors):
-                raise ValueError("it has an error of an unknown call")
+                raise ValueError("it reports an error for an unknown call")
             texts = [_clean(text)[: limits.TEXT_BYTES_MAX] for _, text in notices[:NOTICES_MAX]]
             if -1 in errors:
                 return Decoded([None] * calls, dict.fromkeys(range(calls), _make_error(errors[-1])), texts)

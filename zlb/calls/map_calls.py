@@ -162,7 +162,7 @@ class MapCalls:
         self._written.update(outputs)
         if shared and not self._has_shared_outputs:
             self._has_shared_outputs = True
-            text = "several calls have written %r, and only the last version is kept: give each a file of its own"
+            text = "several calls have written %r, and only the last version is kept: give each call its own file"
             logging.getLogger("zlb").warning(text, shared[0])
         return shared
 

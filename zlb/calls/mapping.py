@@ -348,7 +348,7 @@ class Mapping:
                     return None
                 left = None if deadline is None else deadline - time.monotonic()
                 if left is not None and left <= 0:
-                    raise TimeoutError(f"no result of call {number} in time")
+                    raise TimeoutError(f"timed out waiting for the result of call {number}")
                 if not self._should_read():
                     self._changed.wait(limit_wait(left))
         if was_full:

@@ -148,7 +148,7 @@ class TaskKernel:
                 f"{count:,} calls of {self.task} are too many for one map: at most {HITS_PER_JOB_MAX:,}"
             )
         if any(not 0 <= start <= stop <= count for start, stop in ranges):
-            raise KernelError(f"there are arguments for {count} calls of {self.task}")
+            raise KernelError(f"there are arguments for only {count} calls of {self.task}")
 
     def tests_per_hit(self, _params: Mapping[str, object]) -> float:
         """See `Kernel.tests_per_hit`."""

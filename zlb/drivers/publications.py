@@ -37,7 +37,7 @@ class Publications:
     def bind(self, endpoint: Endpoint) -> Endpoint:
         """Publish at a local endpoint. Raises `ZlbError`."""
         if endpoints.needs_key(endpoint):
-            why = f"cannot publish at {endpoint}: other machines hear it over their links"
+            why = f"cannot publish at {endpoint}: use a loopback address; other machines get adverts over their links"
             raise ZlbError(why, ExitCode.USAGE)
         self.xpub = self._open_socket(zmq.XPUB)
         self.xpub.xpub_verbose = 1  # else only a topic's first subscriber would hear the last value
@@ -81,5 +81,7 @@ class Publications:
     def find_source(self, message: Message) -> NodeId:
         """Return the neighbour that a publication names. Raises `RemoteProtocolError` if we listen to no such node."""
         if not isinstance(message, Advert) or message.node not in self.publishers:
-            raise RemoteProtocolError(ErrorCode.MALFORMED, "published, but no advert of a node we listen to")
+            raise RemoteProtocolError(
+                ErrorCode.MALFORMED, "the publication is not an advert of a subscribed node"
+            )
         return NodeId(message.node)

@@ -155,7 +155,7 @@ class FeedPublisher(_FeedProcess):
     def __init__(self, options: FeedOptions, on_event: OnEvent = lambda event: None) -> None:
         super().__init__(options, on_event)
         if not options.config.children_max:
-            raise ZlbError("a source needs at least one child: --children 1 or more", ExitCode.USAGE)
+            raise ZlbError("a publisher needs --children of at least 1", ExitCode.USAGE)
         self._record = FeedRecord(options.feed, options.state_dir)
         if not self._record.claim():
             text = (

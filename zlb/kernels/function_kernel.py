@@ -145,7 +145,9 @@ class FunctionSearch:
         import numpy as np
 
         if hits_max < 1 or not 0 <= start <= stop <= INTEGERS_MAX:
-            raise KernelError(f"{self._kernel.name} cannot search [{start}, {stop}) for {hits_max} hits")
+            raise KernelError(
+                f"{self._kernel.name} got an invalid range [{start}, {stop}) or hits_max {hits_max}"
+            )
         at, place = start, np.zeros(1, np.int64)
         hits: list[Hit] = []
         while at < stop and len(hits) < hits_max:

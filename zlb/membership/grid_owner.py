@@ -44,7 +44,9 @@ TELL_S = 3.0
 def require_usable_endpoint(listen: Endpoint) -> None:
     """Raise `ZlbError` if a peer of a grid could not listen there, or no machine could join it."""
     if not endpoints.needs_key(listen):
-        why = f"no other machine reaches {listen}: listen on tcp://*:7401; for an SSH tunnel add --advertise"
+        why = (
+            f"no other machine can reach {listen}: listen on tcp://*:7401; for an SSH tunnel add --advertise"
+        )
         raise ZlbError(why, ExitCode.USAGE)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     try:

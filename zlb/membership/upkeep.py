@@ -81,7 +81,7 @@ class Upkeep:
         try:
             self._reload()
         except ZlbError as error:
-            log.warning("%s; this process keeps the membership that it has read before", error)
+            log.warning("%s; this process keeps its previous membership", error)
         self._check_renewal()
         if time.monotonic() >= self._contact_at:
             self._contact.keep(list_remote_endpoints(self._grid.record), self._open_contact)

@@ -39,7 +39,7 @@ class PrivateChain:
             kept = self._store.set_aside(self._store.list_earlier()[earlier] if earlier else None)
             action = "continuing its earlier ledger" if earlier else "starting a new ledger"
             self._report.warn(
-                f"the node has another chain than last time: {action}; the previous one is now {kept}"
+                f"the node's chain has changed since the last run: {action}; the previous one is now {kept}"
             )
 
     async def on_first_block(self, first: str | None) -> None:
@@ -48,7 +48,7 @@ class PrivateChain:
         if first == (known.hash if known else None):
             return
         if not (await self._compare())[0]:
-            why = "the node's chain was replaced: check --address and run zlb mine again, which changes the ledger"
+            why = "the node's chain was replaced: check --address, and restart zlb mine to switch ledgers"
             raise ZlbError(why, ExitCode.FAILED)
         if first is not None:
             try:

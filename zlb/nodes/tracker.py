@@ -251,7 +251,12 @@ class Tracker(LinkedNode):
         if at <= replica.committed and self.registry.history:
             for node in self.neighbours.linked:
                 if self.neighbours.cluster_of(node) and node not in members(configuration):
-                    self._send(node, ErrorReply(ErrorCode.REMOVED, f"{self.me} leads without it"))
+                    self._send(
+                        node,
+                        ErrorReply(
+                            ErrorCode.REMOVED, f"it is not in the configuration of the leader {self.me}"
+                        ),
+                    )
 
     def _settle(self, now: int) -> None:
         """After each step, propose what a leader has to, and send rosters and replies."""
@@ -290,7 +295,7 @@ class Tracker(LinkedNode):
         cluster = self.neighbours.cluster._replace(history=self.registry.history)
         self._absorb(now, self.neighbours.join(now, cluster))
         for node in self.neighbours.linked:
-            self._send(node, ErrorReply(ErrorCode.NOT_LINKED, "say HELLO again: the cluster has got its id"))
+            self._send(node, ErrorReply(ErrorCode.NOT_LINKED, "repeat HELLO: the cluster now has an id"))
 
     def _propose(self, now: int, commands: list[Command]) -> None:
         assert self.duties is not None

@@ -53,7 +53,7 @@ class HistoryClients:
         with Trackers(self._trackers, state_dir=self._state_dir) as trackers:
             if trackers.list_peers():
                 raise ZlbError(
-                    "peers have enrolled: exercise a cluster that nobody else uses", ExitCode.FAILED
+                    "this cluster has registered peers: use one that nobody else uses", ExitCode.FAILED
                 )
         self._until = time.monotonic_ns() + self._duration_ns
         threads = [

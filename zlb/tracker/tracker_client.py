@@ -38,7 +38,7 @@ DELAY_NS = 2 * SECOND
 """Longer than a normal election: a user who has waited this long is told why."""
 LOOK_NS = 50 * MS
 """Between two looks whether an answer is still wanted."""
-TOO_LARGE = "it is too large: ranges and parameters together take 256 KiB at most"
+TOO_LARGE = "the job is too large: its ranges and parameters may take 256 KiB at most"
 OUTCOMES = {
     AskOutcome.TOO_LARGE: TOO_LARGE,
     AskOutcome.EXPIRED: "our session has expired; try again",
@@ -238,7 +238,7 @@ def require_fit(command: commands.Command) -> None:
     """Raise `ZlbError` (FAILED) for what no log takes, and perhaps not even a message."""
     size = len(commands.pack(command))
     if size > ENTRY_BYTES_MAX:
-        raise ZlbError(f"{TOO_LARGE}, these {humanize.number(size / 1024)}", ExitCode.FAILED)
+        raise ZlbError(f"{TOO_LARGE}, not {humanize.number(size / 1024)} KiB", ExitCode.FAILED)
 
 
 def name_subject(asked: commands.TrackerCall) -> str:

@@ -105,7 +105,7 @@ class MapCheckpoint:
             log.warning("reusing %s, although a dict that the function uses has another order", store.name)
         elif CONTENTS in changed and {*changed} <= {ORDER, CONTENTS}:
             log.warning(
-                "%s: a file that all calls get has changed since the last run, whose results are therefore not used",
+                "%s: stored results are not used, because a file that all calls get has changed",
                 store.name,
             )
         changed = sorted({*changed} - {ORDER, CONTENTS}, key=lambda name: (name != FUNCTION, name))

@@ -69,7 +69,7 @@ class ShellCommand:
         left = iter(values)
         arguments = [first + "".join(next(left) + piece for piece in rest) for first, *rest in self._words]
         if sys.platform == "win32" and (shutil.which(arguments[0]) or "").lower().endswith((".bat", ".cmd")):
-            raise OSError(0, "cmd would read the item of a batch file as a command")
+            raise OSError(0, "batch files are not supported, because cmd would execute the item as code")
         return arguments
 
 

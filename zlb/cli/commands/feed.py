@@ -128,7 +128,7 @@ def feed() -> None:
 def publish(command: str | None, every: int, file: Path | None, **given: Any) -> None:
     """Publish values under NAME until Ctrl-C: lines of stdin, unless --command or --file is given.
 
-    Followers get the newest value, also those that come later.
+    A follower that joins later gets the latest value at once.
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
@@ -309,10 +309,10 @@ def follow(
 @feed.command("demo")
 @click.argument("what", type=click.Choice(["tree", "replicas"]))
 def demo(what: str) -> None:
-    """Show what each node does, in the simulator.
+    """Simulate a feed, and print what each node does.
 
-    tree: sinks join on three levels, and an update reaches the last one. replicas: one of four servers is killed, and
-    returns.
+    In the demo "tree", followers form three levels and receive an update. In "replicas", one of four servers is killed
+    and restarted.
     """
     from zlb.sim.scenarios import feed_demos
 

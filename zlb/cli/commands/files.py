@@ -68,7 +68,7 @@ def files() -> None:
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
 
-    Nothing outside of it can be reached; symbolic links are shown and not followed.
+    Clients cannot leave DIR. Symbolic links are listed, but not followed.
     """
     from zlb.files.serving import serve_directory
 
@@ -87,9 +87,9 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
 @shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
-    """Serve files that have numbers and no names, kept in DIR, until Ctrl-C.
+    """Run a storage server, which keeps numbered files in DIR, until Ctrl-C.
 
-    `zlb files serve-names` keeps directories in them. DIR must be empty at first.
+    `zlb files serve-names` adds names and directories. DIR must be empty at the first start.
     """
     from zlb.files.serving import serve_numbered_files
 
@@ -103,9 +103,9 @@ def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
 @shared.keys_option("Network")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_names(address: str, quiet: bool, **given: Any) -> None:
-    """Serve directories whose content is at ZLB://HOST:PORT, a `zlb files serve-blocks`, until Ctrl-C.
+    """Run a directory server for the `zlb files serve-blocks` at ZLB://HOST:PORT, until Ctrl-C.
 
-    Clients read and write there, too, so give the address that they can reach. This server keeps nothing itself.
+    Clients transfer data directly, so they must be able to reach that address. This server stores nothing itself.
     """
     from zlb.files.address import parse_address
     from zlb.files.serving import serve_names
@@ -162,7 +162,7 @@ def cat(addresses: tuple[str, ...]) -> None:
 def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
     """Copy files, or whole directories, from a server to TARGET.
 
-    If a copy breaks off, the same command goes on where it was.
+    Repeat the command to resume an interrupted copy.
     """
     from zlb.files import copying
 
@@ -185,7 +185,7 @@ def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
 def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
     """Copy files, or whole directories, to a server.
 
-    Others see the old file or the whole new one. If a copy breaks off, the same command goes on where it was.
+    Each file is replaced atomically. Repeat the command to resume an interrupted copy.
     """
     from zlb.files import copying
 

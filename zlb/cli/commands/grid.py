@@ -75,7 +75,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
     "is_open",
     heading=GRID,
     is_flag=True,
-    help="Let anyone compute, and check what they find; only members submit jobs.",
+    help="Let anyone join as a worker whose results are checked; only members submit jobs.",
 )
 @shared.listen_options(GRID, "Where other machines reach this one.", default=types.DEFAULT_OPEN_PEER)
 @_invitation_options("submitter")
@@ -107,7 +107,7 @@ create.params[-1:-1] = [
 @_state_option
 @_json_option
 def invite(**given: Any) -> None:
-    """Print a command that joins this machine's grid. Anybody who reads it can use it: treat it as a password."""
+    """Print a command that joins this machine's grid. Anyone can use it, so treat it as a password."""
     _print_invitation(_find(given), given)
 
 

@@ -39,7 +39,7 @@ def _job_argument(open_only: bool, required: bool = True) -> Callable[[shared.Fu
 @option("--open", heading="Which", is_flag=True, help="List only running and paused jobs.")
 @shared.tracker_question_options(AT, "One JSON object per job.")
 def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - the names of the options
-    """List the jobs the trackers know, the newest last."""
+    """List the jobs at the trackers, newest last."""
     from zlb.cli.output import tables
     from zlb.protocols.tracker.commands import OPEN
 
@@ -117,7 +117,7 @@ def wait(
 ) -> None:
     """Follow a job to its end, and print all its hits.
 
-    Without JOB it is the only open one, or else the newest. After Ctrl-C the job goes on.
+    JOB defaults to the only open job, or the newest if none is open. Ctrl-C leaves the job running.
     """
     from zlb.cli.commands import tracked_job
     from zlb.search.tracked_search import TrackedSearch, fetch_request
@@ -149,9 +149,9 @@ def result(
     quiet: bool,
     verbose: bool,
 ) -> None:
-    """Print the hits of a job so far, and how it ended. The exit code is 4 if it has not.
+    """Print a job's hits so far, and its outcome. The exit code is 4 if it is still open.
 
-    Without JOB it is the only open one, or else the newest.
+    JOB defaults to the only open job, or the newest if none is open.
     """
     from zlb.cli.commands import tracked_job
     from zlb.search.tracked_search import TrackedSearch, fetch_request
@@ -192,7 +192,7 @@ def resume(job: JobId | None, tracker: Endpoints, json: bool) -> None:
 @click.argument("priority", type=types.NumberType(0, PRIORITY_MAX), metavar="N")
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
-    """Give a job another priority, from 0 to 9. Jobs with a higher one go first."""
+    """Change a job's priority, from 0 to 9. Higher priorities run first."""
     from zlb.protocols.tracker import commands
 
     _change(job, commands.Prioritise(job, priority), f"{job} has priority {priority}", tracker, json)
@@ -206,11 +206,11 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     type=types.CountType(),
     help="Split this many units (cents, satoshis) in proportion to credit.",
 )
-@option("--mining", is_flag=True, help="Show only mining credit, and ask no tracker.")
+@option("--mining", is_flag=True, help="Show only mining credit, which needs no tracker.")
 @option(
     "--settle",
     is_flag=True,
-    help="With --mining and --reward: split it over the work for pools, and restart that count.",
+    help="With --mining and --reward: split the reward by the work done for pools, then reset that record.",
 )
 @shared.tracker_question_options(AT, "One JSON object per peer, or with --mining per address.")
 def credit(

@@ -12,7 +12,7 @@ from zlb.cli.options.command import option
 
 @shared.group("keys")
 def keys() -> None:
-    """The key with which this machine signs Python functions and certificates."""
+    """Show the key with which this machine signs Python functions and certificates."""
 
 
 @keys.command("show")

@@ -86,7 +86,7 @@ def _target_options(function: shared.Function) -> shared.Function:
     "--rpc", heading=SOLO, type=ServerUrlType(RPC_SCHEMES), help="The node: http://[USER:PASSWORD@]HOST:PORT."
 )
 @option("--cookie", type=click.Path(path_type=Path), metavar="FILE", help="The node's .cookie file.")
-@option("--address", type=PayoutAddressType(), help="Receives what is not paid to volunteers.")
+@option("--address", type=PayoutAddressType(), help="Address that receives what is not paid to volunteers.")
 @option("--blocks", type=types.CountType(), help="Stop after this many accepted blocks.")
 @option("--every", type=types.DurationType(), help="Mine one block per interval (regtest and signet).")
 @option(
@@ -100,7 +100,7 @@ def _target_options(function: shared.Function) -> shared.Function:
     type=types.CountType(),
     metavar="HASHES",
     show_default="the work of two blocks, at least 2**32",
-    help="How much recent work shares a reward.",
+    help="Number of recent hashes over which a reward is split.",
 )
 @option(
     "--serve",

@@ -92,14 +92,14 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=LIMITS,
     type=types.CountType(),
     metavar="BYTES",
-    help="Reserve this much for each command, such as 2Gi, and limit each of its processes to it.",
+    help="Memory to reserve for each command, such as 2Gi; also the limit of each of its processes.",
 )
 @shared.option("--cores", heading=LIMITS, type=types.NumberType(1, SLOTS_MAX), help="Slots for each command.")
 @shared.option(
     "--checkpoint",
     heading=RESUME,
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Store each success here. The same command then runs only the other items.",
+    help="Save results in this file, so that repeating the command skips the items that succeeded.",
 )
 @shared.option(
     "--if-changed",
@@ -123,7 +123,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--verify",
     heading=WHERE,
     metavar="HOW",
-    help="quorum:N: N machines must agree on output and files. spot:0.05: repeat that share on trusted ones.",
+    help="With quorum:N, N machines must agree on output and files; spot:0.05 repeats 5 % on trusted ones.",
 )
 @shared.option("-k", "--keep-order", heading=OUTPUT, is_flag=True, help="Print in the order of the items.")
 @shared.option("--tag", heading=OUTPUT, is_flag=True, help="Begin each line with its item and a tab.")

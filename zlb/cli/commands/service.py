@@ -38,7 +38,7 @@ def service() -> None:
 )
 @click.pass_context
 def install(ctx: click.Context, /, **given: Any) -> None:
-    """Start a peer now and at each login. If it does not come up, nothing is changed.
+    """Start a peer now and at each login. If it fails to start, nothing is changed.
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
     """

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 FLEET, JOB, OUTPUT = "Nodes", "Job", "Output"
 STUDIES = {
-    "loss": "How much work is lost when one device fails?",
+    "loss": "How much work is lost when one worker fails?",
     "chunks": "How large should subjobs be?",
     "churn": "How much of the volunteers' capacity is used?",
     "cheats": "How soon are peers that skip work detected?",
@@ -92,12 +92,12 @@ def sim() -> None:
     "--reachable",
     type=types.NumberType(1, REACHABLE_MAX),
     show_default="1",
-    help="With an invitation: members that accept connections and may sublease.",
+    help="With --topology invitation: number of members that accept connections and may sublease.",
 )
 @option(
     "--measure-cpu",
     is_flag=True,
-    help="With an invitation: charge each message what it takes here, not a constant. Runs then differ.",
+    help="With --topology invitation: use each message's real CPU time, so runs are not reproducible.",
 )
 @shared.seed_option(FLEET)
 @option(
@@ -210,7 +210,7 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
 )
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def study(name: str, out: Path | None, quiet: bool) -> None:
-    """Answer one question with the simulator, the published or calculated answer beside it. Each takes minutes."""
+    """Run a study, and compare its results with published or calculated ones. Each takes minutes."""
     from importlib import import_module
 
     asked: Study = import_module(f"zlb.sim.studies.{name}").STUDY
@@ -228,7 +228,7 @@ def _check(fleet: Fleet, hours: float) -> None:
     """Refuse what no job can be, or no peer may say."""
     fastest = max(map(fleet.rate_of, fleet.names))
     if fastest > RATE_MAX:
-        raise click.UsageError(f"the fastest of them would test {fastest:.2g} integers a second")
+        raise click.UsageError(f"the fastest peer would test {fastest:.2g} integers a second")
     if (size := fleet.estimate_tests(hours)) >= INTEGERS_MAX:
         raise click.UsageError(f"that is a job of {size:.2g} integers; the limit is 2**64")
 

@@ -111,7 +111,7 @@ def balance(
     quiet: bool,
     **given: Any,
 ) -> None:
-    """Simulate peers that give each other tasks, without any dispatcher.
+    """Simulate decentralised load balancing of tasks among peers.
 
     The queues, the gossip and the policies are those that real peers use. The same seed gives the same result.
     """

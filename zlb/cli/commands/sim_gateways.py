@@ -78,9 +78,9 @@ def gateways(
     duration: int,
     as_json: bool,
 ) -> None:
-    """Simulate gateways that share servers, in virtual time. They choose by the code of zlb gateway.
+    """Simulate gateways that share backends, in virtual time. They run the routing code of zlb gateway.
 
-    100 gateways before 10,000 servers send 250,000 messages in half a second, which takes a minute to simulate.
+    100 gateways with 10,000 backends send 250,000 messages in half a second, which takes a minute to simulate.
     """
     from zlb.sim.scenarios.gateways import GatewayModel
 

@@ -58,7 +58,7 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 timeout, 5 unreachable, 6 fa
 @SubmitFlags.declare
 @click.pass_context
 def submit(ctx: click.Context, /, **_values: Any) -> None:
-    """Search a range of integers for those whose hash ends in zeros, or is a given one.
+    """Search a range of integers for hashes that end in zeros or match a digest.
 
     Each hit is a line on stdout: the integer, a tab, and its hash. Everything else goes to stderr.
     """

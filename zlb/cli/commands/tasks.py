@@ -64,10 +64,10 @@ Examples:
 def tasks(
     ctx: click.Context, file: IO[bytes], peer: Endpoints, tracker: Endpoints, record: Path | None, quiet: bool
 ) -> None:
-    """Run the tasks of FILE, one JSON object a line; - is stdin.
+    """Run the tasks in FILE (- for stdin), which has one JSON object per line.
 
-    Each result is a JSON object on stdout, as soon as it is there: the line it belongs to, its hits, who found them.
-    Whatever peers die meanwhile, each task has one result. If all have succeeded, the exit code is 0, else 6.
+    Results are printed as they arrive, as JSON objects with the task's line number, hits and worker.
+    Each task has exactly one result, even if peers fail. The exit code is 6 if any task failed.
     """
     from zlb.tasks.submit import run_tasks
 

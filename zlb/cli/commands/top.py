@@ -40,7 +40,7 @@ Jobs = Callable[[], "list[JobLine] | ZlbError"]
 def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, as_json: bool) -> None:
     """Show the peers of a grid, how busy they are, and the open jobs. Press q or Ctrl-C to quit.
 
-    Jobs are searches and Python programs. Without a terminal, or with --json, it prints lines: every second, or --once.
+    Jobs include searches and Python programs. Without a terminal, or with --json, the output is repeated every second.
     """
     from zlb.cli.output.status_line import is_terminal
     from zlb.membership.watch_grid import watch_grid
@@ -77,7 +77,7 @@ def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tu
         if error.exit_code is ExitCode.UNREACHABLE and (
             known := peer + State(shared.chosen_state_dir(), tracker).find_peers()
         ):
-            click.echo(f"zlb top: {error}; trying the peers that are known without them", err=True)
+            click.echo(f"zlb top: {error}; trying previously known peers instead", err=True)
             return known
         raise
 

@@ -79,7 +79,7 @@ def check(path: Path) -> None:
     try:
         found = load(decode_lines(read_chunks(path, RECORDED_RUN_BYTES_MAX), str(path)))
         if any(not operation.arguments for operation in found):
-            raise ValueError("an operation without a key")
+            raise ValueError("an operation has no key as its first argument")
         parts: dict[bool, list[HistoryOperation]] = {True: [], False: []}
         for operation in found:
             parts[str(operation.arguments[0]).startswith(LIST)].append(operation)

@@ -63,7 +63,7 @@ def status(**given: Any) -> None:
 def add(**given: Any) -> None:
     """Add a tracker. Start it first, with --id ID, its --listen, and the others in --cluster.
 
-    It gets the log, and votes once it has it.
+    It becomes a voter once it has caught up with the log.
     """
     from zlb.protocols.tracker import admin
 

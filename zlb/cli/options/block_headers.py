@@ -38,7 +38,7 @@ class HeaderType(HexType):
         digits, whole = text.lower(), HEADER_BYTES + len(GETWORK_PADDING)
         if digits.endswith(GETWORK_PADDING.hex()) and len(digits) == 2 * whole:
             header = reverse_words(bytes.fromhex(digits[: 2 * HEADER_BYTES]))
-            raise ValueError(f"this is data of getwork, whose words are reversed: --header {header.hex()}")
+            raise ValueError(f"this header is in getwork byte order; use --header {header.hex()}")
         return super().parse(text)
 
 

@@ -36,7 +36,7 @@ class ParamType(TextType[Given]):
         if not equals:
             raise ValueError(f"{name[:NAME_MAX]!a} is not NAME=VALUE")
         if len(name) > NAME_MAX:
-            raise ValueError(f"a name has at most {NAME_MAX} characters, this one {len(name)}")
+            raise ValueError(f"a name has at most {NAME_MAX} characters, not {len(name)}")
         if not name.strip() or not name.isprintable():
             raise ValueError(f"{name!a} is not a valid name: it must be printable")
         return name, _read_value(name, value)

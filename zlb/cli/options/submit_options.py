@@ -151,7 +151,7 @@ class SubmitFlags:
         type=puzzle_types.EncodingType(),
         show_default="dec",
         help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 is zero-padded, "
-        "[a-z0-9]:4 are words of four such characters.",
+        "[a-z0-9]:4 gives strings of four such characters.",
     )
     prefix: bytes | None = flag(
         type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE."
@@ -182,7 +182,7 @@ class SubmitFlags:
 
     first: bool = flag(heading=STOP, is_flag=True, help="Stop at any hit; the default of long searches.")
     lowest: bool = flag(
-        is_flag=True, help="Stop at the smallest hit: always the same answer. The default up to 24 bits."
+        is_flag=True, help="Stop at the smallest hit, which is deterministic; the default up to 24 bits."
     )
     count: int | None = flag("-n", type=types.CountType(), help="Stop after N hits.")
     all: bool = flag(is_flag=True, help="Search the whole range, and report every hit.")
@@ -229,7 +229,7 @@ class SubmitFlags:
     priority: int | None = flag(
         type=types.NumberType(0, PRIORITY_MAX),
         show_default="5",
-        help="With --tracker: 0 to 9. Jobs with a higher one go first.",
+        help="With --tracker: 0 to 9. Higher priorities run first.",
     )
     deadline: int | None = flag(
         type=types.DurationType(), help="With --tracker: the job fails if it takes longer."

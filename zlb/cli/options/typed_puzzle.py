@@ -83,7 +83,7 @@ class _PuzzleReader:
             if functions_left and ".hexdigest" in codings:
                 raise ValueError("a hash of hexadecimal digits cannot be searched")
             if codings == [".digest"] and not functions_left and self._tokens[0].value not in ("=", "=="):
-                raise ValueError("part of a digest is given in hexadecimal digits, after .hexdigest()")
+                raise ValueError("to match part of a digest, use .hexdigest() and hexadecimal digits")
         base = ""
         if self._tokens[0][:2] == ("word", ".binary"):
             self._take()
@@ -146,7 +146,7 @@ class _PuzzleReader:
             self._expect("=")
             digits, count = self._take_digits(), int(token.value.strip(":-"))
             if len(digits) != count:
-                raise ValueError(f"[{token.value}] has {count} digits, and {digits[:20]!a} {len(digits)}")
+                raise ValueError(f"[{token.value}] has {count} digits, but {digits[:20]!a} has {len(digits)}")
             return f"{digits}..." if token.value[0] == ":" else f"...{digits}"
         if token.value not in ("=", "=="):
             self._refuse(token)

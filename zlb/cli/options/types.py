@@ -308,7 +308,7 @@ class QuietType(TextType[QuietHours]):
                 raise ValueError(f"{text!r}: {hour}:{minute} is not a valid time")
         start, stop = (int(found[at]) * 60 + int(found[at + 1]) for at in (1, 3))
         if start in (stop, stop + DAY_MINUTES):
-            raise ValueError(f"{text!r} ends when it begins; all day is 00:00-24:00")
+            raise ValueError(f"{text!r} is an empty period; for the whole day, write 00:00-24:00")
         return QuietHours(start % DAY_MINUTES, stop or DAY_MINUTES)
 
     def split_envvar_value(self, rv: str) -> list[str]:

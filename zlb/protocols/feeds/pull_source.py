@@ -257,7 +257,7 @@ class FeedSource(Core):
         newcomer.hear(now, newcomer.poll, newcomer.listen)
         self._emit(Notice(f"takes {src} as child {len(children.by_node)} of {children.most}"))
         if weaker is not None:
-            self._emit(Notice(f"refers {weaker} to its children: {src} brings more sinks along"))
+            self._emit(Notice(f"refers {weaker} to its children: {src} has a larger subtree"))
             self._send(weaker, FeedReferral(self.feed, children.refer()))
         self._on_subtree_changed(now)
         self._look_at = min(self._look_at, newcomer.gone_at)

@@ -70,7 +70,7 @@ class Directories:
                     if entry.handle in found
                 )
                 return Listing(tuple(named), bool(entries) and entries[-1].name != directory.names[-1])
-        raise OSError(errno.ENOTSUP, "a directory server only knows names")
+        raise OSError(errno.ENOTSUP, "a directory server does not store file contents")
 
     def _walk(self, names: list[bytes]) -> Steps[DirectoryEntry]:
         """Follow a path from the root."""
@@ -179,13 +179,13 @@ class Directories:
                 target, new_name = yield from self._find_parent(to)
                 entry = _find_entry(source, name)
                 if entry.kind is FileKind.DIRECTORY:
-                    raise OSError(errno.EPERM, "a directory has one name")
+                    raise OSError(errno.EPERM, "a directory cannot have hard links")
                 if new_name in target.entries:
                     raise OSError(errno.EEXIST, "that name exists")
                 yield from self._write(source, name, entry._replace(is_linked=True))
                 yield from self._write(target, new_name, entry._replace(name=new_name, is_linked=True))
                 return (yield from self._describe(entry))
-        raise OSError(errno.ENOTSUP, "a directory server only knows names")
+        raise OSError(errno.ENOTSUP, "a directory server does not store file contents")
 
     def _create(self, directory: Directory, name: bytes, kind: FileKind) -> Steps[Attributes]:
         """Create a file, then its name."""
@@ -232,12 +232,12 @@ class Directories:
         """Return the directory of a path's last name, and that name."""
         names = files.split_names(path)
         if not names or names[-1] == PARENT:
-            raise OSError(errno.EBUSY, "the root and .. stay as they are")
+            raise OSError(errno.EBUSY, "the root and .. cannot be changed")
         return (yield from self._read((yield from self._walk(names[:-1])))), names[-1]
 
     def _check_removable(self, entry: DirectoryEntry, is_directory: bool) -> Steps[None]:
         if (entry.kind is FileKind.DIRECTORY) != is_directory:
-            raise OSError(errno.ENOTDIR if is_directory else errno.EISDIR, "is it a directory?")
+            raise OSError(errno.ENOTDIR if is_directory else errno.EISDIR, "wrong file type")
         if is_directory and (yield from self._read(entry)).names:
             raise OSError(errno.ENOTEMPTY, "it is not empty")
 
@@ -248,7 +248,7 @@ class Directories:
             if parent.handle == directory.handle:
                 return
             directory = yield from self._read(parent)
-        raise OSError(errno.EINVAL, "a directory cannot be in itself")
+        raise OSError(errno.EINVAL, "a directory cannot be moved into itself")
 
     def _write(self, directory: Directory, name: bytes, entry: DirectoryEntry | None) -> Steps[None]:
         """Write `entry` in place of `name`, or in a free place if there is no such name. None removes it."""
@@ -276,7 +276,7 @@ def _find_entry(directory: Directory, name: bytes, handle: Handle | None = None)
     if entry is None:
         raise OSError(errno.ENOENT, "no such name")
     if handle is not None and entry.handle != handle:
-        raise OSError(errno.ESTALE, "that name means another file now")
+        raise OSError(errno.ESTALE, "that name now refers to another file")
     return entry
 
 

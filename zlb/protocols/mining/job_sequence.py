@@ -203,7 +203,7 @@ class JobSequence(Core):
                         if node not in workers:  # a resting peer would wait for the job to time out
                             self._send(node, JobClosed(job, status))
                     if status == "failed":
-                        self._emit(Notice(f"hashing has stopped until the next work: {detail}"))
+                        self._emit(Notice(f"hashing has stopped until new work arrives: {detail}"))
                 case Emit(WorkerAccused(node=node)):
                     self._cheats[node] = None
                     self._bound(self._cheats)

@@ -219,7 +219,9 @@ class AssignedJobs(Core):
 
     def _on_answer(self, now: int, job: JobId, assigned: _AssignedJob, answer: Answered) -> None:
         if AskOutcome(answer.outcome) is not AskOutcome.DONE:
-            self._emit(Notice(f"job {job}: the tracker says {AskOutcome(answer.outcome).name}"))
+            self._emit(
+                Notice(f"job {job}: the tracker refused an update with {AskOutcome(answer.outcome).name}")
+            )
             del self._assigned[job]
             return
         if assigned.coordinator is None and not assigned.finishing:

@@ -58,7 +58,7 @@ class Register(NamedTuple):
                 return value, None
             case "compare_and_set", (_, old, new):
                 return (new, True) if state == old else (state, False)
-        raise ValueError(f"a register has no {operation}{arguments}")
+        raise ValueError(f"a register does not support {operation}{arguments}")
 
     def is_read(self, operation: HistoryOperation) -> bool:
         """Return whether it is a read, or a compare_and_set that changed nothing."""
@@ -90,7 +90,7 @@ class AppendLog(NamedTuple):
                 return (*state, value), len(state) + 1
             case "submit", (_, value):
                 return (*state, value), value
-        raise ValueError(f"a log has no {operation}{arguments}")
+        raise ValueError(f"a log does not support {operation}{arguments}")
 
     def is_read(self, operation: HistoryOperation) -> bool:
         """Return whether it is a read."""

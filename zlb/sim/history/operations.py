@@ -61,7 +61,7 @@ def load(lines: Iterable[str]) -> list[HistoryOperation]:
 def _parse(line: str) -> HistoryOperation:
     fields = json.loads(line, parse_constant=_refuse)
     if not isinstance(fields, dict) or fields.keys() - {"format"} != set(FIELDS):
-        raise ValueError(f"not an object of exactly {', '.join(FIELDS)}")
+        raise ValueError(f"expected exactly the fields {', '.join(FIELDS)}")
     client, name, arguments, result, invoked_at, returned_at = (fields[field] for field in FIELDS)
     for field, value in (("client", client), ("operation", name)):
         if not isinstance(value, str):
@@ -87,7 +87,7 @@ def _freeze(value: Any) -> Any:
     if isinstance(value, list):
         return tuple(_freeze(item) for item in value)
     if isinstance(value, dict):
-        raise ValueError("an object within arguments or result: use arrays")
+        raise ValueError("arguments and result must not contain objects: use arrays")
     return value
 
 
@@ -96,4 +96,4 @@ def _thaw(value: Any) -> Any:
         return [_thaw(item) for item in value]
     if value is None or isinstance(value, bool | int | float | str):
         return value
-    raise ValueError(f"{value!r} does not come back from JSON as it was")
+    raise ValueError(f"{value!r} does not survive a round trip through JSON")

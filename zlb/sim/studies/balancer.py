@@ -124,7 +124,7 @@ def draw(rows: Sequence[BalancerRow], axes: Any) -> None:
     response.set(xlabel="load", ylabel=f"mean response time with {peers} peers, s")
     response.legend()
     plot_lines(shown, variance, "policy", "load", "variance")
-    variance.set(yscale="log", xlabel="load", ylabel="variance of their loads, s²")
+    variance.set(yscale="log", xlabel="load", ylabel="variance of peer loads, s²")
 
 
 STUDY = Study(BalancerRow, run, draw, "zlb")

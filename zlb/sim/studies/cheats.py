@@ -241,9 +241,7 @@ def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     colors = ["C0" if row.accused == row.cheats else "lightgrey" for row in rows]
     axes.barh(names, [row.leases for row in rows], color=colors)
     mark_bars(axes, names, [row.longest for row in rows], "k|", ms=12, label="by planted samples alone")
-    label_log_bars(
-        axes, 0.5, "leases of a cheat until it is accused, or the job ends (grey: not all were accused)"
-    )
+    label_log_bars(axes, 0.5, "leases until a cheat is caught or the job ends (grey: not all caught)")
     axes.legend(loc="upper right")
 
 

@@ -339,7 +339,7 @@ def draw(rows: Sequence[ChunkRow], axes: Any) -> None:
         axes.barh(at, [max(row.overhead, 0.01) for row in mine], height, label=label)
         mark_bars(axes, at, [row.reference for row in mine], "k|", label=None if i else "reference")
     axes.set_yticks([n + 0.4 - height / 2 for n in range(len(rules))], rules)
-    label_log_bars(axes, 0.05, "longer than work / rate, %")
+    label_log_bars(axes, 0.05, "time above the ideal, %")
     axes.legend()
 
 

@@ -96,7 +96,7 @@ def draw(rows: Sequence[ChurnRow], axes: Any) -> None:
     names = [f"{row.fleet}\n{row.departures} departures" for row in rows]
     bars = axes.barh(names, [100 - row.efficiency for row in rows])
     axes.bar_label(bars, fmt="%.2f %%", padding=6)
-    axes.axvline(100 - EFFICIENCY_MIN, color="k", label="at most")
+    axes.axvline(100 - EFFICIENCY_MIN, color="k", label="expected maximum")
     axes.invert_yaxis()
     axes.set_xlim(0, 6)
     axes.set_xlabel("available capacity not used, %")

@@ -117,7 +117,7 @@ def run(
                 room = int(factor * TOKENS / EXPERTS)
                 dropped = fmean(sum(max(0, count - room) for count in sent) / TOKENS for sent, _ in found)
                 rows.append(ExpertRow(policy, count, factor, dropped, fullest, first))
-        say(f"{policy}: {rows[-len(FACTORS)].dropped:.1%} dropped without spare room")
+        say(f"{policy}: {rows[-len(FACTORS)].dropped:.1%} dropped at capacity factor 1")
     return rows
 
 
@@ -125,7 +125,7 @@ def draw(rows: Sequence[ExpertRow], axes: Any) -> None:
     """Plot the dropped tokens over the room that experts have, with the most reports."""
     most = {row.policy: row.reports for row in rows}
     plot_lines([row for row in rows if row.reports == most[row.policy]], axes, "policy", "factor", "dropped")
-    axes.set(xlabel="room of an expert, over the average of a batch", ylabel="tokens dropped, share of all")
+    axes.set(xlabel="capacity factor", ylabel="fraction of tokens dropped")
     axes.legend()
 
 

@@ -124,7 +124,7 @@ def draw(rows: Sequence[FailureRow], axes: Any) -> None:
     shown = [row for row in rows if row.accused is not None]
     series = {
         "by the suspended peer": [row.accused or 0 for row in shown],
-        "about it": [row.accusers or 0 for row in shown],
+        "against it": [row.accusers or 0 for row in shown],
     }
     plot_bars(
         errors, [row.detector.replace(", ", ",\n") for row in shown], series, "false positives per suspension"

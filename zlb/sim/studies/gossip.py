@@ -44,7 +44,7 @@ class GossipRow:
 
 
 def calculate_serf(peers: int, loss: float) -> float:
-    """Return the seconds until 99.99 % know, by the formula of Serf's convergence simulator."""
+    """Return the seconds to reach 99.99 % of peers, by the formula of Serf's convergence simulator."""
     rounds = log((peers + 1) * INFORMED / (1 - INFORMED)) / (FANOUT * (1 - loss) / 2)
     return rounds * ROUND_S
 
@@ -125,7 +125,7 @@ def draw(rows: Sequence[GossipRow], axes: Any) -> None:
         axes.plot(
             [row.peers for row in points], [row.serf for row in points], ":", label=f"Serf, {loss:.0%} lost"
         )
-    axes.set(xscale="log", yscale="log", xlabel="peers", ylabel="seconds until 99.99 % know")
+    axes.set(xscale="log", yscale="log", xlabel="peers", ylabel="seconds to reach 99.99 % of peers")
     axes.legend()
 
 

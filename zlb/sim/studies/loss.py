@@ -92,21 +92,23 @@ def run(
     rows = []
     for k, h in trees:
         rows.append(measure_tree(k, h, paths))
-        say(f"tree of {k} devices, {h} levels: {rows[-1].loss:.2f} %")
+        say(f"tree of {k} workers, {h} levels: {rows[-1].loss:.2f} %")
     for k in devices:
         rows.append(measure_zlb(k, range(deaths)))
-        say(f"zlb with {k} devices: {rows[-1].loss:.3f} %, {rows[-1].worst:.3f} % at worst")
+        say(f"zlb with {k} workers: {rows[-1].loss:.3f} %, {rows[-1].worst:.3f} % at worst")
     return rows
 
 
 def draw(rows: Sequence[LossRow], axes: Any) -> None:
     """Plot the losses as bars, and the references as marks."""
-    names = [f"{row.scheme}, {row.devices} devices{f', h = {row.levels}' * bool(row.levels)}" for row in rows]
+    names = [f"{row.scheme}, {row.devices} workers{f', h = {row.levels}' * bool(row.levels)}" for row in rows]
     bars = axes.barh(names, [row.loss for row in rows])
     axes.bar_label(bars, [f"{row.loss:.3g} %" for row in rows], label_type="center", color="w")
-    axes.plot([row.reference for row in rows], names, "k|", ms=24, mew=2, label="formula; zlb: at most")
-    mark_bars(axes, names, [row.worst for row in rows], "kx", label="worst death")
-    label_log_bars(axes, 0.005, "lost with one device, % of all work")
+    axes.plot(
+        [row.reference for row in rows], names, "k|", ms=24, mew=2, label="formula (upper bound for zlb)"
+    )
+    mark_bars(axes, names, [row.worst for row in rows], "kx", label="worst case")
+    label_log_bars(axes, 0.005, "work lost with one worker, % of the job")
     axes.legend()
 
 

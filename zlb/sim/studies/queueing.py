@@ -191,8 +191,8 @@ def draw(rows: Sequence[QueueRow], axes: Any) -> None:
         (line,) = axes.plot([row.age for row in points], [row.response for row in points], label=policy)
         axes.plot([row.age for row in points], [row.reference for row in points], "x", color=line.get_color())
     axes.axhline(1 / (1 - OLD_LOAD), color="gray", ls=":", label="random")
-    axes.set(xscale="log", yscale="log", xlabel="time between reports, task times")
-    axes.set_ylabel(f"mean response at a load of {OLD_LOAD}, task times")
+    axes.set(xscale="log", yscale="log", xlabel="report interval, in service times")
+    axes.set_ylabel(f"mean response at load {OLD_LOAD}, in service times")
     axes.legend()
 
 

@@ -128,9 +128,9 @@ def run(say: Say, kills: int = KILLS, stalls: int = STALLS) -> list[ReplicaRow]:
 
 
 def draw(rows: Sequence[ReplicaRow], axes: Any) -> None:
-    """Plot the time until sinks are served again over the heartbeat period, and the calculated one as dots."""
+    """Plot the time until followers are served again over the heartbeat period, and the calculated one as dots."""
     heartbeats = [row.heartbeat_s for row in rows]
-    axes.loglog(heartbeats, [row.served_s for row in rows], label="sinks are served again")
+    axes.loglog(heartbeats, [row.served_s for row in rows], label="followers are served again")
     axes.loglog(heartbeats, [row.reference_s for row in rows], "o", fillstyle="none", label="2.5 heartbeats")
     axes.set_xlabel("seconds between heartbeats")
     axes.set_ylabel("seconds after the death of a server")

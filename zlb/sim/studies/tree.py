@@ -88,8 +88,8 @@ def draw(rows: Sequence[TreeRow], axes: Any) -> None:
         depths = [row.depth for row in own]
         (line,) = axes.plot(depths, [row.mean_s for row in own], label=str(polling))
         axes.plot(depths, [row.reference_s for row in own], "o", color=line.get_color(), fillstyle="none")
-    axes.set_xlabel("depth of the sink")
-    axes.set_ylabel("seconds from the source, polls every second")
+    axes.set_xlabel("depth of the follower")
+    axes.set_ylabel("latency in seconds, polling every second")
     axes.legend()
 
 

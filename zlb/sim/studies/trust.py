@@ -97,14 +97,14 @@ def run(
     for policy in policies:
         for load in loads:
             rows.append(measure(policy, load, peers, seconds))
-            say(f"{policy}, load {load:g}: {rows[-1].wrong:.2f} wrong results for each task")
+            say(f"{policy}, load {load:g}: {rows[-1].wrong:.2f} false results per task")
     return rows
 
 
 def draw(rows: Sequence[TrustRow], axes: Any) -> None:
     """Plot the wrong results over the load."""
     plot_lines(rows, axes, "policy", "load", "wrong")
-    axes.set(yscale="log", xlabel="load, part of the capacity", ylabel="wrong results for each task")
+    axes.set(yscale="log", xlabel="load, as a fraction of capacity", ylabel="false results per task")
     axes.legend()
 
 

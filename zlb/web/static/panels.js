@@ -94,7 +94,7 @@ function drawPeers({ peers }) {
 
 /** @param {Snapshot} snapshot */
 function drawHints({ older_jobs, examples }) {
-  show(find("#older"), older_jobs ? `Older jobs not shown: ${older_jobs}. The route api/jobs lists all.` : "");
+  show(find("#older"), older_jobs ? `Older jobs not shown: ${older_jobs}. See api/jobs for all of them.` : "");
   show(find("#submit-hint"), examples?.submit ?? "");
   show(find("#grid-hint"), examples?.grid ?? "");
 }
