@@ -1,4 +1,15 @@
-"""Functions, their arguments and results as bytes for other processes."""
+"""Functions, their arguments and results as bytes for other processes.
+
+One cloudpickle of each call would work, but is slow for short calls and sends the same function and data every time.
+So a call is taken apart, and the parts become blobs, which travel to each machine once:
+
+* The function is pickled apart from the arguments, and workers cache it.
+* Large arrays and texts stay outside the pickle, as buffers. A future leaves a place among them for its result.
+* The standard pickler goes first. cloudpickle takes over if that fails, or names a module that workers cannot import.
+
+The script's classes travel by value, and come back in results as copies. Loading those would overwrite the attributes
+of the originals, so `_ResultUnpickler` puts the originals in their place.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""The pool's view of one worker process: its batches, and the requests and replies of `worker/loop.py`."""
+"""The pool's view of one worker process: its batches, and the requests and replies of `worker/loop.py`.
+
+A worker answers in order, so `batches` is a queue whose head is running. A request that is already in the pipe cannot
+be unsent. Each therefore has a ticket, which the worker must take before it starts the batch, and which `take_back` can
+take first. So a batch either starts here or moves to another worker, never both.
+
+A handle has no thread and no lock: the pool's lock guards it.
+"""
 
 from __future__ import annotations
 

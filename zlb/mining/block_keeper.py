@@ -1,4 +1,14 @@
-"""Gets found blocks to the node, and keeps the accounts in step with the node's best chain."""
+"""Gets found blocks to the node, and keeps the accounts in step with the node's best chain.
+
+A node's "accepted" is not final: a reorganisation may drop the block, and the node may crash before it flushes. And a
+block whose answer we never saw may be in the chain. So the ledger follows the chain, and not the answers:
+
+```
+ found ──► stored, `pending` ──► answered ──► in the chain ◄──► out of the chain       (`follow` decides)
+```
+
+A block is stored before it is submitted, so a later run can submit it. Its payouts count while it is in the chain.
+"""
 
 from __future__ import annotations
 

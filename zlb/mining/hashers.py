@@ -1,6 +1,13 @@
 """Turns header templates into `sha256d` range jobs, and runs them on the grid or on this machine.
 
-One job covers all nonces and rollable versions of one extranonce: between 2^32 and 2^48 hashes.
+Mining has no scheduler of its own. One job covers all nonces and rollable versions of one extranonce, between 2^32 and
+2^48 hashes, and gets the leases and checks of any search. The node is driven by a blocking reactor, and the accounts
+belong to an asyncio loop, so this is the border between the two threads:
+
+```
+ asyncio loop ── switch: the newest work only ──► the node's thread: makes jobs as it needs them
+              ◄── _post: solutions, credit ─────
+```
 """
 
 from __future__ import annotations

@@ -1,4 +1,19 @@
-"""Solo mining: follows a node's block templates, and pays the window in each coinbase."""
+"""Solo mining: follows a node's block templates, and pays the window in each coinbase.
+
+Payouts are part of what is hashed, so each template fixes who gets what, and solutions keep arriving for templates that
+were replaced long ago. Keeping only the latest would throw away a block that may still win its race. So every template
+that was handed out stays as a *draft*, with its transactions and settlement, and all drafts on one parent share a
+*round*, which yields one block at most.
+
+```
+ node ── template ──► _update ──► draft ──► hashers, Stratum miners ── solution ──► _on_candidate
+   ▲                   │  ▲                                                              │
+   └── submitblock ────┘  └───────────────── pending block (`BlockKeeper`) ◄─────────────┘
+```
+
+Everything here runs in one asyncio loop. Solutions and the long poll only leave their result and wake `_update`, which
+brings the ledger up to the template's parent before it plans a coinbase. Otherwise a debt could be paid twice.
+"""
 
 from __future__ import annotations
 

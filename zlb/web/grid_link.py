@@ -1,4 +1,16 @@
-"""The web server's side of the grid: a dashboard node and a tracker client, each in its own thread."""
+"""The web server's side of the grid: a dashboard node and a tracker client, each in its own thread.
+
+Pages must load while the grid is slow or its trackers are down, but the reactor and `Trackers` both block. So the event
+loop uses neither directly. It hands over a function, and gets back a value that no other thread changes:
+
+```
+ event loop ──┬─ observe, offer ────────► the node's thread     ──► peers, browser volunteers
+              ├─ poll_trackers, steer ──► the trackers' thread  ──► trackers
+              └─ submit ────────────────► a thread per search, if there is no tracker to own it (`searches.py`)
+```
+
+When the trackers fail, their last answers stay in `tracked`, with the error.
+"""
 
 from __future__ import annotations
 

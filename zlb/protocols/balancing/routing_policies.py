@@ -1,7 +1,7 @@
 """Policies that decide where a new task goes, each with the paper that it comes from.
 
-A function `choose_…` picks one of several equals (`Choose`): gateways and feeds use them, too. A function `route_…`
-also minds which peer it runs on, and how often the task has moved (`Route`).
+A function `choose_…` picks one of several equals (`Choose`); push feeds use one, too. A function `route_…` also minds
+which peer it runs on, and how often the task has moved (`Route`). Gateways have their own: `gateway/policies.py`.
 """
 
 from __future__ import annotations
