@@ -109,7 +109,7 @@ def list_own_names() -> frozenset[str]:
     names = {
         name
         for name in _list_candidates(_look())
-        if (spec := _find_spec(name)) and spec.origin and _is_own(spec)
+        if (spec := _find_spec(name)) and spec.origin and is_own_spec(spec)
     }
     return frozenset(names | {top.decode() for top in list_own_imported()})
 
@@ -136,7 +136,7 @@ def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> dict[str, 
     archives: dict[str, bytes] = {}
     while wanted := wanted - seen:
         seen.add(name := wanted.pop())
-        if not (spec := _find_spec(name)) or not _is_own(spec):
+        if not (spec := _find_spec(name)) or not is_own_spec(spec):
             continue
         specs = (_get_spec(sys.modules.get(other)) for other in imported if other.partition(".")[0] == name)
         submodules = {member.name: member.origin for member in specs if member and member.origin}
@@ -194,7 +194,8 @@ def _find_spec(name: str) -> ModuleSpec | None:
     return next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
 
 
-def _is_own(spec: ModuleSpec | None) -> bool:
+def is_own_spec(spec: ModuleSpec | None) -> bool:
+    """Return whether a module has files outside Python and its installed packages."""
     if spec is None:
         return False
     places = [spec.origin] if spec.has_location and spec.origin else spec.submodule_search_locations or ()

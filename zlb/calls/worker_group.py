@@ -11,12 +11,11 @@ from zlb.calls.call_batch import Batch, NextBatch
 from zlb.calls.confinement import Confinement
 from zlb.calls.environments import RunEnvironment
 from zlb.calls.worker_handle import WorkerHandle
-from zlb.core.capacity import Capacity, Needs
+from zlb.core.capacity import ONE_SLOT, Capacity, Needs
 from zlb.core.limits import SECOND
 from zlb.protocols.calls.admission import choose_slots_percent, find_needs
 
 SLOW_START_NS = 5 * SECOND
-ONE_SLOT = Needs()
 _get_batches = attrgetter("batches")
 
 

@@ -40,6 +40,9 @@ class Needs(NamedTuple):
     """It ends within a slice, so it may use slots that are kept for a request that cannot start yet anyway."""
 
 
+ONE_SLOT = Needs()
+
+
 def explain_misfit(needs: Needs, slots: int, memory: int) -> str:
     """Return why a machine of that size can never run this; empty if it can."""
     if needs.slots > slots:

@@ -86,7 +86,7 @@ class PushSinkNode(LinkedNode):
         self, me: NodeId, incarnation: int, peers: Iterable[Endpoint], sink: PushSink, rng: random.Random
     ) -> None:
         super().__init__()
-        self.me, self.sink, self.peers = me, sink, tuple(peers)
+        self.sink, self.peers = sink, tuple(peers)
         self.neighbours = Links(me, incarnation, "", "", self.peers, QUIET_LINKS, rng)
         self._dialled: tuple[Endpoint, ...] = ()
         self._found: tuple[Endpoint, ...] = ()

@@ -13,7 +13,7 @@ from importlib.util import find_spec, resolve_name
 from pathlib import Path
 from types import CodeType
 
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.own_modules import is_own_spec
 
 CODES_MAX = 1024
 
@@ -26,8 +26,7 @@ def is_own(module: str) -> bool:
     spec = _find_spec(module)
     if spec is None:  # made at run time, or missing
         return top not in sys.stdlib_module_names and (top == module or is_own(top))
-    places = [spec.origin] if spec.has_location else spec.submodule_search_locations or ()
-    return any(place and not is_installed(place) for place in places)
+    return is_own_spec(spec)
 
 
 def _find_spec(name: str) -> ModuleSpec | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from zlb.core.capacity import Capacity, Needs
+from zlb.core.capacity import ONE_SLOT, Capacity
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
@@ -23,7 +23,6 @@ WAITING_MIN = 4
 another peer gains more than the gap between two tasks costs."""
 REMINDER_NS = 5 * SECOND
 """A task that was given away and has no result is given again after this time, in case it was forgotten."""
-ONE_SLOT = Needs()
 
 
 @dataclass(slots=True)
