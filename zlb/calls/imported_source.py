@@ -133,9 +133,8 @@ class Definitions:
 
     def may_be_changed(self, name: str, value: object) -> bool:
         """Return whether the variable must be sent. Workers ignore a value that equals their own."""
-        if (
-            name not in self._counts
-        ):  # decorators add descriptors to a class, and a reload leaves old functions
+        if name not in self._counts:
+            # decorators add descriptors to a class, and a reload leaves old functions
             is_added = not (self._is_class and (hasattr(type(value), "__get__") or name.startswith("_")))
             is_leftover = callable(value) and getattr(value, "__module__", "") == self._module.get("__name__")
             return is_added and not is_leftover and "*" not in self._counts

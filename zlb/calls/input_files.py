@@ -261,9 +261,8 @@ def _list_parents(name: str) -> Iterator[str]:
 
 
 def _sign(status: os.stat_result) -> tuple[int, ...]:
-    changed_ns = status.st_ctime_ns * (
-        status.st_size < SHARED_FILE_BYTES_MIN
-    )  # a link to it changes that too
+    # A shared file gets hard links, which change its ctime too.
+    changed_ns = status.st_ctime_ns * (status.st_size < SHARED_FILE_BYTES_MIN)
     return status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns, changed_ns
 
 

@@ -53,9 +53,8 @@ def find_files(spec: ModuleSpec, submodules: Mapping[str, str]) -> tuple[Package
                 files.setdefault(*file)
     if any(name.endswith(COMPILED_SUFFIXES) for name in files):
         place = Path(next(iter(folders), spec.origin or ""))
-        if any(
-            place.parent.glob("*.dist-info/RECORD")
-        ):  # a wheel from `pip install --target`; peers need their own
+        if any(place.parent.glob("*.dist-info/RECORD")):
+            # a wheel from `pip install --target`; peers need their own
             return ()
     return tuple(
         PackageFile(*file) for file in files.items() if file[1].is_file() and os.access(file[1], os.R_OK)

@@ -78,9 +78,8 @@ class ProgramTracker:
                     self._scanned.clear()
                 self._scanned.add(scan)
                 self._add_modules(_join_starts(function.blobs[0], *self._initializer[:1]), has_code=True)
-            if arguments and (
-                arguments.head or pickle.STACK_GLOBAL in arguments.tail
-            ):  # else it names no module
+            # A pickle without this opcode names no module.
+            if arguments and (arguments.head or pickle.STACK_GLOBAL in arguments.tail):
                 self._add_argument_modules(arguments)
             state = (
                 identify_machine(),

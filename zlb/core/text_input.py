@@ -175,9 +175,8 @@ def decode_words(chunks: Iterable[bytes], source: str, warn: Warn) -> bytes:
     buffer.close()
     if b"\r" in content:
         content = content.replace(b"\r\n", b"\n")
-        if (
-            content.find(b"\n") == len(content) - 1
-        ):  # CR ends lines only in a list that has no other line ends
+        if content.find(b"\n") == len(content) - 1:
+            # CR ends lines only in a list that has no other line ends
             content = content.replace(b"\r", b"\n")
 
     def report(line: int | None, text: str) -> None:

@@ -14,9 +14,8 @@ def check_directory(directory: Path, stored: StoredFormat) -> None:
     """Raise `NewerFormat` if a newer release has converted the directory."""
     try:
         text = (directory / VERSION_FILE).read_bytes()
-    except (
-        OSError
-    ):  # version 1, or an unusable directory, which the caller reports when it opens its own files
+    except OSError:
+        # version 1, or an unusable directory, which the caller reports when it opens its own files
         return
     stored.check_json(text, directory)
 

@@ -192,7 +192,6 @@ def _count_received(connection: socket.socket) -> int:
     received = 0
     if sys.platform == "linux":
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
-        (received,) = BYTES_RECEIVED.unpack(
-            info.ljust(BYTES_RECEIVED.size, b"\0")
-        )  # Old kernels return less.
+        # Old kernels return less.
+        (received,) = BYTES_RECEIVED.unpack(info.ljust(BYTES_RECEIVED.size, b"\0"))
     return int(received)

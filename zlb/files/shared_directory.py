@@ -222,9 +222,8 @@ class SharedDirectory(FileContents):
         with self._directory(split_path(path)) as directory:
             found = os.fstat(directory)
             key = found.st_ino, found.st_mtime_ns
-            names = (
-                self._listings.get(key) if after else None
-            )  # the time stamp is too coarse for a new listing
+            # the time stamp is too coarse for a new listing
+            names = self._listings.get(key) if after else None
             if names is None:
                 names = sorted(map(os.fsencode, os.listdir(directory)))
                 self._listings[key] = names

@@ -41,9 +41,8 @@ def store_address(record: GridRecord, endpoint: str) -> None:
     ]
     addresses = kept if moved else [endpoint, *kept]
     owner = _find_owner_key(record)
-    addresses.sort(
-        key=lambda known: endpoints.parse(known).key != owner
-    )  # renewal needs it, so it stays first
+    # Renewal needs the owner's address, so it stays first.
+    addresses.sort(key=lambda known: endpoints.parse(known).key != owner)
     record.addresses = tuple(addresses[:ADDRESSES_KEPT_MAX])
 
 

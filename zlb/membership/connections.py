@@ -89,9 +89,8 @@ def _warn_if_refused(grid: GridMembership, operation: Operation) -> None:
 
 def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:
     """Return keys that stay current while the bus is open."""
-    from zlb.membership.upkeep import (
-        Upkeep,
-    )  # loads cryptography, which a machine outside a grid may not need
+    # loads cryptography, which a machine outside a grid may not need
+    from zlb.membership.upkeep import Upkeep
 
     return Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers)).keys
 

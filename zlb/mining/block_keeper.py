@@ -162,9 +162,8 @@ class BlockKeeper:
         accounts, report = self._store.accounts, self._rig.report
         accounts.record(block)
         if block.answer == ACCEPTED:
-            if (
-                block.height > self._store.head.tip.height
-            ):  # `follow` confirms it before the next coinbase is planned
+            if block.height > self._store.head.tip.height:
+                # `follow` confirms it before the next coinbase is planned
                 accounts.set_in_chain(block, True)
             with self._deferring_failure():
                 self._store.save()

@@ -172,9 +172,8 @@ class BulkLanes(Generic[Route]):
             bytes(payload[-SUMMARY_BYTES:]),
         )
         earlier = lane.held.get(summary)
-        if earlier and (
-            retry_key or bytes(earlier.payload) == bytes(payload)
-        ):  # Views compare far more slowly.
+        # Views compare far more slowly than bytes.
+        if earlier and (retry_key or bytes(earlier.payload) == bytes(payload)):
             return True
         transfer = _Transfer(frame[HEADER_BYTES - 1], head, payload, summary)
         if lane.held_bytes + transfer.cost > limits.BULK_QUEUE_BYTES_MAX:

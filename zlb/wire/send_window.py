@@ -46,15 +46,13 @@ class SendWindow:
         queued_ns = rtt_ns - self._base_rtt_ns
         target = in_flight * (DELAY_GAIN * self._base_rtt_ns + BULK_QUEUE_NS) / max(rtt_ns, 1)
         self._has_queued |= queued_ns > BULK_QUEUE_NS
-        if (
-            not self._has_queued
-        ):  # At first, windows leave in bursts, whose spread reveals the bandwidth sooner.
+        if not self._has_queued:
+            # At first, windows leave in bursts, whose spread reveals the bandwidth sooner.
             target = max(target, in_flight * BULK_QUEUE_NS / max(queued_ns, 1))
         if target > self.size:
             growth = GROWTH_DISTANT if self._base_rtt_ns > DISTANT_NS else GROWTH_NEAR
             ceiling = min(NEAR_WINDOW_BYTES + self._base_rtt_ns * BYTES_PER_NS_MAX, BULK_WINDOW_BYTES_MAX)
             self.size = min(max(self.size, min(int(target), growth * in_flight)), ceiling)
-        elif (
-            queued_ns > BULK_QUEUE_NS
-        ):  # Without a queue, a low sample only means that there was little to send.
+        elif queued_ns > BULK_QUEUE_NS:
+            # Without a queue, a low sample only means that there was little to send.
             self.size = max(int(target), BULK_WINDOW_BYTES_MIN)

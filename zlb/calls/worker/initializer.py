@@ -41,9 +41,8 @@ class InitializedState:
         initializer()
         for namespace, before in modules:
             names = _list_changes(namespace, before)
-            if (
-                getattr(main, "__globals__", None) is namespace
-            ):  # it may have assigned the value that was there
+            if getattr(main, "__globals__", None) is namespace:
+                # it may have assigned the value that was there
                 names |= inspect_code(main.__code__)[1] & namespace.keys()
             if names:
                 self._globals.setdefault(namespace.get("__name__", ""), _Variables(namespace, names))

@@ -94,9 +94,8 @@ class WorkDirectory:
         """Put the files in place and change into the directory. Raise `OSError`."""
         self._found = None
         self._home = os.getcwd()
-        if (
-            "" in sys.path and self._home not in sys.path
-        ):  # as in a notebook, whose modules must still be found
+        if "" in sys.path and self._home not in sys.path:
+            # as in a notebook, whose modules must still be found
             sys.path.insert(sys.path.index(""), self._home)
         os.makedirs(self._root, exist_ok=True)
         os.chdir(self._root)
@@ -152,9 +151,8 @@ class WorkDirectory:
             os.chdir(home)
         try:
             self._clean()
-        except (
-            OSError
-        ):  # a call has made something undeletable, which must not pass for the next call's output
+        except OSError:
+            # a call has made something undeletable, which must not pass for the next call's output
             self._root += "+"
             self._placed.clear()
 

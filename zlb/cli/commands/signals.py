@@ -33,9 +33,8 @@ def stop_on_signals() -> Iterator[StopToken]:
     def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal again_at
         request_stop()
-        if (
-            is_signalled and not again_at
-        ):  # the first one, which the watching thread may have acted on already
+        if is_signalled and not again_at:
+            # the first one, which the watching thread may have acted on already
             again_at = time.monotonic() + AGAIN_S
         elif time.monotonic() >= again_at:
             raise KeyboardInterrupt

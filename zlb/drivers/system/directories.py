@@ -23,9 +23,8 @@ def state_directory() -> Path:
 def cache_directory() -> Path:
     """Return the directory for data that may be deleted at any time. It holds code, so it must be ours."""
     usual = _choose_cache_directory()
-    with suppress(
-        OSError
-    ):  # Callers report that when they write. Creating it first leaves no time for another to.
+    with suppress(OSError):
+        # Callers report that when they write. Creating it first leaves no time for another to.
         usual.mkdir(0o700, parents=True, exist_ok=True)
     return make_substitute(usual) if belongs_to_another(usual) else usual
 

@@ -253,14 +253,12 @@ class MinerSession:
 
     def _salvage_block(self, share: _SubmitShare) -> tuple[HeaderTemplate, Solution] | None:
         job = self._jobs.get(share.job)
-        if (
-            job is None or len(share.extranonce) != 2 * EXTRANONCE2_BYTES or share.rolled >> 31
-        ):  # a negative version
+        is_negative = share.rolled >> 31
+        if job is None or len(share.extranonce) != 2 * EXTRANONCE2_BYTES or is_negative:
             return None
         target = job.template.block_target
-        if (
-            difficulty_of(target) < DIFFICULTY_MIN
-        ):  # on regtest, every second piece of garbage would be a block
+        if difficulty_of(target) < DIFFICULTY_MIN:
+            # on regtest, every second piece of garbage would be a block
             target = min(target, target_for(job.difficulty))
         solution = self._build_solution(job, share)
         return (job.template, solution) if solution.value <= target else None

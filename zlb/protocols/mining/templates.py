@@ -46,9 +46,8 @@ class BlockTemplate(Struct):
     def valid_times(self, now: int, testnet_parent_time: int | None) -> range:
         """Return the header times with which the node would accept this block."""
         first = self.curtime if self.mintime is None else self.mintime
-        last = max(
-            self.curtime, min(self.curtime, now) + FUTURE_S_MAX
-        )  # the node's clock is at most `curtime`
+        # the node's clock is at most `curtime`
+        last = max(self.curtime, min(self.curtime, now) + FUTURE_S_MAX)
         if testnet_parent_time is not None:
             boundary = testnet_parent_time + TESTNET_DELAY_S
             first, last = (

@@ -54,9 +54,8 @@ class PayoutAuditor:
             accepted, verdict = True, f"mining for {miner}: {self._describe(check_announcement(spec))}"
         except ValueError as error:
             accepted, verdict = False, f"refusing to mine for {miner}: {error}"
-        if (
-            self.payee is not None
-        ):  # also after a refusal, so that the miner can report an address of another network
+        if self.payee is not None:
+            # also after a refusal, so that the miner can report an address of another network
             effects.append(Send(miner, self.payee.claim(job, self.me)))
         if self._verdicts.pop(miner, "") != verdict:
             effects.append(Emit(Notice(verdict)))

@@ -390,9 +390,8 @@ class Coordinator(Core):
             self._send(node, self._advert(now))
         self._end_if_done(now)
         if self.ended is None and self._drain_until != NEVER:
-            is_drained = (
-                not self.ledger.leases and now >= self._lease_from
-            )  # orphaned results arrive until then
+            # orphaned results arrive until then
+            is_drained = not self.ledger.leases and now >= self._lease_from
             if is_drained or now >= self._drain_until:
                 self._end(now, "cancelled", self._drain_reason)
 

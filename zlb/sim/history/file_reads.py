@@ -68,8 +68,7 @@ class FileHistory:
             outdated_at[number, 0] = at
         ages = []
         for read in self.reads:
-            at = outdated_at.get(
-                (read.number, read.version), NEVER
-            )  # a lost write was the latest when it was read
+            # a lost write was the latest when it was read
+            at = outdated_at.get((read.number, read.version), NEVER)
             ages.append((max(0, read.began_at - at), max(0, read.opened_at - at)))
         return ages

@@ -53,9 +53,8 @@ class ParentLink:
         """Ensure that the pool sees a batch's output before its results."""
         began = time.monotonic()
         while (ready := self._unread.poll(0)) and any(events == select.POLLIN for _, events in ready):
-            select.select(
-                (), (), (), min(time.monotonic() - began, 0.05)
-            )  # there is no event for an empty pipe
+            # there is no event for an empty pipe
+            select.select((), (), (), min(time.monotonic() - began, 0.05))
 
     def handle_interrupts(self, handler: Callable[[int, FrameType | None], None]) -> None:
         signal.signal(signal.SIGINT, handler)
