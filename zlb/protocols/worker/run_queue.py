@@ -153,10 +153,15 @@ class RunQueue(Core):
         Of each job only its oldest leases, one per slot.
         """
         by_job: dict[JobId, list[tuple[HeldJob, HeldLease]]] = {}
+        complete = None  # a peer that subleases has hundreds of leases of one job
         for job, lease in self.queue:
+            if job is complete:
+                continue
             leases = by_job.setdefault(job.id, [])
             if job.unreported < PIECES_UNREPORTED_MAX and len(leases) < self.config.slots:
                 leases.append((job, lease))
+            else:
+                complete = job
         candidates = [pair for leases in by_job.values() for pair in leases]
         if len(candidates) < 2:
             return candidates

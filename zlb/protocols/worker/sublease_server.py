@@ -19,7 +19,7 @@ from msgspec import Struct, field
 from zlb.core.config import CoordinatorConfig, Method, WorkerConfig
 from zlb.core.events import Notice
 from zlb.core.ids import LeaseId, NodeId, Span
-from zlb.core.interval_set import IntervalSet
+from zlb.core.interval_set import IntervalSet, count_integers
 from zlb.core.limits import CHILDREN_MAX, MS, ORPHANS_MAX, SECOND, SUBLEASES_REMEMBERED_MAX
 from zlb.core.work import Checker, Hit, Oracle
 from zlb.protocols.membership.failure_detector import FailureDetector
@@ -297,6 +297,9 @@ class SubleaseServer(LeaseServer):
     def _accept_part(self, now: int, sublease: Sublease, part: LeaseReport, receipt: ForwardedReport) -> str:
         """Take in what was searched of a sublease. What is late counts if nobody has begun it again."""
         lease, is_live = sublease.lease, sublease.id in self._subleases
+        if is_live and not (part.done or part.ended or part.error):  # it waits for a slot
+            self._renewals.hear(now, sublease.id)
+            return ""
         spans = [done.span for done in part.done]
         if not all(sublease.span[0] <= start and stop <= sublease.span[1] for start, stop in spans):
             return "reported integers outside of its lease"
@@ -309,7 +312,7 @@ class SubleaseServer(LeaseServer):
             self._renewals.hear(now, sublease.id)
         if lease.orphaned or self.job.leases.get(lease.id) is lease:
             self.job.subworker_spans.add_report(sublease.worker, part, new)
-        size = sum(stop - start for start, stop in spans)
+        size = count_integers(spans)
         for start, stop in new:
             missing.remove(start, stop)
             hits = tuple(Hit(hit.n, hit.digest) for hit in part.hits if start <= hit.n < stop)
@@ -361,9 +364,12 @@ class SubleaseServer(LeaseServer):
         self, lease: HeldLease, record: WorkerRecord | None, part: LeaseReport, new: list[Span]
     ) -> str:
         """Return why a part cannot be true, by its hits and samples: we answer for it above."""
-        if self._verify_hits(IntervalSet(done.span for done in part.done), part) is None:
-            return "reported a false hit"
         oracle = self._find_oracle()
+        has_hits = part.hits or (oracle is not None and oracle.by_vote)
+        if has_hits and self._verify_hits(IntervalSet(done.span for done in part.done), part) is None:
+            return "reported a false hit"
+        if not lease.patterns:
+            return ""
         sample_checker = SampleChecker(None if oracle is None else oracle.word, Method.SHARES, self._rng)
         test = CountTest() if record is None else record.count_test
         inside = IntervalSet(new)

@@ -48,6 +48,8 @@ from zlb.wire.messages import (
 
 BATCH_NS = 20 * MS
 """How long a finished lease without hits waits for others to share its report, while there is more to hash."""
+WIDE_BATCH_NS = 60 * MS
+"""The same for a peer with hundreds of slots below it, whose reports and requests take a pass over many leases."""
 ORPHAN_NS = 10 * SECOND
 """How long a job is kept whose parent in the tree is gone, until somebody else passes it on."""
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
@@ -301,11 +303,12 @@ class Worker(Core):
         if job is None:
             return None
         if isinstance(message, TaskReport):
-            self._reporter.schedule(now + BATCH_NS, job)
+            is_urgent = job.width == 1 or any(part.hits for part in message.parts)
+            self._reporter.schedule(now + (BATCH_NS if is_urgent else WIDE_BATCH_NS), job)
             if not self._queue.is_full:
                 self._start_runs()
         elif job.unleased and job.request is None:  # else the transfer makes us ask again
-            self._ask_at = min(self._ask_at, now + BATCH_NS if job.width > 1 else now)
+            self._ask_at = min(self._ask_at, now + WIDE_BATCH_NS if job.width > 1 else now)
         self._collect_effects()
         return self.flush()
 
@@ -451,7 +454,10 @@ class Worker(Core):
             if not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id)
         ]
         for job, want in self._requester.choose_jobs(jobs):
-            if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
+            if job.unreported and self._requester.count_batch(job) > 1:
+                job.beat_at = now  # it names all leases, and so saves the periodic report
+                self._report(now, job)
+            elif job.report_at < job.beat_at:
                 self._report(now, job)
             self._requester.ask(now, job, want)
         self._collect_effects()
