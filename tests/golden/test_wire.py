@@ -89,7 +89,7 @@ SHORTER = {
     m.TaskReport: "epoch",
     m.TaskAck: "kept",
     t.TrackerReply: "history",
-    t.Roster: "history",
+    t.Roster: "history, since, removed",
 }
 """Fields that came later: frames of before lack them."""
 

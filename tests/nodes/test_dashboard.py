@@ -60,7 +60,7 @@ def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
     scenario.world.run(4 * SECOND)
     scenario.world.crash(scenario.world.machines[f"p{seed % 2}"])
     credit = scenario.finish()
-    assert all(credit[browser] > 8 * RATE for browser in BROWSERS)
+    assert all(credit[browser] > 6 * RATE for browser in BROWSERS)  # 4 s of it can precede the crash
 
 
 def test_a_closed_tab_loses_at_most_a_second():

@@ -35,7 +35,7 @@ class NeighboursConfig(Struct, frozen=True):
     unused_ns: int = 10 * SECOND
     """A link that was dialled for a reason that is gone is closed once nothing was said over it for this long."""
     silence_ns: int = 4 * SECOND
-    """A neighbour not heard for this long is lost. At least 4 advert periods, so that lost adverts are no alarm."""
+    """A neighbour not heard for this long is lost. Over two heartbeats, so that a lost one is no alarm."""
     pause_ns: int = PAUSE_NS
     """A node that looks for silent neighbours this much too late assumes that it was suspended itself; `NEVER`: it
     assumes that they have failed."""
@@ -64,8 +64,8 @@ class GossipConfig(Struct, frozen=True):
     """An advert older than this says nothing any more."""
     hearsay: int = HEARSAY_MAX
     """Reports of others that are passed on in one advert. More: a wider choice for new tasks, more traffic."""
-    idle_period_ns: int = 1 * SECOND
-    """`period_ns` of a node without work whose load is unchanged: a heartbeat, four within `silence_ns`."""
+    idle_period_ns: int = 1_500 * MS
+    """`period_ns` while no single tasks are near, and no slot changes its state: a heartbeat."""
 
 
 class WorkerConfig(Struct, frozen=True):

@@ -484,11 +484,13 @@ CIRCUITS_MAX = 256
 """Circuits that end at one node. Each takes up to four descriptors."""
 RELAYED_DIALLED_MAX = 224
 """Relayed endpoints that a node dials. With `PEERS_KNOWN_MAX` direct ones, they stay below `SOCKETS_MAX`."""
+RELAYED_TOLD_MAX = 256
+"""Relayed endpoints in one WELCOME, about 40 KB: more than a node dials."""
 RELAY_CIRCUITS_MAX = 1_024
 RELAY_BYTES_MAX = 256 << 20
 """Circuits through one relay, and their unacknowledged bytes together. One machine gets half of each."""
 CIRCUIT_IDLE_NS = 60 * SECOND
-"""A live link carries a HELLO every few seconds, so a circuit that is silent for this long has been abandoned."""
+"""A live link carries a keep-alive every few seconds, so a circuit that is silent for this long has been abandoned."""
 SUBWORKERS_CREDITED_MAX = 4_096
 """Subworkers that one coordinator credits by name. The work of further ones counts for the peer that reported it."""
 SUBWORKER_SPANS_MAX = 1_024

@@ -18,6 +18,7 @@ raised. Large messages go in paced fragments (`wire.bulk_lane`). See docs/protoc
 from __future__ import annotations
 
 import logging
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -37,10 +38,13 @@ from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
 from zlb.drivers.publications import Publications
+from zlb.drivers.socket_poller import SocketPoller
+from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
+from zlb.protocols.membership.permissions import Operation, permits
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
-from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK
+from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK, Capability
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 from zlb.wire.transport_messages import (
@@ -111,7 +115,7 @@ class Bus:
         """Time spent on sockets that have been full of messages of one link, since they were last empty."""
         self._resting: dict[Socket, int] = {}
         """Sockets that one link floods, and until when they are left alone, in ns."""
-        self.poller = zmq.Poller()
+        self.poller = SocketPoller()
         self.keys = keys
         self.guard = Guard(me, keys, context, self.poller, self._nodes, self._on_replaced)
         if self._insecure and listen is not None:
@@ -225,11 +229,12 @@ class Bus:
         elif (
             self._greeting is not None and self._greeting[0] == route and (key := self._find_relay_key(route))
         ):
-            hello = self._greeting[1]
+            hello, node, relay = self._greeting[1], self._nodes[route], self._tunnels.relay
             if hello.accepts_circuits:
-                self._tunnels.relay.add_target(self._nodes[route], key)
+                relay.add_target(node, key, permits(self.guard.role_of(node), Operation.RETURN_PICKLES))
             if hello.wants_circuits:
-                return msgspec.structs.replace(message, relayed=self._tunnels.relay.mention_targets())
+                asker = node if Capability.MEMBER_LIST in hello.software.capabilities else None
+                return msgspec.structs.replace(message, relayed=relay.mention_targets(asker))
         return message
 
     def _find_relay_key(self, route: Route) -> bytes:
@@ -276,8 +281,9 @@ class Bus:
             if endpoints.is_relayed(who):
                 self._tunnels.close_entrance(endpoints.split_relayed(who))
             del self._dialled[dealer]
-            if self._resting.pop(dealer, None) is None:
-                self.poller.unregister(dealer)
+            self._resting.pop(dealer, None)
+            self.poller.unregister(dealer)
+            LINK_DESCRIPTORS.release(_count_descriptors(who))
             self._busy_ns.pop(dealer, None)
             self.guard.forget_dealer(dealer)
             dealer.close(LINGER_MS)
@@ -310,8 +316,10 @@ class Bus:
         ):
             if socket is not None:
                 socket.close(LINGER_MS)
+        LINK_DESCRIPTORS.release(sum(map(_count_descriptors, self._dealers)))
         self._dealers.clear()
         self.guard.close()
+        self.poller.close()
 
     # -- receiving
 
@@ -451,7 +459,7 @@ class Bus:
         if self._resting:
             for socket in [socket for socket, until in self._resting.items() if now >= until]:
                 del self._resting[socket]
-                self.poller.register(socket, zmq.POLLIN)
+                self._poll(socket)
         notices, self._notices = self._notices, []
         return notices
 
@@ -530,8 +538,12 @@ class Bus:
 
     def _socket(self, kind: int) -> Socket:
         socket = open_socket(self._context, kind, self._queue_max)
-        self.poller.register(socket, zmq.POLLIN)
+        self._poll(socket)
         return socket
+
+    def _poll(self, socket: Socket) -> None:
+        register = self.poller.register_link if socket.type == zmq.DEALER else self.poller.register
+        register(socket, zmq.POLLIN)
 
     def _listen(self, router: Socket, endpoint: Endpoint) -> Endpoint:
         """Bind the ROUTER. Return its endpoint, which names our key unless only this machine can reach it."""
@@ -578,8 +590,9 @@ class Bus:
             where, key = self._locate(endpoint)
             if where is None:  # not known yet; HELLO is repeated
                 return None
-            dealer = self._socket(zmq.DEALER)
-        except (ValueError, zmq.ZMQError):  # no endpoint; or as many sockets as there can be
+            with LINK_DESCRIPTORS.acquire(_count_descriptors(endpoint)):
+                dealer = self._socket(zmq.DEALER)
+        except (ValueError, OSError, zmq.ZMQError):  # no endpoint; or as many sockets as there can be
             self.counts["undialled"] += 1
             return None
         self._dealers[endpoint], self._dialled[dealer] = dealer, endpoint
@@ -631,6 +644,7 @@ class Bus:
         try:
             if isinstance(route, zmq.Socket):
                 socket: Socket | None = route
+                self.poller.used.add(route)
             elif isinstance(route, bytes):
                 send_part(socket := self._router, route, MORE)
             else:
@@ -644,6 +658,11 @@ class Bus:
             return False
         self.sent += 1
         return True
+
+
+def _count_descriptors(endpoint: str) -> int:
+    """A DEALER has a connection, and a mailbox that takes two except on Linux. A circuit takes two more."""
+    return (2 if sys.platform == "linux" else 3) + (2 if endpoints.is_relayed(endpoint) else 0)
 
 
 @cache  # once per process

@@ -42,6 +42,7 @@ from zlb.drivers.curve import KEYED, PLAIN, CurveKey, find_mechanism
 from zlb.drivers.handshakes import TRUSTED, Handshakes, has_trusted_listener
 from zlb.drivers.port_probe import PortProbe
 from zlb.drivers.probation import Accepted, Probation, Watched, find_accepted
+from zlb.drivers.socket_poller import SocketPoller
 from zlb.protocols.membership.permissions import (
     ALLOWED,
     UNRESTRICTED,
@@ -164,7 +165,7 @@ class Guard:
         me: NodeId,
         keys: Keys | None,
         context: zmq.Context[Socket],
-        poller: zmq.Poller,
+        poller: SocketPoller,
         linked_routes: Container[Route],
         on_replaced: Callable[[Route], None],
     ) -> None:

@@ -98,7 +98,7 @@ class Reactor:
 
     def _resume_readers(self) -> None:
         self._resume_at = NEVER
-        for descriptor in self._readers:
+        for descriptor in cast("dict[int, Step]", self._readers):
             self.bus.poller.register(descriptor, POLLIN)
 
     def stop(self) -> None:

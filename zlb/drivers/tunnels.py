@@ -24,7 +24,8 @@ from zlb.core import endpoints, limits
 from zlb.core.endpoints import Relayed
 from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.timers import NEVER
-from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS, unix_family
+from zlb.drivers.socket_poller import POLLOUT, SocketPoller
+from zlb.drivers.system.sockets import HAS_ABSTRACT_SOCKETS, POLLIN, unix_family
 from zlb.wire.relay import Relay
 from zlb.wire.transport_messages import CircuitAck, CircuitData, CircuitMessage, CircuitOpen
 
@@ -67,7 +68,7 @@ class Tunnels:
     def __init__(
         self,
         me: NodeId,
-        poller: zmq.Poller,
+        poller: SocketPoller,
         send: Callable[[NodeId, CircuitMessage], None],
         find_listener: Callable[[], Endpoint | None],
     ) -> None:
@@ -87,7 +88,7 @@ class Tunnels:
         listener = socket.create_server(address, family=family)
         listener.setblocking(False)
         self._entrances[listener.fileno()] = listener, destination
-        self._poller.register(listener.fileno(), zmq.POLLIN)
+        self._poller.register_link(listener.fileno())
         return Endpoint(endpoint.replace("*", str(listener.getsockname()[1])))
 
     def close_entrance(self, destination: Relayed) -> None:
@@ -224,8 +225,8 @@ class Tunnels:
         except (OSError, EOFError):
             self._close(end)
             return
-        events = (zmq.POLLIN if end.credit else 0) | (zmq.POLLOUT if end.unwritten else 0)
-        self._poller.register(end.pipe.fileno(), events)
+        events = (POLLIN if end.credit else 0) | (POLLOUT if end.unwritten else 0)
+        self._poller.register_link(end.pipe.fileno(), events)
 
     def _write(self, end: _End) -> None:
         if end.unwritten:
@@ -246,7 +247,7 @@ class Tunnels:
 
     def _close(self, end: _End) -> None:
         del self._ends[end.relay, end.circuit], self._by_descriptor[end.pipe.fileno()]
-        self._poller.register(end.pipe.fileno(), 0)  # Unlike `unregister`, this accepts a paused socket.
+        self._poller.unregister(end.pipe.fileno())
         end.pipe.close()
         self._send(end.relay, CircuitData(end.circuit))
 

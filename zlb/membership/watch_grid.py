@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import random
 import threading
 import time
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from zlb.core import endpoints
 from zlb.core.effects import Effect
-from zlb.core.events import Event, NeighbourRefused
+from zlb.core.events import Event, NeighbourRefused, Notice
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
@@ -87,6 +88,8 @@ class GridWatch:
     def _on_event(self, event: Event) -> None:
         if isinstance(event, NeighbourRefused):
             self.refusal = f"{endpoints.shown(event.where)} refused: {event.detail}"
+        elif isinstance(event, Notice):
+            logging.getLogger(__name__).warning("%s", event.text)
 
     def _ask(self, question: Callable[[int], T]) -> T:
         """Return the answer of the observer, in whose thread it is asked."""

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
-from zlb.core.ids import Endpoint, NodeId, find_machine
+from zlb.core.ids import Address, Endpoint, NodeId, find_machine
 from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
@@ -30,6 +30,7 @@ from zlb.protocols.membership.permissions import LocalRole, Operation, explain_d
 from zlb.wire.call_messages import CALL_MESSAGES
 from zlb.wire.capabilities import Capability
 from zlb.wire.function_messages import FunctionsAsk, name_data, write_manifest
+from zlb.wire.messages import LoadUpdate
 
 IDLE_VOLUNTEER = (
     "volunteers stay idle, because they would see your code and data: "
@@ -75,6 +76,13 @@ class CallSubmitter(LinkedNode):
 
     def dispatch(self, now: int) -> list[Effect]:
         return self.calls.dispatch(now, self._feed)
+
+    def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
+        """Only legacy peers' loads matter to calls. Others just show that a peer is alive, and need no `dispatch`."""
+        if type(message) is LoadUpdate and not self._legacy.slots and self.neighbours.is_linked(NodeId(src)):
+            self.neighbours.on_heard(now, NodeId(src), message)
+            return []
+        return super().on_message(now, src, message)
 
     def on_tick(self, now: int) -> list[Effect]:
         effects = super().on_tick(now)

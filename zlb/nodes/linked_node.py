@@ -14,10 +14,10 @@ from zlb.core.timers import Timers
 from zlb.core.work import Outcome
 from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
-from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
+from zlb.wire.messages import ErrorReply, Goodbye, Hello, KeepAlive, Welcome
 from zlb.wire.transport_messages import TransferProgress
 
-ABOUT_LINKS = frozenset((Hello, Welcome, ErrorReply, Goodbye))
+ABOUT_LINKS = frozenset((Hello, Welcome, ErrorReply, Goodbye, KeepAlive))
 
 
 class TimedCore(Protocol):
@@ -88,6 +88,9 @@ class LinkedNode(Core):
             case _ if not self.neighbours.is_linked(node):
                 if not isinstance(message, TransferProgress):
                     self._send(src, ErrorReply(ErrorCode.NOT_LINKED, "say HELLO first"))
+            case KeepAlive():
+                self.neighbours.on_heard(now, node, message)
+                return self.flush()
             case Goodbye():
                 self._on_goodbye(now, node)
                 self._absorb(now, self.neighbours.on_goodbye(now, node, message))

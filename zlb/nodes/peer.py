@@ -149,6 +149,7 @@ class Peer(MonitoredNode):
             me, incarnation, listen, publish, endpoints, config.neighbours, rng, hints=hints
         )
         self.neighbours.accepts_circuits = self.neighbours.has_quota = True
+        self.neighbours.has_heartbeat = not publish
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.neighbours.is_working = self.gossip.is_working
         self.capacity = Capacity(config.worker.slots, config.memory)
@@ -410,7 +411,7 @@ class Peer(MonitoredNode):
                     open_jobs = {JobId(job.job) for job in roster.jobs}
                     self._absorb(now, self.worker.on_open_jobs(now, open_jobs))
             case Roster() if self.tracker_client.is_ours(now, src, message.history):
-                self._absorb(now, self.registration.on_roster(message))
+                self._absorb(now, self.registration.on_roster(message, src))
             case Roster():
                 self._absorb(now, self.tracker_client.flush())
 

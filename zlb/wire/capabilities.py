@@ -27,7 +27,10 @@ class Capability(StrEnum):
     BULK_LANE = "bulk-lane"
     CALLS = "calls"
     EVICT_BY_END = "evict-by-end"
+    KEEP_ALIVE = "keep-alive"
+    MEMBER_LIST = "member-list"
     PROGRESS = "progress"
+    ROSTER_CHANGES = "roster-changes"
 
 
 INSECURE_MARK = "insecure"

@@ -60,6 +60,7 @@ KINDS: dict[int, type[Message]] = {
     11: messages.TaskCancel,
     12: messages.JobClosed,
     13: messages.TaskShrink,
+    14: messages.KeepAlive,
     16: tracker_messages.TrackerRequest,
     17: tracker_messages.TrackerReply,
     18: tracker_messages.Heartbeat,

@@ -53,10 +53,14 @@ class Welcome(Message, frozen=True):
     history: NodeOrNone = ""
     software: Software = UNANNOUNCED
     founders: FounderList = ()
-    relayed: Annotated[tuple[Where, ...], Meta(max_length=limits.NEIGHBOURS_TOLD_MAX)] = ()
+    relayed: Annotated[tuple[Where, ...], Meta(max_length=limits.RELAYED_TOLD_MAX)] = ()
     """Neighbours that can be reached through the sender. The bus fills this in, because it knows their keys."""
     full_at: Count = 0
     """In the answer to a probe: the sender's limit of links, if it has reached it."""
+
+
+class KeepAlive(Message, frozen=True):
+    """Says only that the sender is alive. It has no answer, unless the receiver knows of no link."""
 
 
 class Goodbye(Message, frozen=True):

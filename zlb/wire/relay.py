@@ -39,6 +39,10 @@ class Relay:
     def __init__(self, me: NodeId, send: Callable[[NodeId, CircuitMessage], None]) -> None:
         self._me, self._send = me, send
         self._targets: dict[NodeId, Endpoint] = {}
+        self._trusted: set[NodeId] = set()
+        """The targets that any program can use. Others work only for those that ask for volunteers."""
+        self._untold: dict[NodeId, dict[NodeId, None]] = {}
+        """For each neighbour that has had the whole list, the targets that have come since."""
         self._flows: dict[tuple[NodeId, int], _Flow] = {}
         """By sender and circuit."""
         self._circuits_of: Counter[NodeId] = Counter()
@@ -52,16 +56,29 @@ class Relay:
     def __len__(self) -> int:
         return len(self._flows) // 2
 
-    def add_target(self, node: NodeId, key: bytes) -> None:
+    def add_target(self, node: NodeId, key: bytes, is_trusted: bool = False) -> None:
         """Offer circuits to a neighbour that accepts them."""
+        if node not in self._targets:
+            for untold in self._untold.values():
+                if len(untold) < limits.RELAYED_TOLD_MAX:
+                    untold[node] = None
+        if is_trusted:
+            self._trusted.add(node)
         self._targets[node] = endpoints.join_relayed(endpoints.Relayed(key, self._me, node))
 
-    def mention_targets(self) -> tuple[Endpoint, ...]:
-        """Return the endpoints of some targets. Successive calls cycle through all of them."""
+    def mention_targets(self, asker: NodeId | None = None) -> tuple[Endpoint, ...]:
+        """Return the endpoints of some targets. Successive calls cycle through all, which makes up for lost news.
+
+        An `asker` also gets all those that it has not heard of, the trusted ones first in case it cannot dial all.
+        """
         nodes = list(islice(self._targets, limits.NEIGHBOURS_TOLD_MAX))
         for node in nodes:
             self._targets[node] = self._targets.pop(node)
-        return tuple(self._targets[node] for node in nodes)
+        if asker is not None:
+            untold = filter(self._targets.__contains__, self._untold.get(asker, self._targets))
+            nodes = sorted(dict.fromkeys((*untold, *nodes)), key=lambda node: node not in self._trusted)
+            self._untold[asker] = {}
+        return tuple(self._targets[node] for node in nodes[: limits.RELAYED_TOLD_MAX])
 
     def on_message(self, now: int, src: NodeId, message: CircuitMessage) -> None:
         """Forward a message, or close its circuit."""
@@ -88,6 +105,8 @@ class Relay:
     def on_lost(self, node: NodeId) -> None:
         """Close the circuits of a neighbour whose link has ended."""
         self._targets.pop(node, None)
+        self._trusted.discard(node)
+        self._untold.pop(node, None)
         if node in self._circuits_of:
             for key in [key for key in self._flows if key[0] == node]:
                 self._close(*key)
@@ -134,8 +153,8 @@ class Relay:
         ends = end, flow.receiver
         _add(self._opened_by, flow.opener, -1)
         _add(self._opened_to, (flow.opener, flow.target), -1)
-        self._circuits_of -= Counter(ends)
         for node in ends:
+            _add(self._circuits_of, node, -1)
             flow = self._flows.pop((node, circuit))
             self._count_unacked(flow, flow.acked - flow.forwarded)
             self._send(node, CircuitData(circuit))

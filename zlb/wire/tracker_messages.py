@@ -128,3 +128,6 @@ class Roster(Message, frozen=True):
     trackers: Annotated[tuple[Where, ...], Meta(max_length=limits.REPLICAS_MAX)]
     jobs: Annotated[tuple[RosterJob, ...], Meta(max_length=limits.OPEN_JOBS_MAX)]
     history: NodeOrNone = ""
+    since: Count = 0
+    """If it is not 0, `jobs` and `removed` are only the changes since that version."""
+    removed: Annotated[tuple[Key, ...], Meta(max_length=limits.OPEN_JOBS_MAX)] = ()

@@ -156,8 +156,9 @@ def test_idle_gossip_is_a_heartbeat_until_the_load_changes_or_tasks_appear() -> 
         core.on_load_update(now, LoadUpdate("a", 1, half_seconds, 0, 1.0, 0, 1, their_tasks_ns))
         return next((len(effect.message.hearsay) for effect in core.on_tick(now, load)), None)
 
-    assert [tick(number) for number in range(24)] == [1] * 20 + [None, 0, None, 0]
+    assert [tick(number) for number in range(24)] == [1] * 20 + [None, None, 0, None]
     assert tick(24, idle._replace(slots=0)) == 0
-    assert [tick(25, idle._replace(queue=1)), tick(26, idle._replace(queue=1))] == [0, 0]
-    assert [tick(27, their_tasks_ns=1), tick(28)] == [1, 1]
+    assert [tick(25, idle._replace(queue=1)), tick(26, idle._replace(queue=2, left_ns=5))] == [0, None]
+    assert tick(27, idle._replace(queue=2, busy_slots=1)) == 0
+    assert [tick(28, their_tasks_ns=1), tick(29)] == [1, 1]
     assert [tick(60), tick(61, idle._replace(tasks_ns=1))] == [0, 1]

@@ -6,13 +6,14 @@ listener aborts the process (4.3.5). So incoming connections that take one of th
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import socket
 import sys
 import threading
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 
 from zlb.core import endpoints
@@ -48,6 +49,54 @@ def read_limit() -> int:
 
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return DESCRIPTORS_MAX if soft == resource.RLIM_INFINITY else soft
+
+
+class DescriptorShare:
+    """Keeps the connections that zlb dials from using up the descriptors of the program that has imported it.
+
+    They may take a quarter of the soft limit. For more, it is raised by as many as they take. Where the hard limit
+    forbids that, they get half of it, and the user is told.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._held = self._raised_by = 0
+        self._has_warned = False
+
+    @contextmanager
+    def acquire(self, count: int) -> Iterator[None]:
+        """Account for descriptors that the block opens, unless it fails. Raises `OSError` if there is no room."""
+        with self._lock:
+            self._make_room(self._held + count)
+            yield
+            self._held += count
+
+    def release(self, count: int) -> None:
+        with self._lock:
+            self._held -= count
+
+    def _make_room(self, wanted: int) -> None:
+        limit = read_limit()
+        missing = wanted - self._raised_by - (limit - self._raised_by) // 4
+        if missing <= 0 or sys.platform == "win32":
+            return
+        import resource
+
+        with suppress(OSError, ValueError):  # beyond the hard limit
+            hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit + missing, hard))
+            self._raised_by += missing
+            return
+        if wanted <= max(limit // 2, self._raised_by):
+            return
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("some peers are not used, because only %d files may be open: raise ulimit -n", limit)
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+
+LINK_DESCRIPTORS = DescriptorShare()
+"""The one account of this process."""
 
 
 class ConnectionLimiter:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from enum import Enum, auto
 from operator import countOf
 
@@ -17,11 +17,13 @@ from zlb.core.events import (
     RESTARTED,
     EndpointSilent,
     NeighbourRefused,
+    Notice,
 )
 from zlb.core.ids import Address, Endpoint, NodeId, is_endpoint
 from zlb.core.limits import EXPLORED_MAX, MS
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
+from zlb.wire.messages import Hello
 
 HELLO_NS_MIN = 50 * MS
 """First wait before HELLO is said again; doubles up to `hello_ns_max`. Shorter: faster start, more noise."""
@@ -72,6 +74,9 @@ class DialState(Struct):
     """Why it refused us, as was last reported."""
     is_put_off: bool = False
     """Whether it is dialled rarely, because another link does as well."""
+    welcomed_at: int = 0
+    said: Hello | None = None
+    """Our last HELLO; None if the listener may have forgotten it, so that a KEEP_ALIVE would not do."""
 
 
 class Dialler(Subcore):
@@ -101,6 +106,7 @@ class Dialler(Subcore):
         self._hints = tuple(hints)
         for endpoint in endpoints:
             self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
+        self._has_reported_limit = False
         self.cleanup_at = NEVER
         """When links that nobody uses are looked for."""
 
@@ -165,22 +171,35 @@ class Dialler(Subcore):
                 call.is_put_off, call.hello_at = False, now + self._rng.randrange(self.config.hello_ns_max)
 
     def try_dialling(self, now: int, endpoint: Endpoint) -> None:
+        is_known = endpoint in self.calls and Reason.TOLD in self.calls[endpoint].reasons
+        if is_known or not is_endpoint(endpoint) or is_relayed(endpoint):
+            return
         told = (dialled for dialled, call in self.calls.items() if Reason.TOLD in call.reasons)
-        explored = sum(dialled not in self._relayed for dialled in told)
-        if is_endpoint(endpoint) and not is_relayed(endpoint) and explored < self.config.explored_max:
+        explored = [dialled for dialled in told if dialled not in self._relayed]
+        if len(explored) < self.config.explored_max:
             self._dial(now, endpoint, Reason.TOLD)
+        elif endpoint not in self.calls:
+            self._report_limit(explored, "that accept connections")
 
     def try_relay(self, now: int, endpoint: Endpoint) -> None:
         """Dial a relayed endpoint soon, unless its node is linked by then."""
         target = split_relayed(endpoint).target
-        has_room = len(self._relayed) < limits.RELAYED_DIALLED_MAX
-        if (
-            has_room
-            and endpoint not in self.calls
-            and countOf(self._relayed.values(), target) < RELAYS_TRIED_MAX
-        ):
+        if endpoint in self.calls or countOf(self._relayed.values(), target) >= RELAYS_TRIED_MAX:
+            return
+        if len(self._relayed) >= limits.RELAYED_DIALLED_MAX:
+            self._report_limit(self._relayed, "behind relays")
+        else:
             self._relayed[endpoint] = target
             self.calls[endpoint] = DialState({Reason.TOLD}, now + DIRECT_HEAD_START_NS, HELLO_NS_MIN)
+
+    def _report_limit(self, dialled: Collection[Endpoint], kind: str) -> None:
+        """Tell a node that wants all peers, once. Endpoints that have not answered yet may still make room."""
+        is_due = self.config.uses_relays and not self._has_reported_limit
+        if is_due and all(self.calls[endpoint].node for endpoint in dialled):
+            self._has_reported_limit = True
+            self._emit(
+                Notice(f"some peers are left out: one process links with at most {len(dialled)} {kind}")
+            )
 
     def list_relayed(self) -> list[NodeId]:
         return list(self._relayed.values())

@@ -38,6 +38,7 @@ from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentit
 from zlb.protocols.membership.dialler import HELLO_NS_MIN, Dialler, DialState, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.protocols.membership.keep_alive import HelloTurns, find_period_ns
 from zlb.protocols.membership.permissions import LocalRole, Operation, Role, permits
 from zlb.wire.capabilities import (
     CURRENT,
@@ -48,13 +49,10 @@ from zlb.wire.capabilities import (
     Software,
     explain_incompatibility,
 )
-from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
+from zlb.wire.messages import ErrorReply, Goodbye, Hello, KeepAlive, LoadUpdate, Welcome
 
 ABOUT_JOBS = (ErrorCode.NOT_YOURS, ErrorCode.NOT_A_COORDINATOR, ErrorCode.STALE_EPOCH)
 CROWDED = "this link is spare, and others need the room"
-KEEP_ALIVES = 3
-"""HELLOs to a tracker, and between nodes of a feed, within one silence: neither side may have anything else to say for
-long. Others get one, so that a link that only its dialler still believes in is mended."""
 
 
 class _Neighbour(Struct):
@@ -69,6 +67,8 @@ class _Neighbour(Struct):
     used_at: int
     """When it last said anything that is not routine."""
     software: Software
+    reported_at: int | None = None
+    """When its load last came. Only peers report one."""
 
 
 class Links(Core):
@@ -102,6 +102,8 @@ class Links(Core):
         """Whether others may reach us through the nodes that we dial."""
         self.has_quota = False
         """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
+        self.has_heartbeat = False
+        """Whether our node reports its load over all links, which does as well as KEEP_ALIVE."""
         self.is_working: Callable[[NodeId], bool] = lambda node: False
         """Whether a neighbour is a peer that is not resting, and so would pass jobs on if its role allows that."""
         self.sought: frozenset[str] = frozenset()
@@ -109,6 +111,9 @@ class Links(Core):
         self._dialler = Dialler(
             self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
         )
+        self._turns = HelloTurns(self._dialler.calls, config, explore)
+        self._dial_at: int | None = None
+        """The dialler's deadline, which takes a pass over its endpoints; None if it may have changed."""
         self._distance_limit = DistanceLimit(me, incarnation, config.rtt_ns_max)
         self._linked: dict[NodeId, _Neighbour] = {}
         self._detector: FailureDetector[NodeId] = FailureDetector(config.silence_ns, config.pause_ns)
@@ -196,23 +201,29 @@ class Links(Core):
 
     def deadline(self) -> int:
         """Return the time in ns at which to send the next HELLO, or to notice the next silence."""
-        return min(self._detector.deadline(), self._dialler.deadline())
+        if self._dial_at is None:
+            self._dial_at = self._dialler.deadline()
+        return min(self._detector.deadline(), self._dial_at)
+
+    def flush(self) -> list[Effect]:
+        self._dial_at = None
+        return super().flush()
 
     def on_start(self, now: int) -> list[Effect]:
         self._dialler.start(now)
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Repeat HELLO where it is due. End links with silent neighbours, and connections that nobody needs."""
+        """Send the HELLOs and keep-alives that are due. End silent links, and connections that nobody needs."""
         for node in self._detector.find_silent(now):
             self._lose(now, node, SILENT)
-        for endpoint, call in list(self._dialler.calls.items()):
-            if now < call.hello_at:
-                continue
+        due = [pair for pair in self._dialler.calls.items() if now >= pair[1].hello_at]
+        turn = self._turns.find_turn(now) if due else None
+        for endpoint, call in due:
             if call.node is not None and self._linked[call.node].route != endpoint:
-                call.hello_at = NEVER
+                call.hello_at, call.said = NEVER, None
                 self._out.append(HangUp(endpoint))
-            else:
+            elif not self._keep_alive(now, endpoint, call, turn):
                 self._dialler.retry(now, endpoint, call)
         if now >= self._dialler.cleanup_at:
             self._close_unused(now)
@@ -225,9 +236,12 @@ class Links(Core):
             return
         self._detector.hear(now, node)
         if not isinstance(message, Advert):
-            neighbour.used_at = now
+            if type(message) is not KeepAlive:
+                neighbour.used_at = now
         elif message.incarnation > neighbour.incarnation:
             self._call_again(now, node)
+        elif type(message) is LoadUpdate:
+            neighbour.reported_at = now
 
     def on_hello(self, now: int, connection: Address, message: Hello) -> list[Effect]:
         """Link with a node that dials us, if there is room."""
@@ -312,14 +326,14 @@ class Links(Core):
             self._attach(node, endpoint, message)
             self._remember(now, node, endpoint, message, message.listen or endpoint)
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
-            is_quiet = message.cluster or self.config.is_quiet
-            call.hello_at = now + self.config.silence_ns // (KEEP_ALIVES if is_quiet else 1)
+            call.welcomed_at, call.hello_at = now, now + find_period_ns(self.config, bool(message.cluster))
             self._dialler.schedule_cleanup(now, call)
             route = self._linked[node].route
             if route != endpoint:  # one connection is enough; what is under way over this one still arrives
                 call.hello_at = now + self.config.hello_ns_max
                 if is_endpoint(route):  # the listener answers over the connection that said HELLO last
-                    self._dialler.calls[Endpoint(route)].hello_at = now
+                    first = self._dialler.calls[Endpoint(route)]
+                    first.hello_at, first.said = now, None
             if self.explore:
                 for mentioned in message.neighbours:
                     self._dialler.try_dialling(now, Endpoint(mentioned))
@@ -376,6 +390,8 @@ class Links(Core):
                 self._lose(now, NodeId(where), message.detail)
             if call is not None:
                 call.hello_at = now + self.config.hello_ns_max
+            if linked := self._find_call(where):  # it may have been restarted, and not know our role
+                linked.said = None
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
@@ -390,12 +406,35 @@ class Links(Core):
 
     # -- dialling
 
-    def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
+    def _keep_alive(self, now: int, endpoint: Endpoint, call: DialState, turn: Endpoint | None) -> bool:
+        """Keep a link alive without HELLO, if that will do; see `keep_alive`."""
+        node = call.node
+        if node is None or call.tries or not self.supports(node, Capability.KEEP_ALIVE):
+            return False
+        reported_at = self._linked[node].reported_at
+        if reported_at is None or now - reported_at >= self.config.silence_ns // 2 or self._is_seeking:
+            return False
+        if self._turns.needs_hello(now, self._make_hello(endpoint), turn):
+            return False
+        if not self.has_heartbeat:
+            self._send(node, KeepAlive())
+        period_ns = find_period_ns(self.config)
+        # All links come to share one wake-up. The incarnation keeps nodes out of step with each other.
+        call.hello_at = now + period_ns - (now + self.incarnation) % period_ns
+        return True
+
+    @property
+    def _is_seeking(self) -> bool:
+        return not self.sought <= self._linked.keys()
+
+    def _make_hello(self, endpoint: Endpoint) -> Hello:
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
-        wants = self.config.uses_relays or not self.sought <= self._linked.keys()
-        circuits = self.accepts_circuits, wants
+        circuits = self.accepts_circuits, self.config.uses_relays or self._is_seeking
         is_spare = self.has_quota and self._is_spare(endpoint)
-        hello = Hello(*mine, *self.cluster, CURRENT, (), *circuits, is_spare)
+        return Hello(*mine, *self.cluster, CURRENT, (), *circuits, is_spare)
+
+    def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
+        hello = self._dialler.calls[endpoint].said = self._make_hello(endpoint)
         if is_linked or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
@@ -403,17 +442,21 @@ class Links(Core):
     def _find_listener(self, endpoint: Endpoint) -> NodeId | None:
         return next((node for node, neighbour in self._linked.items() if neighbour.listen == endpoint), None)
 
+    def _find_call(self, where: Address) -> DialState | None:
+        """Return the state of an endpoint that we dial, or of the one at which we have reached that neighbour."""
+        neighbour = self._linked.get(NodeId(where))
+        return self._dialler.calls.get(Endpoint(where if neighbour is None else neighbour.route))
+
     def _call_again(self, now: int, where: Address) -> None:
         """Repeat HELLO soon, as the node has forgotten us or was restarted. If it had dialled us, dial it now."""
         soon = now + HELLO_NS_MIN
-        neighbour = self._linked.get(NodeId(where))
-        call = self._dialler.calls.get(Endpoint(where if neighbour is None else neighbour.route))
+        neighbour, call = self._linked.get(NodeId(where)), self._find_call(where)
         if call is None and neighbour is not None and is_endpoint(neighbour.listen):
             new = DialState({Reason.TOLD}, soon, HELLO_NS_MIN)
             call = self._dialler.calls.setdefault(Endpoint(neighbour.listen), new)
             call.node = None  # else the next call would only close our second connection with it
         if call is not None:
-            call.hello_at = min(call.hello_at, soon)
+            call.hello_at, call.said, self._dial_at = min(call.hello_at, soon), None, None
 
     def _close_unused(self, now: int) -> None:
         """End links with nodes that we had a reason to dial and have no longer, unless they still use the link."""
@@ -474,8 +517,9 @@ class Links(Core):
             self._dialable = None
         self._detector.hear(now, node)
         since, used_at = (now, now) if known is None else (known.since, known.used_at)
+        reported_at = None if known is None else known.reported_at
         self._linked[node] = _Neighbour(
-            message.incarnation, listen, cluster, connection, since, used_at, message.software
+            message.incarnation, listen, cluster, connection, since, used_at, message.software, reported_at
         )
 
     def _lose(self, now: int, node: NodeId, reason: str) -> None:

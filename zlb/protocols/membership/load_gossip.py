@@ -47,7 +47,8 @@ class Gossip(Core):
     With its own load it publishes the new reports of some neighbours, so that peers also know of nodes that they have
     no link with. A node that hears something false about itself ignores all hearsay of that neighbour from then on.
 
-    While no single tasks are near, there is no hearsay, and an idle node's unchanged load is only a heartbeat.
+    While no single tasks are near, there is no hearsay, and the load is published only when slots become busy or free,
+    and as a heartbeat.
     """
 
     def __init__(self, me: NodeId, incarnation: int, config: GossipConfig) -> None:
@@ -63,7 +64,7 @@ class Gossip(Core):
         """Neighbours whose latest report was not passed on, those that wait longest first."""
         self._distrusted: set[NodeId] = set()
         self._own_tasks_ns = 0
-        self._published: Load | None = None
+        self._published: tuple[int, ...] = ()
         self._heartbeat_at = 0
         self._awake_until = 0
 
@@ -89,9 +90,10 @@ class Gossip(Core):
         if load.tasks_ns:
             self.wake(now)
         is_awake = now < self._awake_until
-        if is_awake or load.queue or load != self._published or now >= self._heartbeat_at:
+        state = load.slots, load.busy_slots, load.queue > 0, load.rate > 0
+        if is_awake or state != self._published or now >= self._heartbeat_at:
             self.sequence += 1
-            self._own_tasks_ns, self._published = load.tasks_ns, load
+            self._own_tasks_ns, self._published = load.tasks_ns, state
             self._heartbeat_at = now + self.config.idle_period_ns
             fields = load.left_ns, load.rate, load.queue, load.slots, load.tasks_ns
             hearsay = self._take_hearsay(now) if is_awake else ()

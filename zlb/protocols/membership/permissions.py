@@ -178,6 +178,7 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
     _Op.JOIN: (
         *(members.JoinRequest, members.JoinReply, members.Credential, members.Revoked),
         messages.ErrorReply,
+        messages.KeepAlive,  # After our restart a member is a stranger, and must be told to say HELLO again.
     ),
     _Op.SEARCH: (
         *(messages.Hello, messages.Welcome, messages.Goodbye, messages.LoadUpdate),

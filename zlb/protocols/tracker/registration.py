@@ -11,6 +11,7 @@ from zlb.core.limits import NEIGHBOURS_TOLD_MAX, PEERS_KNOWN_MAX, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER, Backoff
 from zlb.core.work import Contacts
+from zlb.protocols.tracker.roster_changes import apply_changes
 from zlb.wire.tracker_messages import Heartbeat, HeartbeatAck, Roster
 
 HEARTBEAT_NS = 1 * SECOND
@@ -31,6 +32,7 @@ class Registration(Core):
         super().__init__()
         self.me, self.incarnation, self.listen, self.slots = me, incarnation, listen, slots
         self.roster: Roster | None = None
+        self._roster_source: NodeId | None = None
         self._rng = rng
         self._trackers: list[NodeId] = []
         self._tracker: NodeId | None = None
@@ -91,16 +93,25 @@ class Registration(Core):
             self._keep_at = now + self._keep_backoff.take()
         return self.flush()
 
-    def on_roster(self, message: Roster) -> list[Effect]:
-        """Take in a roster, unless it is older than ours."""
+    def on_roster(self, message: Roster, src: NodeId | None = None) -> list[Effect]:
+        """Take in a roster, unless it is older than ours, or has changes to one that we do not have."""
         if self.roster is not None and message.version <= self.roster.version:
             return self.flush()
+        if message.since:
+            if self.roster is None or not self._builds_on(self.roster.version, message, src):
+                return self.flush()
+            message = apply_changes(self.roster, message)
+        self._roster_source = src
         if self.roster is None:
             self._emit(Notice(f"enrolled with {self._tracker}"))
         self.roster = message
         self._keep_contacts()
         self._emit(RosterKnown(message.version))
         return self.flush()
+
+    def _builds_on(self, version: int, changes: Roster, src: NodeId | None) -> bool:
+        """Changes since an earlier version cover only those later versions that their own sender has made."""
+        return changes.since == version or (changes.since < version and src == self._roster_source)
 
     def _keep_contacts(self) -> bool:
         """Save whom to dial after a restart. Return whether that has changed."""

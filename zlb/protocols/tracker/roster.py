@@ -15,6 +15,8 @@ from zlb.protocols.raft.replica import Replica
 from zlb.protocols.tracker.commands import CANCELLING
 from zlb.protocols.tracker.leader_duties import LeaderDuties, MayCoordinate, may_coordinate
 from zlb.protocols.tracker.registry import Registry
+from zlb.protocols.tracker.roster_changes import RosterHistory
+from zlb.wire.capabilities import Capability
 from zlb.wire.tracker_messages import (
     Beat,
     Heartbeat,
@@ -88,8 +90,9 @@ class RosterService(Subcore):
         self._sampler = EndpointSampler(registry, random.Random(replica.me))
         self._beats: dict[NodeId, Beat] = {}
         """Heartbeats for the leader."""
-        self._peers: dict[NodeId, None] = {}
-        """Peers that send their heartbeats here."""
+        self._peers: dict[NodeId, int] = {}
+        """Peers that send their heartbeats here, and the version that changes can build on; 0 for whole rosters."""
+        self._history = RosterHistory()
         self._roster_from = 0
         """Before that no roster is sent to all."""
 
@@ -97,15 +100,20 @@ class RosterService(Subcore):
         # A peer that listens on all addresses has named a dialable one in its HELLO.
         listen = self.neighbours.listen_of(src) if is_wildcard(heartbeat.listen) else heartbeat.listen
         beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots, self._may_coordinate(src, ""))
-        self._peers[src] = None
+        takes_changes = self.neighbours.supports(src, Capability.ROSTER_CHANGES)
+        self._peers[src] = heartbeat.version if takes_changes else 0
         if duties is not None:
             duties.on_beat(now, beat)
         else:
             if not self._beats:
                 self.timers.set("beats", now + BEATS_NS)
             self._beats[src] = beat
-        if heartbeat.version != self.registry.version:
-            self._send(src, make_roster(self.registry, self._may_coordinate))
+        if takes_changes and self._history.knows(heartbeat.version):
+            if heartbeat.version != self._history.roster.version:  # a broadcast will bring anything newer
+                self._tell([src])
+        elif heartbeat.version != self.registry.version:
+            self._history.add(make_roster(self.registry, self._may_coordinate))
+            self._tell([src])
         if self.replica.known_leader is not None:  # else nobody hears of it, and it had better go elsewhere
             self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
 
@@ -116,7 +124,23 @@ class RosterService(Subcore):
 
     def broadcast(self, now: int) -> None:
         self._roster_from = now + ROSTER_NS * len(self._peers) // ROSTERS_PER_PERIOD
-        self._multicast(tuple(self._peers), make_roster(self.registry, self._may_coordinate))
+        self._history.add(make_roster(self.registry, self._may_coordinate))
+        by_version: dict[int, list[NodeId]] = {}
+        for node, version in self._peers.items():
+            by_version.setdefault(version, []).append(node)
+        for nodes in by_version.values():
+            self._tell(nodes)
+
+    def _tell(self, nodes: list[NodeId]) -> None:
+        """Send the latest roster to peers that have the same version."""
+        roster = self._history.describe_since(self._peers[nodes[0]])
+        if len(nodes) == 1:
+            self._send(nodes[0], roster)
+        else:
+            self._multicast(tuple(nodes), roster)
+        for node in nodes:
+            if self.neighbours.supports(node, Capability.ROSTER_CHANGES):
+                self._peers[node] = roster.version
 
     def schedule_broadcast(self, now: int) -> None:
         if "roster" not in self.timers:

@@ -1,0 +1,60 @@
+"""Chooses what a dialler sends to keep a link alive.
+
+Repeating HELLO mends a link that the listener has forgotten, and its WELCOME names other members. But the pair takes
+about 2 kB with certificates, which on every link would be most of an idle grid's traffic. A peer's load reports already
+show that it is alive, so KEEP_ALIVE, which is empty and has no answer, is enough for it. HELLO is repeated only:
+
+* if it would say something new, or the listener's reports are overdue;
+* on one direct link at a time, in turn, to hear of new members. A node that wants all members asks on one each period,
+  and also at the addresses that it was given, because newcomers arrive at the invitation's address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from zlb.core.config import NeighboursConfig
+from zlb.core.endpoints import is_relayed
+from zlb.core.ids import Endpoint
+from zlb.protocols.membership.dialler import DialState, Reason
+from zlb.wire.messages import Hello
+
+QUIET_PER_SILENCE = 3
+"""Keep-alives within one silence to a tracker, and from nodes that may have nothing else to say for long. Others send
+one, so that a link that only its dialler still believes in is mended."""
+PERIODS_PER_TURN = 3
+"""A peer hears of a new reachable member within this many periods, if it has one link."""
+
+
+def find_period_ns(config: NeighboursConfig, is_to_tracker: bool = False) -> int:
+    """Return the time between two keep-alives on a link."""
+    return config.silence_ns // (QUIET_PER_SILENCE if is_to_tracker or config.is_quiet else 1)
+
+
+class HelloTurns:
+    """Says which of the dialled links in `calls` need a whole HELLO."""
+
+    def __init__(self, calls: Mapping[Endpoint, DialState], config: NeighboursConfig, explore: bool) -> None:
+        self._calls, self._explore = calls, explore
+        period_ns = find_period_ns(config)
+        self._rest_ns = (1 if explore else PERIODS_PER_TURN) * period_ns - period_ns // 4
+        self._turn_at = 0
+
+    def find_turn(self, now: int) -> Endpoint | None:
+        """Return the direct link that has had no WELCOME for longest, unless another has just had its turn."""
+        if now < self._turn_at:
+            return None
+        direct = {
+            endpoint: call.welcomed_at
+            for endpoint, call in self._calls.items()
+            if call.node is not None and call.said is not None and not is_relayed(endpoint)
+        }
+        return min(direct, key=direct.__getitem__, default=None)
+
+    def needs_hello(self, now: int, hello: Hello, turn: Endpoint | None) -> bool:
+        """Return whether to send `hello` instead of KEEP_ALIVE. `turn` is from `find_turn`."""
+        call = self._calls[Endpoint(hello.dialled)]
+        if hello.dialled == turn:
+            self._turn_at = now + self._rest_ns
+            return True
+        return hello != call.said or (self._explore and Reason.NAMED in call.reasons)
