@@ -47,7 +47,7 @@ def start_ray(workers: int, store_bytes: int | None = None) -> Iterator[Any]:
 
 @contextmanager
 def add_node(ray: Any, workers: int, store_bytes: int | None = None) -> Iterator[None]:
-    """Let the cluster of `start_ray` have one more node. Leaving the block kills that node."""
+    """Let the cluster of `start_ray` have one more node. Leaving the block ends that node."""
     parameters = ray._private.parameter.RayParams(
         gcs_address=ray.get_runtime_context().gcs_address,
         node_ip_address="127.0.0.1",
@@ -60,4 +60,4 @@ def add_node(ray: Any, workers: int, store_bytes: int | None = None) -> Iterator
     try:
         yield
     finally:
-        node.kill_all_processes(check_alive=False, allow_graceful=False)
+        node.kill_all_processes(check_alive=False, allow_graceful=True)

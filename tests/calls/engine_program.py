@@ -1,14 +1,19 @@
-"""Runs a Grid on a real cluster: `python engine_program.py dask|ray`, started by test_real_engines.py."""
+"""Runs a Grid and the commands on a real cluster: `python engine_program.py dask|ray`. See test_real_engines.py."""
 
 import decimal
 import os
 import signal
+import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import zlb
+from bench.local_ray import add_node, start_ray
+
+STORE_BYTES = 80 << 20
 
 
 @contextmanager
@@ -19,15 +24,6 @@ def start_dask():
     loopback |= dict.fromkeys(("dashboard_address", "worker_dashboard_address"), "127.0.0.1:0")
     with LocalCluster(n_workers=2, threads_per_worker=1, **loopback) as cluster, Client(cluster) as client:
         yield client
-
-
-def start_ray():
-    import ray
-
-    # Without this file, Ray asks cloud metadata services where it runs, even when usage statistics are off.
-    (Path.home() / "ray_bootstrap_config.yaml").write_text("provider: {type: local}\n")
-    resources = {"num_cpus": 2, "num_gpus": 0, "resources": {"TPU": 0}, "object_store_memory": 80 << 20}
-    return ray.init("local", include_dashboard=False, _node_ip_address="127.0.0.1", **resources)
 
 
 def die_once(log):
@@ -46,19 +42,49 @@ def meet(directory, name, count):
         time.sleep(0.01)
 
 
-def check_resizing(grid, client, directory):
+def check_dask_resizing(grid, client, directory):
     directory.mkdir()
     futures = [grid.submit(meet, directory, name, 3) for name in "abc"]
     client.cluster.scale(3)
     assert [future.result(120) for future in futures] == [None] * 3
     client.cluster.scale(1)
-    while grid.count_slots() != 1:
+    wait_until(lambda: grid.count_slots() == 1)
+
+
+def wait_until(condition):
+    while not condition():
         time.sleep(0.05)
+
+
+def check_ray_resizing(grid, ray, directory):
+    directory.mkdir()
+    futures = [grid.submit(meet, directory, name, 3) for name in "abc"]
+    with add_node(ray, 1, STORE_BYTES):
+        assert [future.result(120) for future in futures] == [None] * 3
+    wait_until(lambda: grid.count_slots() == 2)
+
+
+def check_commands(address, home):
+    """The commands inherit the environment of `start_ray`."""
+    zlb_command = sys.executable, "-m", "zlb"
+    found = subprocess.check_output([*zlb_command, "submit", "--engine", address, "-d", "20"], text=True)
+    assert found.startswith("828028\t"), found
+
+    # The first attempt kills the cluster's worker, and the second runs until zlb is stopped.
+    kill_worker = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); exit"
+    script = f"cd {home}; mkdir tried 2>&- && {{ {kill_worker}; }}; echo $$ >new; mv new pid; exec sleep {{}}"
+    run = [*zlb_command, "run", "-q", "--engine", address, script, ":::", "999"]
+    with subprocess.Popen(run, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        wait_until(lambda: (home / "pid").exists() or process.poll() is not None)
+        process.send_signal(signal.SIGTERM)
+        assert (process.stdout.read(), process.wait()) == (b"", 130)
+    command_line = Path("/proc", (home / "pid").read_text().strip(), "cmdline")
+    wait_until(lambda: not (command_line.exists() and command_line.read_bytes()))
 
 
 def main():
     home = Path.home()
-    with {"dask": start_dask, "ray": start_ray}[sys.argv[1]]() as engine:
+    with {"dask": start_dask, "ray": partial(start_ray, 2, STORE_BYTES)}[sys.argv[1]]() as engine:
         with zlb.Grid(engine=engine) as first, zlb.Grid(engine=engine) as second:
             futures = [grid.submit(os.urandom, 16) for grid in (first, second)]
             assert futures[0].result() != futures[1].result()
@@ -79,7 +105,11 @@ def main():
             assert hit.n == 828028
 
             if sys.argv[1] == "dask":
-                check_resizing(grid, engine, home / "met")
+                check_commands(f"dask:{engine.scheduler.address}", home)
+                check_dask_resizing(grid, engine, home / "met")
+            else:
+                check_commands(f"ray:{engine.get_runtime_context().gcs_address}", home)
+                check_ray_resizing(grid, engine, home / "met")
 
 
 if __name__ == "__main__":

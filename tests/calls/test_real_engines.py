@@ -31,7 +31,7 @@ def require(module):
 
 
 @pytest.mark.parametrize(("engine", "module"), [("dask", "distributed"), ("ray", "ray")])
-def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, environment):
+def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, environment, root):
     require(module)
     if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*ISOLATED, "true"]):
         pytest.skip("needs unshare, ip and user namespaces")
@@ -39,7 +39,7 @@ def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, envi
     with TemporaryDirectory() as home:  # tmp_path is too long for Ray's sockets
         subprocess.run(
             [*ISOLATED, "sh", "-c", 'ip link set lo up && "$@"', "sh", *program],
-            env=environment | LOCAL_ONLY | {"HOME": home, "TMPDIR": home},
+            env=environment | LOCAL_ONLY | {"HOME": home, "TMPDIR": home, "PYTHONPATH": str(root)},
             timeout=240,
             check=True,
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pickle
 import sys
+import threading
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -76,7 +77,9 @@ class DaskEngine(Cluster):
         packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
         task = self._client.submit(pickle.loads, packed, key=key)
         future = make_future(task.release)  # `cancel` would wait for the scheduler
-        task.add_done_callback(partial(self._on_done, future))
+        # Not in Dask's callback thread: at exit Python would wait for that, and that for a scheduler that is silent.
+        fetch = threading.Thread(target=self._on_done, args=(future, task), daemon=True)
+        task.add_done_callback(lambda _: fetch.start())
         return future
 
     def _on_done(self, future: Future[Any], task: Any) -> None:

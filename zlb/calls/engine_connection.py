@@ -83,6 +83,8 @@ def _open_ray(ray: Any, address: EngineAddress) -> tuple[Cluster, Callable[[], o
         raise ConnectionError("this process is connected to Ray already: pass engine=ray instead")
     if address.location != "auto":  # Ray would retry a closed port for minutes
         socket.create_connection(address.host_and_port, CONNECT_S).close()
+    # Despite `log_to_driver`, Ray would print the death of a worker to stdout, among the results.
+    ray._private.worker._worker_logs_enabled = False
     ray.init(address.location, logging_level=logging.ERROR, log_to_driver=False)
     return RayEngine(ray), ray.shutdown
 

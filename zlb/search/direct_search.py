@@ -79,6 +79,8 @@ def coordinate(
     def watch(event: Event) -> None:
         match event:
             case JobEnded():
+                if event.status == "failed" and (failure := getattr(target.engine, "failure", None)):
+                    event = event._replace(detail=str(failure), recomputed=0)  # no peer is to blame
                 ended.append(event)
             case NeighbourRefused(where, _, detail):
                 refusals.append(f"{where} refused: {detail}")

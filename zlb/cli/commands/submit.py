@@ -212,6 +212,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
         Grid(*target.endpoints, max_workers=slots, state_dir=target.state_dir, engine=target.engine) as grid,
         stop_on_signals() as stop,
     ):
+        if on_engine:  # before there are calls, so that a lost cluster ends the job and its report
+            working = grid.count_slots()
         try:
             search = start_word_search(
                 grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine
@@ -221,7 +223,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
         request = SearchRequest(target, job, kernel, params, job.spans, words=search.words)
         with open_report(request, flags.output) as report:
-            report.screen.standing = f"{humanize.count(grid.count_slots(), 'slot')} at work"
+            working = working if on_engine else grid.count_slots()
+            report.screen.standing = f"{humanize.count(working, 'slot')} at work"
             if search.resumed:
                 report.on_resumed(search.resumed)
             report.accept(len(target.endpoints) or 1)

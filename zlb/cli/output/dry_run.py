@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, cast
 
 from msgspec import structs
 
@@ -18,6 +19,9 @@ from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
+
+if TYPE_CHECKING:
+    from zlb.calls.engine_connection import ClusterConnection
 
 PEERS_SHOWN_MAX = 16
 """A plan is to fit a screen."""
@@ -81,6 +85,8 @@ def find_resources(request: SearchRequest, warn: Callable[[str], None]) -> Resou
             warn(str(error))
             peers = state.find_peers()
     slots, rate = target.slots or count_cores(), state.rates().get(request.job.kernel)
+    if target.engine is not None:
+        slots = cast("ClusterConnection", target.engine).count_slots()
     return _with_speed(
         request, Resources(target.peers, slots, rate, target.trackers, tuple(survey(peers, target.state_dir)))
     )
@@ -186,7 +192,7 @@ def _with_speed(request: SearchRequest, resources: Resources) -> Resources:
         speed_from = f"as its parameters say, on {humanize.count(slots, 'thread')}"
     elif loads and request.job.kernel == DEFAULT_KERNEL:
         slot_per_s, speed_from = sum(load.total_rate for load in loads) / slots, "as the peers say"
-    elif loads:
+    elif loads or request.target.engine is not None:
         speed_from = "if their slots are as fast as those here"
     elif resources.peers or resources.trackers:
         speed_from = "this machine's speed; the peers' is not known"
@@ -270,6 +276,8 @@ def _grid(request: SearchRequest, resources: Resources) -> list[tuple[str, str]]
     else:
         each = f" of {humanize.rate(resources.slot_per_s)}" if resources.slot_per_s else ""
         rows = [("grid", f"this process, {humanize.count(resources.slots, 'thread')}{each}")]
+        if engine := cast("ClusterConnection | None", request.target.engine):
+            rows = [("grid", f"{engine.address.title}, {humanize.count(resources.slots, 'slot')}")]
     if (resources.trackers or resources.peers) and not resources.seen:
         rows.append(("peer", "none answers"))
     rows += [("peer", _peer(peer)) for peer in resources.seen[:PEERS_SHOWN_MAX]]
@@ -321,7 +329,7 @@ def _few(value: float) -> str:
 
 def find_sizes(request: SearchRequest, resources: Resources) -> Sizes | None:
     """Return what the coordinator would lease to one slot; None without a speed, or if no peer answered."""
-    if not resources.slot_per_s or (request.target.endpoints and not resources.seen):
+    if not resources.per_s or not resources.slot_per_s or (request.target.endpoints and not resources.seen):
         return None
     size, config = request.size, request.options.coordinator
     sizer, power = ChunkSizer(config, resources.slot_per_s), resources.slot_per_s * resources.slots
