@@ -115,16 +115,25 @@ class RayEngine(Cluster):
             errors.ObjectLostError,
             errors.OutOfMemoryError,
         )
+        self._has_lost_node = False
+        """Ray submits through the node that this process has joined, so no task can run once that has died."""
 
     def count_slots(self) -> int:
+        if self._has_lost_node:
+            raise ConnectionError("the Ray node on this machine has died")
         return int(self._ray.cluster_resources().get("CPU", 0))
 
     def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
         self._check_connection()
         reference = self._call.remote(function, *arguments)
         future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
-        reference.future().add_done_callback(partial(_copy_outcome, future, self._deaths))
+        reference.future().add_done_callback(partial(self._on_done, future))
         return future
+
+    def _on_done(self, future: Future[Any], task: Future[Any]) -> None:
+        if not task.cancelled() and isinstance(task.exception(), self._ray.exceptions.LocalRayletDiedError):
+            self._has_lost_node = True
+        _copy_outcome(future, self._deaths, task)
 
     def _check_connection(self) -> None:
         if not self._ray.is_initialized():  # Ray would start a local cluster unasked

@@ -147,7 +147,8 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
         raise click.UsageError("--if-changed needs --checkpoint")
     if flags["tag"] and flags["json"]:
         raise click.UsageError("--tag and --json cannot be combined: each object names its item")
-    target, flags = _choose_target(ctx), ctx.params
+    target = _choose_target(ctx) if flags["engine"] else None  # now, to refuse the options that it excludes
+    flags = ctx.params
     _check_verification(flags)
     plan, items = _read_plan(flags)
     report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"], flags["volunteers"])
@@ -158,7 +159,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
 
     try:
         with _interrupt_on_signals():
-            _run_items(ctx, target, plan, items, report)
+            _run_items(ctx, target or _choose_target(ctx), plan, items, report)
     except CodeChanged:
         raise ZlbError(
             f"the checkpoint {flags['checkpoint']} was written for another command or other --send files: "
