@@ -15,6 +15,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls.admission import choose_slots_percent
+from zlb.protocols.calls.channel import ResultPart
 from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import AttemptEnded, CallsNotice, CallsWait, DataReceived, RunSigner
@@ -42,16 +43,19 @@ SIGNER = RunSigner(bytes(32), lambda data: bytes(64), "3.11")
 
 
 class Data:
-    is_streamed = False
+    """With an `origin` it has the content of that result."""
 
-    def __init__(self, number: int, size: int) -> None:
-        self.id, self.size = number, size
+    is_streamed = is_lent = False
+
+    def __init__(self, number: int, size: int, origin: ResultPart | None = None) -> None:
+        self.id, self.size, self.origin = number, size, origin
+        self.byte = (origin.result if origin else number) % 256
 
     def to_bytes(self) -> bytes:
-        return bytes([self.id % 256]) * self.size
+        return bytes([self.byte]) * self.size
 
     def read(self, offset: int, size: int) -> memoryview:
-        return memoryview(self.to_bytes())[offset : offset + size]
+        return memoryview(bytes([self.byte]) * max(0, min(size, self.size - offset)))
 
 
 FUNCTION = Data(1, 100)
@@ -236,9 +240,11 @@ class CallsScenario:
             choose_slots_percent((died for _, died in call.deaths), is_last),
         )
         batch = CallBatch(number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), *needs)
-        return CallAttempt(
+        attempt = CallAttempt(
             batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), died_on
         )
+        attempt.reused = [call.argument] if call.argument.origin else []
+        return attempt
 
     def _on_event(self, name: str, event: object) -> None:
         pool = self.pools.get(name)
@@ -280,7 +286,7 @@ class CallsScenario:
             data = self.pools[owner].blobs.get((int(owners_run), change.blob), b"")
             pool.blobs[key] = data if len(data) == int(size) else b""  # else the owner has restarted
         else:
-            pool.blobs[key] = pool.blobs.get(key, b"") + change.data
+            pool.blobs[key] = (pool.blobs[key] if getattr(change, "offset", 0) else b"") + change.data
             if not (isinstance(change, BlobPiece) and change.is_last):
                 return
             self.transferred_bytes += change.size

@@ -16,16 +16,15 @@ from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from zlb.calls.result_origins import RemoteResult, find_origin, is_equal, take_sample
 from zlb.calls.scratch import PREFIX, scratch_directory
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, open_source
 from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
 from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.private_files import is_own_temporary
 from zlb.drivers.system.raw_files import write_reserved
+from zlb.protocols.calls.channel import ResultPart
 
-SAMPLES = 1021
-COMPARED_BYTES = 64 * 1024
-"""Data is compared in steps that fit the CPU cache."""
 COPIED_BYTES = 16 << 20
 """Data is copied in steps, between which other threads can run."""
 
@@ -38,7 +37,7 @@ _by_memory: weakref.WeakValueDictionary[int, Blob] = weakref.WeakValueDictionary
 class Blob:
     """Data in memory, or in a file that the blob owns."""
 
-    __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "is_streamed", "size")
+    __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "is_streamed", "origin", "remote", "size")
 
     def __init__(self, data: bytes | memoryview) -> None:
         self.id, self.size = next(_ids), len(data)
@@ -48,6 +47,9 @@ class Blob:
         """Whether a handle of the program decides how long it lives."""
         self.is_streamed = False
         """Whether it holds the contents of files, which `read` never keeps in memory."""
+        self.remote: RemoteResult | None = None
+        """The result on a peer that it is, or that it probably comes from. `origin` is the place in the latter."""
+        self.origin: ResultPart | None = None
 
     @classmethod
     def from_file(cls, path: str, size: int) -> Blob:
@@ -165,8 +167,8 @@ def _copy(source: memoryview, target: memoryview) -> None:
         helper.join()
 
 
-def intern(data: bytes | memoryview) -> Blob:
-    """Return a blob with the content that `data` has now."""
+def intern(data: bytes | memoryview, result: object = None) -> Blob:
+    """Return a blob with the content that `data` has now. `result` is the `RemoteResult` that it is from, if known."""
     if isinstance(data, bytes) and len(data) < BUFFER_BYTES_MIN:
         return _by_sample.get(data) or _by_sample.setdefault(data, Blob(data))
     view = memoryview(data)
@@ -176,20 +178,14 @@ def intern(data: bytes | memoryview) -> Blob:
     blob = _by_memory.get(id(whole))
     if blob is not None and blob.size == len(view) and blob.view().obj is whole:
         return blob
-    sample = len(view), bytes(view[:: len(view) // SAMPLES | 1])
+    sample = take_sample(view)
     blob = _by_sample.get(sample)
-    if blob is None or not _is_equal(blob.view(), view):
+    if blob is None or not is_equal(blob.view(), view):
         blob = Blob(whole) if type(whole) is bytes and len(whole) == len(view) else concatenate([view])
         _by_sample[sample] = blob
+    if blob.origin is None and blob.size >= BUFFER_BYTES_MIN:
+        blob.remote, blob.origin = find_origin(sample, view, result)
     return blob
-
-
-def _is_equal(known: memoryview, new: memoryview) -> bool:
-    # Comparing memoryviews goes byte by byte; `startswith` uses memcmp.
-    return (known.obj is new.obj and type(new.obj) is bytes) or all(
-        bytes(known[start : start + COMPARED_BYTES]).startswith(new[start : start + COMPARED_BYTES])
-        for start in range(0, len(new), COMPARED_BYTES)
-    )
 
 
 class RecentBlobs:

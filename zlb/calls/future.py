@@ -17,6 +17,9 @@ T = TypeVar("T")
 class Future(futures.Future[T]):
     """The result of one call. `output` is what the call printed, the last 64 KiB; `where` says which machine ran it."""
 
+    remote_result: object = None
+    """While this exists, the peer keeps a large result for later calls: see `result_origins.py`."""
+
     def __init__(self, stop: Callable[[Future[T]], None], has_started: Callable[[], bool] = bool) -> None:
         super().__init__()
         self._stop: Callable[[Future[T]], None] | None = stop

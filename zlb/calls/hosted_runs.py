@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,6 +16,7 @@ from zlb.calls.scratch import find_scratch_parent
 from zlb.calls.worker_group import WorkerGroup
 from zlb.calls.worker_pool import GATHER_NS, WorkerPool
 from zlb.core.effects import Effect
+from zlb.core.limits import KEPT_RESULTS_BYTES_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.drivers.system.workers.child import identify_machine
@@ -67,6 +69,7 @@ class HostedRuns:
         self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
         machine = f"{identify_machine()} {find_scratch_parent()}"
         peer.calls.machine = derive_token(machine.encode(errors="replace"))
+        peer.calls.has_disk_room = _has_disk_room
         self._runs: dict[int, _RunResources] = {}
         self._reports: deque[Report] = deque()
         self._is_due = False
@@ -153,6 +156,14 @@ class HostedRuns:
     def _deliver(self, now: int) -> list[Effect]:
         self._is_due = False
         return self._peer.on_call_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
+
+
+def _has_disk_room() -> bool:
+    """Kept results must not fill a small temporary directory, which later calls need."""
+    try:
+        return shutil.disk_usage(find_scratch_parent()).free >= KEPT_RESULTS_BYTES_MAX
+    except OSError:
+        return False
 
 
 def _update_blobs(run: _RunResources, change: BlobChange) -> None:

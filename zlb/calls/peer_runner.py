@@ -34,6 +34,7 @@ from zlb.calls.data_results import DataResults
 from zlb.calls.data_setup import ask_for_data
 from zlb.calls.function_owners import PYTHON
 from zlb.calls.local_runner import SpareRunner
+from zlb.calls.result_origins import RemoteResult
 from zlb.calls.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
@@ -130,6 +131,8 @@ class PeerRunner:
         """By peer and blob. Only the size is kept if the allocation has failed."""
         self._watched: dict[int, weakref.ref[Blob]] = {}
         self._released: deque[int] = deque()
+        self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
+        """The results that peers keep for us, by peer and blob."""
         expect_large_messages()
         name = draw_node_id("g")
         self._context = zmq.Context()
@@ -293,6 +296,8 @@ class PeerRunner:
             sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
         )
         attempt.eligibility, attempt.data_setup = batch.eligibility, for_volunteers.setup
+        if buffers:
+            attempt.reused = [blob for blob in buffers if blob.origin]
         return attempt
 
     def _release(self, blob: int, _reference: object) -> None:
@@ -301,6 +306,25 @@ class PeerRunner:
         if not self._failure:
             self._released.append(blob)
             self.kick()
+
+    def _note_result(self, node: NodeId, number: int, results: Blob) -> None:
+        """Let later arguments come from the peer's copy of a result."""
+        session = self._calls.sessions.get(node)
+        if session and session.keeps_results and results.read(0, len(OUTPUTS_MARK)) != OUTPUTS_MARK:
+            results.remote = RemoteResult(node, number, results.view())
+            self._remote[node, number] = weakref.ref(
+                results.remote, partial(self._release_result, node, number)
+            )
+
+    def _release_result(self, node: NodeId, number: int, _reference: object = None) -> None:
+        def step(now: int) -> list[Effect]:
+            self._remote.pop((node, number), None)
+            if session := self._calls.sessions.get(node):
+                session.release_result(number)
+            return self._node.dispatch(now)
+
+        if not self._failure:
+            self._reactor.call(step)
 
     def _send_to_legacy(self, number: int) -> None:
         task = legacy.write_task(self._batches[number], f"{self._me}/{number}", self._key)
@@ -328,6 +352,8 @@ class PeerRunner:
                 self._results.pop(node, None)
             case ResultsDropped(node, blob):
                 del self._results[node][blob]
+                if (node, blob) not in self._remote:
+                    self._release_result(node, blob)
             case Notice(text):
                 log.warning("%s", text)
             case CallsWait(reason):
@@ -388,6 +414,8 @@ class PeerRunner:
                 results = Blob(data) if isinstance(data, memoryview) else data
                 if type(outcome) is FinishedWithData:
                     batch.data, results = DataResults(results), b""
+                elif isinstance(packed, int) and isinstance(results, Blob) and not batch.eligibility:
+                    self._note_result(node, packed, results)
                 batch.end(Returned(results, *astuple(outcome)[1:]))
         elif outcome is NO_ELIGIBLE_PEER:
             if batch.eligibility and batch.eligibility.needs_trust:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import io
 import logging
+import operator
 import os
 import pickle
 import sys
@@ -32,7 +33,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.blobs import Blob, intern
 from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
-from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
+from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.results import SCALARS
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
@@ -84,9 +85,10 @@ class PackedArguments(NamedTuple):
 
 
 class _FutureBuffer(bytearray):
-    """Keeps a place among the buffers for the pickled result of a future."""
+    """Keeps a place among the buffers. A future has two: for large data of its result, then for a pickle that uses it."""
 
-    future: Future[Any]
+    future: Future[Any] | None = None
+    """Set in the second."""
 
 
 def was_sent(name: str) -> bool:
@@ -171,7 +173,8 @@ def _load_pickler() -> type[pickle.Pickler]:
             if isinstance(value, Future):
                 place = _FutureBuffer(1)
                 place.future = value
-                return pickle.loads, (pickle.PickleBuffer(place),)
+                load = partial(pickle.loads, buffers=[pickle.PickleBuffer(_FutureBuffer(1))])
+                return load, (pickle.PickleBuffer(place),)
             if isinstance(value, ModuleType) and type(value) is not ModuleType and is_importable(value):
                 return import_module, (value.__name__,)
             reduced = super().reducer_override(value)
@@ -300,7 +303,11 @@ def pack_value(
 
 def _find_futures(buffers: list[pickle.PickleBuffer]) -> dict[int, Future[Any]]:
     owners = enumerate(memoryview(buffer).obj for buffer in buffers)
-    return {index: owner.future for index, owner in owners if type(owner) is _FutureBuffer}
+    return {
+        index: owner.future
+        for index, owner in owners
+        if type(owner) is _FutureBuffer and owner.future is not None
+    }
 
 
 def _snapshot(buffers: list[pickle.PickleBuffer]) -> tuple[Blob, ...]:
@@ -377,8 +384,40 @@ def insert_results(arguments: PackedArguments, futures: dict[int, Future[Any]]) 
     """Replace futures, which are done, by their results. Raise the exception of the first that has failed."""
     buffers = list(arguments.buffers)
     for index, future in futures.items():
-        buffers[index] = intern(pack_value(future.result(), [], smallest=sys.maxsize))
+        if remote := getattr(future, "remote_result", None):
+            buffers[index - 1 : index + 1] = pack_result(future.result(), remote)
+        else:
+            buffers[index] = intern(pack_value(future.result(), [], smallest=sys.maxsize))
     return arguments._replace(buffers=tuple(buffers))
+
+
+def pack_result(value: object, remote: object) -> tuple[Blob, Blob]:
+    """Return the large data of a result, and a pickle that makes the value from that buffer.
+
+    The value is pickled and laid out as a worker does it, so the data equals a part of what the worker has returned,
+    unless the program has changed it since.
+    """
+    buffers: list[pickle.PickleBuffer] = []
+    try:
+        packed = pack_value(([value], {}, False), buffers)
+    except TypeError:
+        pack_value(value, [])  # its error names the value
+        raise
+    is_large = len(packed) >= BUFFER_BYTES_MIN
+    large = [memoryview(packed)] * is_large + [buffer.raw() for buffer in buffers]
+    view = CallOnLoad(memoryview, place := pickle.PickleBuffer(bytearray(1)))
+    pieces: list[bytes | memoryview] = []
+    parts, end = [], 0
+    for part in large:
+        start = end + -end % ALIGNMENT
+        pieces += bytes(start - end), part
+        end = start + len(part)
+        parts.append(CallOnLoad(operator.getitem, view, slice(start, end)))
+    # Only names of the standard library, so that peers of every release can load it.
+    results = CallOnLoad(partial(pickle.loads, buffers=parts[is_large:]), parts[0] if is_large else packed)
+    first = CallOnLoad(operator.getitem, CallOnLoad(operator.getitem, results, 0), 0)
+    loader = pickle.dumps(first, 5, buffer_callback=lambda buffer: buffer is not place)
+    return intern(large[0] if len(large) == 1 else b"".join(pieces), remote), intern(loader)
 
 
 def pack_function(function: Callable[..., object]) -> PackedFunction:

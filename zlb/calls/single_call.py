@@ -76,6 +76,8 @@ class SingleCall(Call):
         super()._on_end(batch, end)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        if type(returned.results) is not bytes:
+            self.future.remote_result = getattr(returned.results, "remote", None)
         try:
             values, errors = unpack_results(returned.results, batch.where)
         except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit

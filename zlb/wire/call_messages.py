@@ -168,6 +168,8 @@ class BlobOffered(CallItem, frozen=True, tag=13):
 
     blob: Count
     name: DataName
+    names_suppliers: bool = False
+    """Whether the submitter answers with `suppliers`, and understands `ANY_PIECE`."""
 
 
 class BlobWanted(CallItem, frozen=True, tag=14):
@@ -196,6 +198,22 @@ class RunProgress(CallItem, frozen=True, tag=17):
     report: ProgramProgress
 
 
+class BlobInResult(CallItem, frozen=True, tag=18):
+    """Take this blob from a kept result if that part has this name, and let other peers fetch it."""
+
+    blob: Count
+    name: DataName
+    result: Count
+    offset: Count
+    size: Count
+
+
+class ReleaseResult(CallItem, frozen=True, tag=19):
+    """No later blob will come from this result."""
+
+    result: Count
+
+
 FrameItem = (
     BlobOffered
     | BlobStored
@@ -210,6 +228,8 @@ FrameItem = (
     | CallOutput
     | BatchEnded
     | RunProgress
+    | BlobInResult
+    | ReleaseResult
 )
 
 
@@ -220,6 +240,8 @@ class RunOpen(Message, frozen=True):
     key: PublicKey
     python: Annotated[str, Meta(max_length=16)]
     signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
+    keeps_results: bool = False
+    """Asks the peer to keep large results until `ReleaseResult`."""
 
 
 class RunOpened(Message, frozen=True):
@@ -231,6 +253,8 @@ class RunOpened(Message, frozen=True):
     refusal: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)] = ""
     machine: Annotated[bytes, Meta(max_length=TOKEN_BYTES)] = b""
     """Equal among peers that can share files. Empty: it shares none."""
+    keeps_results: bool = False
+    """Only then may it get `BlobInResult` and `ReleaseResult`."""
 
 
 class RunClosed(Message, frozen=True):

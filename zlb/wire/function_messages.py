@@ -22,6 +22,9 @@ PublicKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
 DataName = Annotated[bytes, Meta(min_length=limits.DIGEST_BYTES, max_length=limits.DIGEST_BYTES)]
 """The name of data: the SHA-256 of its manifest, which has the SHA-256 of each piece."""
 
+ANY_PIECE = limits.DATA_PIECES_MAX
+"""In a request: any piece that the receiver has not sent to anybody yet. In a reply: the sender has none to give."""
+
 
 class FunctionsAsk(Message, frozen=True):
     """Asks whether the receiver runs functions that are signed with `key`, for that version of Python."""
@@ -58,6 +61,13 @@ class DataAsk(Message, frozen=True):
     name: DataName
 
 
+class Supplier(Struct, array_like=True, frozen=True, gc=False):
+    """A node that has data or is fetching it, and what to dial to reach it: its relay, if it has one, and itself."""
+
+    node: Name
+    endpoints: Annotated[tuple[Text, ...], Meta(max_length=2)]
+
+
 class DataHeld(Message, frozen=True):
     """Says which pieces the sender has. In answer to `DataAsk`, it has the manifest, and who else has asked."""
 
@@ -65,6 +75,7 @@ class DataHeld(Message, frozen=True):
     pieces: Annotated[tuple[Count, ...], Meta(max_length=limits.DATA_PIECES_MAX)]
     manifest: Annotated[bytes, Meta(max_length=limits.DATA_PIECES_MAX * limits.DIGEST_BYTES)] = b""
     others: Annotated[tuple[Name, ...], Meta(max_length=limits.DATA_HOLDERS_TOLD_MAX)] = ()
+    suppliers: Annotated[tuple[Supplier, ...], Meta(max_length=limits.DATA_HOLDERS_MAX)] = ()
 
 
 class SignedCalls(Struct, array_like=True, frozen=True, gc=False):
@@ -124,7 +135,7 @@ _read_calls = msgspec.msgpack.Decoder(PythonCalls).decode
 _read_ended = msgspec.msgpack.Decoder(CallsEnded).decode
 
 
-def write_manifest(data: bytes) -> bytes:
+def write_manifest(data: bytes | memoryview) -> bytes:
     """Return the SHA-256 of each piece of `data`, one after the other. The hash of that is the name of the data."""
     view = memoryview(data)
     starts = range(0, len(data), limits.FILE_PIECE_BYTES)

@@ -6,6 +6,10 @@
    ├────DATA_HELD(pieces)────────► others ─────┐       "I have these": now, and with each piece that comes
    └────DATA_REQUEST ► ◄ DATA_PIECE────────────┘       random pieces, four at a time from each
 ```
+
+Left to itself, a fetch takes whatever the source can send, and nine peers would get a third of their pieces from it. A
+fetch that *spares* its source asks it only for pieces that it has sent to nobody. It dials the suppliers that the source
+names, gets the rest from them, and returns to the source when its `SourcePatience` ends.
 """
 
 from __future__ import annotations
@@ -19,12 +23,21 @@ from dataclasses import dataclass, field
 from zlb.core import limits
 from zlb.core.effects import Effect
 from zlb.core.events import DataFetched
-from zlb.core.ids import NodeId
+from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.wire.function_messages import DataAsk, DataHeld, DataPiece, DataRequest, name_data
+from zlb.protocols.balancing.source_patience import SourcePatience
+from zlb.wire.function_messages import (
+    ANY_PIECE,
+    DataAsk,
+    DataHeld,
+    DataPiece,
+    DataRequest,
+    Supplier,
+    name_data,
+)
 
 AHEAD = 4
 """Pieces asked for at a time of each holder: 2 MiB fill a link of 1 Gbit/s over 16 ms."""
@@ -34,6 +47,8 @@ PATIENCE = 4
 """The wait on a slow link, as a multiple of the last gap between two pieces."""
 KEEP_NS = 60 * SECOND
 """Data that nobody has used for this long is dropped: an idle machine gets its memory back."""
+SUPPLIERS = 3
+"""Earlier fetchers that a source names for dialling. Each may cost a relay circuit."""
 
 
 @dataclass(slots=True)
@@ -42,8 +57,12 @@ class _Kept:
 
     used_at: int
     manifest: bytes
-    data: bytes
+    data: bytes | memoryview
+    maker: NodeId | None
+    """A peer that had all of it from the start."""
     askers: OrderedDict[NodeId, None] = field(default_factory=OrderedDict)
+    unsent: set[int] = field(default_factory=set)
+    """Pieces that none of the askers has."""
 
 
 @dataclass(slots=True)
@@ -63,11 +82,20 @@ class _Fetch:
 
     source: NodeId
     holders: dict[NodeId, _Holder]
+    spares_source: bool
     manifest: bytes = b""
     missing: set[int] = field(default_factory=set)
     pieces: dict[int, bytes] = field(default_factory=dict)
     from_others: int = 0
     """Bytes that did not come from `source`."""
+    patience: SourcePatience | None = None
+    """Set with the manifest, if it spares its source. The other fields are used only then."""
+    wake_at: int = NEVER
+    unsent_asked: int | None = 0
+    """Unanswered requests for `ANY_PIECE`; None once the source has sent every piece to somebody."""
+    expected: list[NodeId] = field(default_factory=list)
+    """Suppliers that have not answered yet."""
+    dialled: list[Endpoint] = field(default_factory=list)
 
     @property
     def can_be_completed(self) -> bool:
@@ -76,11 +104,20 @@ class _Fetch:
             *(one.pieces for one in self.holders.values())
         )
 
+    def count_asked(self, node: NodeId) -> int:
+        return len(self.holders[node].asked) + (node == self.source and self.unsent_asked or 0)
+
+    def stop_waiting_if_alone(self, now: int) -> None:
+        if self.patience and not self.expected and len(self.holders) == 1:
+            self.patience.ends_at = now
+
 
 class TaskData(Core):
     """Keeps data by the hash of its content until `keep_ns` after its last use, and fetches what is missing.
 
     If there is more than `bytes_max`, what was not used for longest goes first. `is_linked` tells neighbours.
+    Peers have `dial`, which gets all endpoints that are needed at present. Submitters have `locate`, which returns
+    `Supplier.endpoints` for a neighbour.
     """
 
     def __init__(
@@ -89,13 +126,17 @@ class TaskData(Core):
         is_linked: Callable[[NodeId], bool],
         keep_ns: int = KEEP_NS,
         bytes_max: int = limits.TASK_DATA_BYTES_MAX,
+        dial: Callable[[int, list[Endpoint]], list[Effect]] = lambda now, endpoints: [],
+        locate: Callable[[NodeId], tuple[str, ...]] = lambda node: (),
     ) -> None:
         super().__init__()
-        self._rng, self._is_linked = rng, is_linked
+        self._rng, self._is_linked, self._dial, self._locate = rng, is_linked, dial, locate
         self._keep_ns, self._bytes_max, self._bytes = keep_ns, bytes_max, 0
         self._kept: OrderedDict[bytes, _Kept] = OrderedDict()
         """Least recently used first."""
         self._fetches: dict[bytes, _Fetch] = {}
+        self._unreachable: dict[NodeId, int] = {}
+        """Suppliers that could not be dialled, and until when no fetch waits for them."""
 
     @property
     def is_fetching(self) -> bool:
@@ -105,14 +146,14 @@ class TaskData(Core):
         """Return the time in ns at which to repeat a request, or to drop data."""
         due_at = next((kept.used_at + self._keep_ns for kept in self._kept.values()), NEVER)
         for fetch in self._fetches.values():
-            due_at = min(due_at, *(holder.repeat_at for holder in fetch.holders.values()))
+            due_at = min(due_at, fetch.wake_at, *(holder.repeat_at for holder in fetch.holders.values()))
         return due_at
 
-    def keep(self, now: int, manifest: bytes, data: bytes) -> None:
-        """Make `data` available to others."""
+    def keep(self, now: int, manifest: bytes, data: bytes | memoryview, maker: NodeId | None = None) -> None:
+        """Make `data` available to others. They are sent to `maker` for it."""
         name = name_data(manifest)
         if self.find(now, name) is None:
-            self._kept[name] = _Kept(now, manifest, data)
+            self._kept[name] = _Kept(now, manifest, data, maker)
             self._bytes += len(data)
             while self._bytes > self._bytes_max and len(self._kept) > 1:
                 self.drop(next(iter(self._kept)))
@@ -122,7 +163,7 @@ class TaskData(Core):
         if name in self._kept:
             self._bytes -= len(self._kept.pop(name).data)
 
-    def find(self, now: int, name: bytes) -> bytes | None:
+    def find(self, now: int, name: bytes) -> bytes | memoryview | None:
         """Return data that is here, and note its use; None if it is not."""
         kept = self._kept.get(name)
         if kept is None:
@@ -131,10 +172,12 @@ class TaskData(Core):
         self._kept.move_to_end(name)
         return kept.data
 
-    def fetch(self, now: int, name: bytes, source: NodeId) -> list[Effect]:
+    def fetch(self, now: int, name: bytes, source: NodeId, spares_source: bool = False) -> list[Effect]:
         """Fetch data from `source`, unless it is here. `DataFetched` says when it is."""
         if name not in self._kept and name not in self._fetches:
-            self._fetches[name] = _Fetch(source, {source: _Holder(set(), now + REPEAT_NS, now)})
+            self._fetches[name] = _Fetch(
+                source, {source: _Holder(set(), now + REPEAT_NS, now)}, spares_source
+            )
             self._send(source, DataAsk(name))
         return self.flush()
 
@@ -147,10 +190,22 @@ class TaskData(Core):
             self.drop(name)
         for name, fetch in list(self._fetches.items()):
             for node, holder in list(fetch.holders.items()):
-                if now >= holder.repeat_at and node == fetch.source:
-                    self._ask_again(now, name, fetch, holder)
+                if now >= holder.repeat_at and (node == fetch.source or fetch.spares_source):
+                    self._ask_again(now, name, fetch, node)
                 elif now >= holder.repeat_at:
                     self._replace_holder(now, name, node)
+            if now >= fetch.wake_at:
+                self._unreachable = {node: until for node, until in self._unreachable.items() if now < until}
+                self._unreachable |= dict.fromkeys(fetch.expected, now + KEEP_NS)
+                self._ask_for_pieces(now, name, fetch)
+        return self.flush()
+
+    def on_linked(self, node: NodeId) -> list[Effect]:
+        """Greet a supplier that was dialled."""
+        self._unreachable.pop(node, None)
+        for name, fetch in self._fetches.items():
+            if node in fetch.expected:
+                self._send(node, DataHeld(name, tuple(fetch.pieces)))
         return self.flush()
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
@@ -165,6 +220,9 @@ class TaskData(Core):
             case DataAsk(name):
                 self._tell_manifest(now, src, name)
             case DataRequest(name, piece):
+                if kept := self._kept.get(name):
+                    piece = min(kept.unsent, default=piece) if piece == ANY_PIECE else piece
+                    kept.unsent.discard(piece)
                 self._send(src, DataPiece(name, piece, self._read_piece(now, name, piece)))
             case DataHeld():
                 self._on_held(now, src, message)
@@ -181,7 +239,7 @@ class TaskData(Core):
         if name in self._fetches:
             return self._fetches[name].pieces.get(piece, b"")
         data = self.find(now, name) or b""
-        return data[piece * limits.FILE_PIECE_BYTES : (piece + 1) * limits.FILE_PIECE_BYTES]
+        return bytes(data[piece * limits.FILE_PIECE_BYTES : (piece + 1) * limits.FILE_PIECE_BYTES])
 
     def _tell_manifest(self, now: int, src: NodeId, name: bytes) -> None:
         """Send the manifest of data, and the names of others that fetch it."""
@@ -194,7 +252,14 @@ class TaskData(Core):
         kept.askers.move_to_end(src)
         if len(kept.askers) > limits.DATA_HOLDERS_TOLD_MAX:
             kept.askers.popitem(last=False)
-        self._send(src, DataHeld(name, (), kept.manifest, others))
+        linked = [node for node in others if self._is_linked(node)]
+        chosen = self._rng.sample(linked, min(len(linked), SUPPLIERS))
+        if kept.maker is not None and kept.maker not in (src, *chosen) and self._is_linked(kept.maker):
+            chosen.append(kept.maker)
+        if not chosen:
+            kept.unsent = set(range(_count_pieces(kept.manifest)))
+        suppliers = tuple(Supplier(node, self._locate(node)) for node in chosen)
+        self._send(src, DataHeld(name, (), kept.manifest, others, suppliers))
 
     def _on_held(self, now: int, src: NodeId, message: DataHeld) -> None:
         """Note which pieces `src` has. If it was asked as the source, it has all or none."""
@@ -203,17 +268,24 @@ class TaskData(Core):
             count = _count_pieces(self._kept[name].manifest) if name in self._kept else 0
             if len(message.pieces) < count:  # it still fetches the data, and may have ours
                 self._send(src, DataHeld(name, tuple(range(count))))
+            elif not (count or message.pieces):
+                self._send(src, DataPiece(name, ANY_PIECE, b""))
         elif src == fetch.source:
             if not fetch.manifest:
                 self._begin(now, name, fetch, message)
-        elif fetch.manifest:
+        elif fetch.manifest or fetch.spares_source:
             if src not in fetch.holders:
-                if len(fetch.holders) > limits.DATA_HOLDERS_MAX:
+                # Later fetchers that spare the source depend on us, so more of them are let in.
+                if len(fetch.holders) > (
+                    limits.DATA_HOLDERS_TOLD_MAX if fetch.spares_source else limits.DATA_HOLDERS_MAX
+                ):
                     return
+                fetch.expected = [node for node in fetch.expected if node != src]
                 fetch.holders[src] = _Holder(set(), NEVER, now)
                 self._send(src, DataHeld(name, tuple(fetch.pieces)))
-            fetch.holders[src].pieces |= fetch.missing.intersection(message.pieces)
-            self._ask_for_pieces(now, name, fetch)
+            fetch.holders[src].pieces.update(piece for piece in message.pieces if piece < ANY_PIECE)
+            if fetch.manifest:
+                self._ask_for_pieces(now, name, fetch)
 
     def _begin(self, now: int, name: bytes, fetch: _Fetch, message: DataHeld) -> None:
         """Begin to fetch pieces, as the manifest has come from the source. Tell the others that fetch the same."""
@@ -221,23 +293,59 @@ class TaskData(Core):
         if name_data(message.manifest) != name or not 0 < count <= -(
             -self._bytes_max // limits.FILE_PIECE_BYTES
         ):
-            self._end(name, is_here=False)
+            self._end(now, name, is_here=False)
             return
         fetch.manifest = message.manifest
         fetch.missing = set(range(count))
         fetch.holders[fetch.source].pieces = set(range(count))
-        others = [NodeId(node) for node in message.others if self._is_linked(NodeId(node))]
-        for node in self._rng.sample(others, min(len(others), limits.DATA_HOLDERS_MAX)):
-            self._send(node, DataHeld(name, ()))
+        if fetch.spares_source:
+            self._greet_suppliers(now, name, fetch, message.suppliers)
+        else:
+            others = [NodeId(node) for node in message.others if self._is_linked(NodeId(node))]
+            for node in self._rng.sample(others, min(len(others), limits.DATA_HOLDERS_MAX)):
+                self._send(node, DataHeld(name, ()))
         self._ask_for_pieces(now, name, fetch)
+
+    def _greet_suppliers(self, now: int, name: bytes, fetch: _Fetch, suppliers: tuple[Supplier, ...]) -> None:
+        fetch.patience = SourcePatience(now)
+        for supplier in suppliers:
+            node = NodeId(supplier.node)
+            if self._is_linked(node):
+                self._send(node, DataHeld(name, ()))
+            else:
+                fetch.dialled += map(Endpoint, supplier.endpoints)
+            if self._is_linked(node) or now >= self._unreachable.get(node, now):
+                fetch.expected.append(node)
+        if suppliers:
+            fetch.stop_waiting_if_alone(now)
+        if fetch.dialled:
+            self._update_dialled(now)
+
+    def _update_dialled(self, now: int) -> None:
+        self._out += self._dial(now, [where for fetch in self._fetches.values() for where in fetch.dialled])
 
     def _on_piece(self, now: int, src: NodeId, name: bytes, piece: int, content: bytes) -> None:
         fetch = self._fetches[name]
+        if piece == ANY_PIECE and src != fetch.source:
+            self._replace_holder(now, name, src)
+            return
         if holder := fetch.holders.get(src):
+            is_unsent = src == fetch.source and piece not in holder.asked
+            if piece == ANY_PIECE:
+                fetch.unsent_asked = None
+            elif is_unsent and fetch.unsent_asked:
+                fetch.unsent_asked -= 1
+            if fetch.patience and piece in fetch.missing:
+                if src == fetch.source:
+                    fetch.patience.on_source_piece(now, now - holder.heard_at, is_unsent)
+                else:
+                    fetch.patience.extend(now)
             holder.asked.discard(piece)
             holder.wait_ns, holder.heard_at = max(REPEAT_NS, PATIENCE * (now - holder.heard_at)), now
-            holder.repeat_at = now + holder.wait_ns if holder.asked else NEVER
+            holder.repeat_at = now + holder.wait_ns if fetch.count_asked(src) else NEVER
         if piece not in fetch.missing:
+            if fetch.patience:
+                self._ask_for_pieces(now, name, fetch)
             return
         digest = fetch.manifest[piece * limits.DIGEST_BYTES : (piece + 1) * limits.DIGEST_BYTES]
         if hashlib.sha256(content).digest() != digest:  # it has dropped the data, or lies
@@ -253,50 +361,71 @@ class TaskData(Core):
             self._ask_for_pieces(now, name, fetch)
             return
         self.keep(now, fetch.manifest, b"".join(fetch.pieces[number] for number in range(len(fetch.pieces))))
-        self._end(name, is_here=True)
+        self._end(now, name, is_here=True)
 
     def _ask_for_pieces(self, now: int, name: bytes, fetch: _Fetch) -> None:
         """Request each missing piece from a holder; from the source only those that nobody else has."""
-        holders = fetch.holders
+        holders, fetch.wake_at = fetch.holders, NEVER
         free = fetch.missing.difference(*(holder.asked for holder in holders.values()))
         elsewhere = set().union(*(one.pieces for node, one in holders.items() if node != fetch.source))
         for node, holder in sorted(holders.items(), key=lambda item: item[0] == fetch.source):
             # the source serves all of us: ask it for little
-            is_shared = node == fetch.source and len(holders) > 1
+            is_shared = node == fetch.source and len(holders) + len(fetch.expected) > 1
+            room = (1 if is_shared else AHEAD) - fetch.count_asked(node)
+            if node == fetch.source and fetch.patience:
+                if fetch.unsent_asked is not None:
+                    self._request(now, name, fetch, node, [ANY_PIECE] * (room + is_shared))
+                    continue
+                if now < fetch.patience.ends_at:
+                    fetch.wake_at = fetch.patience.ends_at
+                    continue
+                free = fetch.missing - holder.asked  # also what others are slow to send
             choice = sorted(free & holder.pieces)
             self._rng.shuffle(choice)
             if is_shared:
                 choice.sort(key=elsewhere.__contains__)
-            chosen = choice[: max(0, (1 if is_shared else AHEAD) - len(holder.asked))]
-            for piece in chosen:
-                self._send(node, DataRequest(name, piece))
-            if chosen:
-                free.difference_update(chosen)
-                holder.heard_at = holder.heard_at if holder.asked else now
-                holder.asked.update(chosen)
-                holder.repeat_at = now + holder.wait_ns
+            self._request(now, name, fetch, node, choice[: max(0, room)])
+            free -= holder.asked
 
-    def _ask_again(self, now: int, name: bytes, fetch: _Fetch, source: _Holder) -> None:
-        """Repeat requests to the silent source."""
-        source.wait_ns *= 2
-        source.repeat_at = now + source.wait_ns
+    def _request(self, now: int, name: bytes, fetch: _Fetch, node: NodeId, pieces: list[int]) -> None:
+        holder = fetch.holders[node]
+        for piece in pieces:
+            self._send(node, DataRequest(name, piece))
+            holder.heard_at = holder.heard_at if fetch.count_asked(node) else now
+            holder.repeat_at = now + holder.wait_ns
+            if piece == ANY_PIECE:
+                fetch.unsent_asked = (fetch.unsent_asked or 0) + 1
+            else:
+                holder.asked.add(piece)
+
+    def _ask_again(self, now: int, name: bytes, fetch: _Fetch, node: NodeId) -> None:
+        """Repeat requests to a silent holder."""
+        holder = fetch.holders[node]
+        holder.wait_ns *= 2
+        holder.repeat_at = now + holder.wait_ns
         if not fetch.manifest:
-            self._send(fetch.source, DataAsk(name))
-        for piece in sorted(source.asked):
-            self._send(fetch.source, DataRequest(name, piece))
+            self._send(node, DataAsk(name))
+        elif node == fetch.source and fetch.unsent_asked:
+            self._send(node, DataRequest(name, ANY_PIECE))
+        for piece in sorted(holder.asked):
+            self._send(node, DataRequest(name, piece))
 
     def _replace_holder(self, now: int, name: bytes, node: NodeId) -> None:
         """Request from others what `node` was to send, or give up if they do not have it."""
         fetch = self._fetches[name]
-        if fetch.holders.pop(node, None) is None:
+        if fetch.holders.pop(node, None) is None and node not in fetch.expected:
             return
+        fetch.expected = [other for other in fetch.expected if other != node]
         if fetch.can_be_completed:
+            fetch.stop_waiting_if_alone(now)
             self._ask_for_pieces(now, name, fetch)
-        else:
-            self._end(name, is_here=False)
+        elif fetch.source not in fetch.holders:
+            self._end(now, name, is_here=False)
 
-    def _end(self, name: bytes, is_here: bool) -> None:
+    def _end(self, now: int, name: bytes, is_here: bool) -> None:
         fetch = self._fetches.pop(name)
+        if fetch.dialled:
+            self._update_dialled(now)
         size = sum(map(len, fetch.pieces.values()))
         self._emit(DataFetched(name, is_here, size, fetch.from_others))
 

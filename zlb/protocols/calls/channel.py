@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from zlb.core import limits
+from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.wire.call_messages import BlobPiece, CallFrame, ChannelMessage, FrameItem, RunAck
@@ -30,11 +31,23 @@ PACED_BYTES = 16 * 1024
 M = TypeVar("M", CallFrame, BlobPiece)
 
 
+class ResultPart(NamedTuple):
+    """A place in a result that a peer keeps. See `kept_results.py`."""
+
+    node: NodeId
+    result: int
+    offset: int
+
+
 class BlobData(Protocol):
     id: int
     size: int
     is_streamed: bool
     """It may be larger than the memory, so it is only read in pieces."""
+    is_lent: bool
+    """It is from `Grid.put`, and so is meant for many calls."""
+    origin: ResultPart | None
+    """Where a peer probably has the same content."""
 
     def read(self, offset: int, size: int) -> memoryview: ...
 

@@ -28,11 +28,13 @@ from zlb.core.timers import NEVER
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import BlobData, CallChannel
+from zlb.protocols.calls.kept_results import KeptResults
 from zlb.protocols.calls.progress import ProgressStore
 from zlb.wire.call_messages import (
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     BatchEnded,
+    BlobInResult,
     BlobNearby,
     BlobOffered,
     BlobPiece,
@@ -47,6 +49,7 @@ from zlb.wire.call_messages import (
     RecallBatches,
     Recalled,
     ReleaseBlobs,
+    ReleaseResult,
     RunClosed,
     RunOpen,
     RunOpened,
@@ -116,6 +119,7 @@ class _HostedRun:
     admission: RunAdmission
     python: str
     key: bytes
+    keeps_results: bool
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -161,6 +165,9 @@ class CallHost(Core):
         self.totals = 0, 0
         """Calls done and failed, for all submitters."""
         self._progress = ProgressStore()
+        self.results = KeptResults(capacity)
+        self.has_disk_room: Callable[[], bool] = lambda: True
+        """Whether the temporary directory can spare the room for kept results."""
 
     @property
     def unfinished(self) -> int:
@@ -205,7 +212,11 @@ class CallHost(Core):
         return was_active or not self.drained
 
     def deadline(self) -> int:
-        at = self._check_stalls_at
+        at = (
+            min(self._check_stalls_at, self.results.deadline())
+            if self.results.size
+            else self._check_stalls_at
+        )
         for run in self._runs.values():
             at = min(at, run.channel.deadline() if run.expires_at == NEVER else run.expires_at)
         return at
@@ -275,7 +286,7 @@ class CallHost(Core):
             if run is None:
                 continue
             if isinstance(report, BatchEnded):
-                self._on_ended(run, report, blob)
+                self._on_ended(now, run, report, blob)
             elif isinstance(report, CallOutput):
                 run.channel.put(report, len(report.data))
             elif isinstance(report, BlobStored):
@@ -305,12 +316,14 @@ class CallHost(Core):
                 RunAdmission(self._capacity),
                 request.python,
                 request.key,
+                request.keeps_results and not self.is_confined(request.key),
             )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
         machine = b"" if self.is_confined(request.key) else self.machine
-        self._send(src, RunOpened(derive_token(request.secret), nonce, self._describe(""), refusal, machine))
+        reply = derive_token(request.secret), nonce, self._describe(""), refusal, machine
+        self._send(src, RunOpened(*reply, keeps_results=run is not None and run.keeps_results))
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory
@@ -344,12 +357,28 @@ class CallHost(Core):
                     run.linking.difference_update(item.blobs)
                     self._release_offered(run, item.blobs)
                 case BlobOffered():
-                    run.fetching[item.blob] = run.offered[item.blob] = item.name
-                    self._out += self._data.fetch(now, item.name, run.submitter)
-                    if self._data.find(now, item.name):
-                        self._store_fetched(now, run, item.blob)
+                    self._fetch(now, run, item)
+                case BlobInResult():
+                    self._take_from_result(now, run, item)
+                case ReleaseResult(result):
+                    self.results.drop(run.number, result)
         if run.waiting:
             self._queue_complete(now, run)
+
+    def _fetch(self, now: int, run: _HostedRun, offer: BlobOffered) -> None:
+        run.fetching[offer.blob] = run.offered[offer.blob] = offer.name
+        # A stranger must not choose the addresses that we dial.
+        spares_source = offer.names_suppliers and not self.is_confined(run.key)
+        self._out += self._data.fetch(now, offer.name, run.submitter, spares_source)
+        if self._data.find(now, offer.name):
+            self._store_fetched(now, run, offer.blob)
+
+    def _take_from_result(self, now: int, run: _HostedRun, wanted: BlobInResult) -> None:
+        if found := self.results.read(now, run.number, wanted):
+            self._data.keep(now, *found)
+            self._fetch(now, run, BlobOffered(wanted.blob, wanted.name))
+        else:
+            run.channel.put(BlobWanted(wanted.blob))
 
     def _on_batch(self, run: _HostedRun, batch: CallBatch) -> None:
         number = batch.number
@@ -431,7 +460,7 @@ class CallHost(Core):
         if started := tuple(number for number in recall.numbers if number in run.started):
             self._emit(StopBatches(run.number, RecallBatches(started, recall.running)))
 
-    def _on_ended(self, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
+    def _on_ended(self, now: int, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
         self._was_active = True
         reason, outcome = run.started.pop(ended.number), ended.outcome
         run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
@@ -441,6 +470,10 @@ class CallHost(Core):
         self._tally(run.submitter, ended)
         if blob is not None:
             run.channel.put_blob(blob)
+            if not self.has_disk_room():
+                self.results.clear()
+            elif run.keeps_results and not blob.is_streamed:
+                self.results.keep(now, run.number, blob)
         if isinstance(outcome, Finished) and isinstance(outcome.results, bytes):
             run.channel.put(ended, len(outcome.results) + len(outcome.last_error.encode()))
         else:
@@ -474,6 +507,7 @@ class CallHost(Core):
         del self._runs[run.number], self._by_token[run.token]
         self._emit(DiscardRun(run.number))
         run.admission.close()
+        self.results.drop_run(run.number)
         self._progress.forget_old(other.submitter for other in self._runs.values())
         self._release_offered(run, list(run.offered))
 
@@ -490,4 +524,6 @@ class CallHost(Core):
             if throttle != run.throttle:
                 run.throttle = throttle
                 self._emit(ThrottleRun(run.number, *throttle))
+        if self.results.size:
+            self.results.trim(now)
         return self.flush()

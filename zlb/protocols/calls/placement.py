@@ -62,7 +62,14 @@ def is_straggler(
     return backlog < own_ns * calls_per_ns
 
 
-def rank(session: PeerSession, attempt: CallAttempt) -> tuple[bool, bool, float, int]:
-    """Return a key that is least for the peer on which a batch starts first."""
+def rank(session: PeerSession, attempt: CallAttempt) -> tuple[bool, bool, int, float, int]:
+    """Return a key that is least for the peer on which a batch starts first. Results that are there need no transfer."""
     load = session.used_slots / session.slots
-    return bool(session.status.reason), not session.can_start(attempt), load, session.rtt_ns // (5 * MS)
+    held = session.count_held_bytes(attempt.reused) if attempt.reused else 0
+    return (
+        bool(session.status.reason),
+        not session.can_start(attempt),
+        -held,
+        load,
+        session.rtt_ns // (5 * MS),
+    )

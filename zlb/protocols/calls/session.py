@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,12 +19,14 @@ from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
 from zlb.wire.call_messages import (
     BatchEnded,
+    BlobInResult,
     BlobNearby,
     BlobOffered,
     BlobStored,
     CallBatch,
     RecallBatches,
     ReleaseBlobs,
+    ReleaseResult,
     RunOpened,
     RunSetup,
     SmallBlob,
@@ -89,6 +91,8 @@ class CallAttempt:
     data_setup: RunSetup | None = None
     """Replaces `setup` on volunteers, and asks for results as data. Its blobs are among `setup_blobs`."""
     printed_bytes: int = 0
+    reused: Collection[BlobData] = ()
+    """Those of `blobs` that have an origin."""
 
     @property
     def has_files(self) -> bool:
@@ -96,13 +100,24 @@ class CallAttempt:
 
 
 class PeerSession:
-    def __init__(self, node: NodeId, token: bytes, opened: RunOpened, rtt_ns: int, offer: OfferBlob) -> None:
-        self._offer = offer
+    """`sessions` are those of the run by peer, in which it looks for the makers of results."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        token: bytes,
+        opened: RunOpened,
+        rtt_ns: int,
+        offer: OfferBlob,
+        sessions: Mapping[NodeId, PeerSession],
+    ) -> None:
+        self._offer, self._sessions = offer, sessions
         self.node, self.machine, self.status, self.rtt_ns = node, opened.machine, opened.status, rtt_ns
         self.siblings: list[PeerSession] = []
         """The sessions with other peers on the same machine. A large blob travels to only one of them."""
         self.awaited: dict[int, BlobData] = {}
-        """Blobs that this peer needs, and that are on their way to a sibling."""
+        """Blobs that this peer needs, and that are on their way to a sibling or are being taken from a result."""
+        self.keeps_results = opened.keeps_results
         self._locations: dict[int, str] = {}
         self.channel = CallChannel(token)
         self.attempts: dict[int, CallAttempt] = {}
@@ -135,7 +150,7 @@ class PeerSession:
         """Treat the peer as a volunteer. It gets all blobs directly from us, and supplies none to another peer."""
         self.filter, self.machine = VolunteerFilter(self.attempts), b""
         self.status = replace(self.status, reason=clean_text(self.status.reason))
-        self._offer = lambda now, blob, is_common: b""
+        self._offer, self._sessions, self.keeps_results = lambda now, blob, is_common: b"", {}, False
 
     @property
     def has_room(self) -> bool:
@@ -244,6 +259,35 @@ class PeerSession:
                 del self.awaited[blob], self._offsets[blob]
             self._setup = None  # its blobs may be among them
 
+    def count_held_bytes(self, blobs: Collection[BlobData]) -> int:
+        """Return how much of these is on this peer's machine, as blobs or in results."""
+        return sum(
+            blob.size
+            for blob in blobs
+            if any(
+                session.has_blob(blob.id) or (blob.origin and blob.origin.node == session.node)
+                for session in (self, *self.siblings)
+            )
+        )
+
+    def _ask_maker(self, now: int, blob: BlobData) -> PeerSession | None:
+        """Have a blob's origin take it from its result. Return that peer until it has answered.
+
+        Other peers are offered the blob only then, or they might ask for it too early.
+        """
+        part = blob.origin
+        maker = self._sessions.get(part.node) if part else None
+        if part is None or maker is None or not maker.keeps_results or maker.detached_at != NEVER:
+            return None
+        if not maker.has_blob(blob.id) and (name := self._offer(now, blob, False)):
+            maker.channel.put(BlobInResult(blob.id, name, part.result, part.offset, blob.size))
+            maker._offsets[blob.id] = None
+        return maker if maker._will_have(blob.id) and blob.id not in maker._locations else None
+
+    def release_result(self, result: int) -> None:
+        if self.keeps_results:
+            self.channel.put(ReleaseResult(result))
+
     def has_blob(self, blob: int) -> bool:
         return blob in self._offsets
 
@@ -252,26 +296,27 @@ class PeerSession:
             self._locations[stored.blob] = stored.location
 
     def resolve_awaited(self, now: int) -> None:
-        """Point the peer to the blobs that a sibling has stored, and send those that no sibling will get."""
+        """Point the peer to the blobs that a sibling has stored, and send those that nobody else is about to store."""
         for blob in list(self.awaited.values()):
             holders = self._list_holders(blob.id)
             if location := max((holder._locations.get(blob.id, "") for holder in holders), default=""):
                 del self.awaited[blob.id]
                 self.channel.put(BlobNearby(blob.id, location), len(location))
-            elif not holders:
+            elif not (holders or self._ask_maker(now, blob)):
                 del self.awaited[blob.id], self._offsets[blob.id]
                 self._send_blobs(now, [blob])
 
     def _list_holders(self, blob: int) -> list[PeerSession]:
         """Return the attached siblings that have the blob or are receiving it."""
-        return [
-            sibling
-            for sibling in self.siblings
-            if sibling.detached_at == NEVER
-            and sibling._offsets.get(blob, 0) is None
-            and blob not in sibling.awaited
-            and sibling._locations.get(blob) != ""
-        ]
+        return [sibling for sibling in self.siblings if sibling._will_have(blob)]
+
+    def _will_have(self, blob: int) -> bool:
+        return (
+            self.detached_at == NEVER
+            and self._offsets.get(blob, 0) is None
+            and blob not in self.awaited
+            and self._locations.get(blob) != ""
+        )
 
     def resend_blob(self, now: int, blob: int) -> None:
         """Send a blob directly: now, or when it is next needed."""
@@ -305,8 +350,11 @@ class PeerSession:
                 self.channel.put(SmallBlob(blob.id, blob.to_bytes()), blob.size)
             elif blob.id not in self._offsets and self._list_holders(blob.id):
                 self.awaited[blob.id] = blob
+            elif blob.id not in self._offsets and (maker := self._ask_maker(now, blob)):
+                if maker is not self:
+                    self.awaited[blob.id] = blob
             elif blob.id not in self._offsets and (name := self._offer(now, blob, blob.id in common)):
-                self.channel.put(BlobOffered(blob.id, name))
+                self.channel.put(BlobOffered(blob.id, name, names_suppliers=True))
             else:
                 self.channel.put_blob(blob, offset)
             self._offsets[blob.id] = None

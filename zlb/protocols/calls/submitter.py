@@ -221,7 +221,9 @@ class CallScheduler(Core):
         if session is None:
             secret = self._rng.randbytes(TOKEN_BYTES)
             signature = self._signer.sign(describe_opening(secret, self._me, node))
-            request = RunOpen(secret, self._signer.key, self._signer.python, signature)
+            request = RunOpen(
+                secret, self._signer.key, self._signer.python, signature, node not in self.volunteers
+            )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return
         if all(other.detached_at != NEVER for other in self.sessions.values()):
@@ -294,7 +296,7 @@ class CallScheduler(Core):
             )
         if not refusal:
             token = derive_token(request.secret + reply.nonce)
-            session = PeerSession(src, token, reply, min(now - sent_at, TICK_NS), self._offer)
+            session = PeerSession(src, token, reply, min(now - sent_at, TICK_NS), self._offer, self.sessions)
             if src in self.volunteers:
                 session.distrust()
             for other in self.sessions.values():
@@ -435,6 +437,7 @@ class CallScheduler(Core):
             if (ahead_ns := session.prefetch_ns) and (attempt := self._take(now, feed, ahead_ns)):
                 if (
                     attempt.batch.function_key not in session.unloadable
+                    and not attempt.reused
                     and (attempt.eligibility is None or attempt.eligibility.admits(session))
                     and not self._is_straggler(now, session, sessions, attempt)
                 ):
