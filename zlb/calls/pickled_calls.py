@@ -85,7 +85,7 @@ class PackedArguments(NamedTuple):
 
 
 class _FutureBuffer(bytearray):
-    """Keeps a place among the buffers. A future has two: for large data of its result, then for a pickle that uses it."""
+    """Keeps a place among the buffers. A future has two: for its result's large data, then for a pickle."""
 
     future: Future[Any] | None = None
     """Set in the second."""

@@ -8,8 +8,8 @@
 ```
 
 Left to itself, a fetch takes whatever the source can send, and nine peers would get a third of their pieces from it. A
-fetch that *spares* its source asks it only for pieces that it has sent to nobody. It dials the suppliers that the source
-names, gets the rest from them, and returns to the source when its `SourcePatience` ends.
+fetch that *spares* its source asks it only for pieces that it has sent to nobody. It dials the suppliers that the
+source names, gets the rest from them, and returns to the source when its `SourcePatience` ends.
 """
 
 from __future__ import annotations
