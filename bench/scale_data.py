@@ -54,7 +54,7 @@ def reduce_dask(grid: zlb.Grid, peers: int) -> None:
 
 
 def chain(grid: zlb.Grid, peers: int) -> None:
-    future = grid.submit(draw_array, 0)
+    future: Any = grid.submit(draw_array, 0)
     for _ in range(4):
         future = grid.submit(lambda array: -array, future)
     assert np.array_equal(future.result(), draw_array(0))
