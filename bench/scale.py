@@ -10,7 +10,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
 PORT = 7401
+DATA_PEERS = 9
 IDLE_AFTER_S = AWAKE_NS / SECOND + 5
 ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.001", "--range", ":1000000000", "--all"
 IDLE_PROGRAM = "import time, zlb; grid = zlb.Grid(); print(grid.count_slots(), 'slots'); time.sleep(3600)"
@@ -190,6 +191,14 @@ def measure_queue(jobs: int) -> Rows:
     )
 
 
+def measure_uploads(nat: bool) -> Rows:
+    with run_grid(DATA_PEERS, GridRole.SUBMITTER, nat) as (_, user, _):
+        program = user.python(str(Path(__file__).with_name("scale_data.py")), str(DATA_PEERS))
+        output = subprocess.check_output(program, env=user.environment, text=True, timeout=600)
+    for name, result in (line.split("\t") for line in output.splitlines()):
+        yield f"submitter's link, {DATA_PEERS} peers{' behind NAT' * nat}: {name}", result
+
+
 def measure_hub(workers: int, seconds: float) -> Rows:
     cores, efficiency = simulate(invite(workers + 1, slots=8), seconds, seconds, True)
     yield (
@@ -208,7 +217,7 @@ def measure_volunteers(count: int, slots: int, seconds: float) -> Rows:
     )
 
 
-PARTS = "hub", "volunteers", "search", "mesh", "program", "queue"
+PARTS = "hub", "volunteers", "search", "mesh", "program", "queue", "data"
 
 
 @click.command(help=__doc__)
@@ -222,12 +231,13 @@ PARTS = "hub", "volunteers", "search", "mesh", "program", "queue"
     "--jobs", type=click.IntRange(1, 100), default=100, show_default=True, help="The shorter queue."
 )
 def main(rounds: int, seconds: float, save: bool, only: tuple[str, ...], **sizes: int) -> None:
-    parts = {
+    parts: dict[str, Callable[[], Rows]] = {
         "hub": lambda: measure_hub(sizes["workers"], seconds),
         "volunteers": lambda: measure_volunteers(sizes["volunteers"], sizes["slots"], seconds),
         "search": lambda: measure_search(sizes["peers"], seconds),
         "mesh": lambda: measure_mesh(sizes["peers"], seconds),
         "program": lambda: measure_program(sizes["peers"], seconds),
+        "data": lambda: (row for nat in (False, True) for row in measure_uploads(nat)),
         "queue": lambda: measure_queue(sizes["jobs"]),
     }
     rows = [row for name in only or PARTS for _ in range(rounds) for row in parts[name]()]

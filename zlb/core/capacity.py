@@ -102,6 +102,11 @@ class Capacity:
         """The slots in use. Only nested work makes them exceed `slots`."""
         return sum(min(level.slots, self.slots) for level in self._levels.values())
 
+    @property
+    def unreserved_memory(self) -> int:
+        """The bytes that caches may use. They must shrink when work reserves these."""
+        return max(0, self.memory - sum(level.memory for level in self._levels.values()))
+
     def acquire(self, owner: Hashable, needs: Needs, may_queue: bool = False) -> bool:
         """Take what `needs` names, or return False and wait for it.
 

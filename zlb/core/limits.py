@@ -132,6 +132,8 @@ DATA_PIECES_MAX = 2_048
 """Pieces of the largest one, of 512 KiB each. Their hashes take 64 KiB."""
 DATA_HOLDERS_MAX = 8
 """Neighbours, besides its source, that a peer fetches one argument from at the same time."""
+DATA_DIALLED_MAX = 32
+"""Endpoints that a peer dials in order to fetch arguments, relays included. Each fetch names up to eight."""
 DATA_HOLDERS_TOLD_MAX = 64
 """Nodes that a source names to others that fetch the same: a newcomer is linked with some of them."""
 TASKS_PER_MESSAGE_MAX = 256
@@ -261,6 +263,12 @@ RECENT_BLOBS_MAX = 256
 """Functions and large arguments that are kept after their calls, in case the next calls use them too."""
 RECENT_BLOB_BYTES_MAX = 128 << 20
 """The same in bytes. `Grid.put` keeps data of any size."""
+KEPT_RESULTS_BYTES_MAX = 1 << 30
+"""Large results that a peer keeps, of all programs, in case they become arguments. The largest fits `TaskData`."""
+KEPT_RESULTS_MEMORY_DIVISOR = 4
+"""They take at most this fraction of its unreserved memory, since most calls reserve none and still need some."""
+KEPT_RESULT_NS = 600 * SECOND
+"""How long one is kept unused. In a reduction it waits for the slowest of its siblings."""
 PACKAGE_DATA_BYTES_MAX = 32 << 20
 """Data files of one of the program's packages that are sent to peers, smallest first."""
 

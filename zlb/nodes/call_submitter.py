@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect
+from zlb.core.endpoints import is_local, is_relayed, split_relayed
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine
 from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
@@ -55,7 +56,9 @@ class CallSubmitter(LinkedNode):
     ) -> None:
         super().__init__()
         self.neighbours = Links(me, incarnation, "", "", endpoints, WIDE_LINKS, rng, explore=True)
-        self._data = TaskData(rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX)
+        self._data = TaskData(
+            rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX, locate=self._locate
+        )
         self._legacy = LegacyCalls(me, FunctionsAsk(signer.key, signer.python), self._data, rng)
         self.parts = (self._legacy, self._data)
         self.calls = CallScheduler(me, signer, self._offer, rng)
@@ -111,23 +114,41 @@ class CallSubmitter(LinkedNode):
             session.release(blobs)
         for blob in blobs:
             name = self._offered.pop(blob, b"")
-            if not self._legacy.needs(name):
+            if name and not (self._legacy.needs(name) or name in self._offered.values()):
                 self._data.drop(name)
 
     def _offer(self, now: int, blob: BlobData, is_common: bool) -> bytes:
-        """Spare our uplink if many peers need a blob. That costs hashing, so an argument first goes directly."""
-        sessions = self.calls.sessions.values()
-        is_worthwhile = len(sessions) > 2 and 2 * FILE_PIECE_BYTES < blob.size <= TASK_DATA_BYTES_MAX
-        if (
-            is_worthwhile
-            and not blob.is_streamed
-            and blob.id not in self._offered
-            and (is_common or any(session.has_blob(blob.id) for session in sessions))
-        ):
-            manifest = write_manifest(blob.to_bytes())
-            self._data.keep(now, manifest, blob.to_bytes())
+        """Spare our uplink if a peer has made a blob, or many need it. That costs hashing."""
+        if blob.id in self._offered or blob.is_streamed or blob.size > TASK_DATA_BYTES_MAX:
+            return self._offered.get(blob.id, b"")
+        maker = blob.origin.node if blob.origin and blob.origin.node in self.calls.sessions else None
+        if maker or (blob.size > 2 * FILE_PIECE_BYTES and self._is_shared(now, blob, is_common)):
+            manifest = write_manifest(data := blob.read(0, blob.size))
+            self._data.keep(now, manifest, data, maker)
             self._offered[blob.id] = name_data(manifest)
         return self._offered.get(blob.id, b"")
+
+    def _is_shared(self, now: int, blob: BlobData, is_common: bool) -> bool:
+        """An ordinary argument first goes directly. An object from `put` does so only if it stays on one machine."""
+        sessions = self.calls.sessions
+        if len(sessions) > 2:
+            return (
+                is_common or blob.is_lent or any(session.has_blob(blob.id) for session in sessions.values())
+            )
+        is_remote = not all(map(self._is_local, filter(self.neighbours.is_linked, sessions)))
+        return blob.is_lent and is_remote and (len(sessions) > 1 or self.calls.expects_peers(now))
+
+    def _is_local(self, node: NodeId) -> bool:
+        route = self.neighbours.route_of(node)
+        return not is_relayed(route) and is_local(route)
+
+    def _locate(self, node: NodeId) -> tuple[str, ...]:
+        """Return what another peer must dial to reach a neighbour: the same as we have, unless that is loopback."""
+        route = self.neighbours.route_of(node)
+        if not is_relayed(route):
+            return (self.neighbours.listen_of(node) if is_local(route) else route,)
+        relay = split_relayed(route).relay
+        return *(self._locate(relay)[-1:] if self.neighbours.is_linked(relay) else ()), route
 
     def _settle(self, now: int) -> None:
         self._out += self.dispatch(now)
@@ -181,8 +202,8 @@ class CallSubmitter(LinkedNode):
         if why := explain_denial(role, Operation.RUN_FUNCTIONS):
             return why
         if not self.uses_volunteers:
-            is_local = isinstance(role, LocalRole)
-            return explain_denial(role, Operation.RETURN_PICKLES) if is_local else IDLE_VOLUNTEER
+            is_account = isinstance(role, LocalRole)
+            return explain_denial(role, Operation.RETURN_PICKLES) if is_account else IDLE_VOLUNTEER
         if find_machine(node) in self.banned:
             return "it has failed a check earlier, and is banned (see trust.json)"
         return (

@@ -164,7 +164,7 @@ class LegacyCalls(Core):
             self._end_incomplete(now, name, is_here=True)
 
     def _end_incomplete(self, now: int, name: bytes, is_here: bool) -> None:
-        data = self._data.find(now, name) or b""
+        data = bytes(self._data.find(now, name) or b"")
         for event in self._incomplete.pop(name, []):
             self._emit(event._replace(data=data) if is_here else event._replace(error=LOST))
         if name not in self._users:

@@ -162,7 +162,7 @@ class Peer(MonitoredNode):
         self.tasks = TaskQueue(
             me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker, self.capacity
         )
-        self.data = TaskData(rng, self.neighbours.is_linked)
+        self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
         self.calls = CallHost(me, self.capacity, self.data, rng)
         self.inputs = FunctionInputs(self.data)
         self._trust = {} if trust is None else trust
@@ -415,6 +415,9 @@ class Peer(MonitoredNode):
             case Roster():
                 self._absorb(now, self.tracker_client.flush())
 
+    def _dial_suppliers(self, now: int, endpoints: list[Endpoint]) -> list[Effect]:
+        return self.neighbours.keep(now, Reason.DATA, endpoints)
+
     def _is_peer(self, node: NodeId) -> bool:
         """Return whether a neighbour is a peer that others can dial."""
         return bool(self.neighbours.listen_of(node)) and not self.neighbours.cluster_of(node)
@@ -522,6 +525,7 @@ class Peer(MonitoredNode):
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
                 self._absorb(now, self.calls.on_link(now, node, is_up=True))
+                self._absorb(now, self.data.on_linked(node))
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)

@@ -27,10 +27,14 @@ if sys.platform == "win32":
         return job
 
 
+class _SmallMemory(bytearray):
+    """Like a mapping, and unlike a `bytearray`, it can be weakly referenced."""
+
+
 def allocate(size: int) -> memoryview:
     """Return writable memory. Huge pages make filling it four times as fast."""
     if sys.platform != "linux" or size < HUGE_PAGE_BYTES or not hasattr(mmap, "MADV_HUGEPAGE"):
-        return memoryview(bytearray(size))
+        return memoryview(_SmallMemory(size))
     memory = mmap.mmap(-1, size, access=mmap.ACCESS_COPY)
     with suppress(OSError):  # the kernel has no huge pages
         memory.madvise(mmap.MADV_HUGEPAGE)

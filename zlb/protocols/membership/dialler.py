@@ -48,6 +48,8 @@ class Reason(Enum):
     """It serves a feed that we follow, or may have a place for us in the feed's tree."""
     VIEW = auto()
     """A peer listens there that belongs to our partial view of the grid."""
+    DATA = auto()
+    """It has data that we are fetching, or is the relay of such a peer."""
     TOLD = auto()
     """A neighbour mentioned it: it is given up if nobody answers."""
 
@@ -57,6 +59,7 @@ BOUNDS = {
     Reason.COORDINATOR: limits.COORDINATORS_DIALLED_MAX,
     Reason.FEED: limits.FEED_LINKS_MAX,
     Reason.VIEW: limits.PEERS_DIALLED_MAX,
+    Reason.DATA: limits.DATA_DIALLED_MAX,
     Reason.TOLD: limits.EXPLORED_MAX,
 }
 

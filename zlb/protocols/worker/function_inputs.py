@@ -57,7 +57,7 @@ class FunctionInputs(Core):
             for name in missing:
                 self._out += self._data.fetch(now, name, self._sources[name])
         else:
-            self._run(run_id, CallFunctions(params, tuple(data for data in found if data is not None)))
+            self._run(run_id, CallFunctions(params, tuple(bytes(data) for data in found if data is not None)))
         return self.flush()
 
     def stop(self, run_id: RunId) -> list[Effect]:
