@@ -80,3 +80,23 @@ def test_all_targets_are_mentioned_in_turn() -> None:
     assert (
         len({split_relayed(endpoint).target for _ in range(3) for endpoint in relay.mention_targets()}) == 41
     )
+
+
+def test_an_asker_gets_all_targets_at_once_trusted_ones_first_and_then_the_news() -> None:
+    relay = Relay("hub", lambda *_: None)
+
+    def ask(asker):
+        return [split_relayed(endpoint).target for endpoint in relay.mention_targets(asker)]
+
+    for number in range(300):
+        relay.add_target(f"p{number}", bytes(32), is_trusted=number == 299)
+    first = ask("program")
+    assert (len(set(first)), first[0]) == (limits.RELAYED_TOLD_MAX, "p299")
+    assert len(ask("program")) == len(ask(None)) == limits.NEIGHBOURS_TOLD_MAX
+    for node in ("new", "gone"):
+        relay.add_target(node, bytes(32))
+    relay.on_lost("gone")
+    news = ask("program")
+    assert "new" in news and len(news) == limits.NEIGHBOURS_TOLD_MAX + 1
+    relay.on_lost("program")
+    assert len(ask("program")) == limits.RELAYED_TOLD_MAX

@@ -3,8 +3,9 @@
 import random
 
 from zlb.core.config import QUIET_LINKS, WIDE_LINKS, NeighboursConfig
-from zlb.core.effects import HangUp, Link, Send
-from zlb.core.limits import SECOND
+from zlb.core.effects import Emit, HangUp, Link, Send
+from zlb.core.events import Notice
+from zlb.core.limits import RELAYED_TOLD_MAX, SECOND
 from zlb.protocols.membership.links import Links
 from zlb.wire.messages import Welcome
 
@@ -44,3 +45,18 @@ def test_a_late_direct_answer_replaces_the_circuit() -> None:
     assert links.on_welcome(SECOND, Welcome("home", 1, DIRECT, "", "", ())) == [Link("home", DIRECT, "")]
     assert HangUp(RELAYED) in links.on_tick(3 * SECOND)
     assert links.listen_of("home") == DIRECT
+
+
+def test_a_node_that_wants_all_peers_says_once_that_it_cannot_link_with_all() -> None:
+    links = hear_of_home()
+    relayed = tuple(f"relay://{'A' * 43}@hub/p{number}" for number in range(RELAYED_TOLD_MAX))
+    welcome = Welcome("hub", 1, HUB, "", "", (), relayed=(RELAYED, *relayed[1:]))
+
+    def count_notices() -> int:
+        effects = links.on_welcome(0, welcome)
+        return sum(isinstance(effect, Emit) and isinstance(effect.event, Notice) for effect in effects)
+
+    assert count_notices() == 0  # those that do not answer may make room
+    for endpoint in welcome.relayed:
+        links.on_welcome(0, Welcome(endpoint.rpartition("/")[2], 1, endpoint, "", "", ()))
+    assert [count_notices(), count_notices()] == [1, 0]

@@ -1,0 +1,114 @@
+"""What a dialler sends over idle links."""
+
+import random
+from collections import Counter
+
+from zlb.core.config import WIDE_LINKS, NeighboursConfig
+from zlb.core.effects import Send
+from zlb.core.errors import ErrorCode
+from zlb.core.limits import MS, SECOND
+from zlb.protocols.membership.dialler import Reason
+from zlb.protocols.membership.links import Links
+from zlb.wire.capabilities import CURRENT, UNANNOUNCED
+from zlb.wire.messages import ErrorReply, Hello, KeepAlive, LoadUpdate, Welcome
+
+PEERS = {f"tcp://p{number}:1": f"p{number}" for number in range(8)}
+HUB = "tcp://p0:1"
+
+
+class IdleDialler:
+    """A node that is linked with `PEERS`, which answer HELLO and report their load."""
+
+    def __init__(self, config=WIDE_LINKS, software=CURRENT):
+        self.links = Links("me", 1, "", "", [HUB], config, random.Random(1), explore=config.uses_relays)
+        self.now, self.software, self.reporting = 0, software, set(PEERS.values())
+        self.sent, self.sent_at = Counter(), {}
+        self._answer(self.links.on_start(0) + self.links.keep(0, Reason.VIEW, PEERS))
+
+    def _answer(self, effects):
+        for effect in effects:
+            if isinstance(effect, Send):
+                node = PEERS.get(effect.to, effect.to)
+                self.sent[node, type(effect.message)] += 1
+                self.sent_at.setdefault(node, []).append(self.now)
+                if isinstance(effect.message, Hello):
+                    welcome = Welcome(node, 1, effect.to, effect.to, "", (), software=self.software)
+                    self._answer(self.links.on_welcome(self.now, welcome))
+
+    def run(self, seconds):
+        self.sent.clear()
+        for _ in range(int(seconds * 20)):
+            self.now += 50 * MS
+            for node in self.reporting if not self.now % (1500 * MS) else ():
+                self.links.on_heard(self.now, node, LoadUpdate(node, 1, self.now, 0, 1.0, 0, 1))
+            if self.now >= self.links.deadline():
+                self._answer(self.links.on_tick(self.now))
+        assert len(self.links.linked) == len(PEERS)
+
+    def count(self, kind):
+        return [self.sent[node, kind] for node in PEERS.values()]
+
+
+def test_a_program_is_heard_by_all_but_repeats_hello_only_at_the_hub_and_in_turn():
+    program = IdleDialler()
+    program.run(4)
+    program.run(40)
+    hub, *others = program.count(Hello)
+    assert hub >= 29 and min(others) >= 1 and sum(others) <= 40
+    for times in program.sent_at.values():
+        assert max(map(int.__sub__, times[1:], times)) <= WIDE_LINKS.silence_ns // 2
+
+
+def test_a_peer_whose_load_goes_over_its_links_sends_only_a_rare_hello():
+    peer = IdleDialler(NeighboursConfig())
+    peer.links.has_heartbeat = True
+    peer.run(120)
+    assert min(peer.count(Hello)) >= 1 and sum(peer.count(Hello)) <= 11
+    assert not any(peer.count(KeepAlive))
+
+
+def test_older_peers_get_hello_each_time():
+    program = IdleDialler(software=UNANNOUNCED)
+    program.run(8)
+    assert min(program.count(Hello)) >= 5 and not any(program.count(KeepAlive))
+
+
+def test_a_peer_whose_reports_are_overdue_gets_hello():
+    program = IdleDialler()
+    program.run(4)
+    program.reporting.remove("p5")
+    program.run(2)
+    program.run(8)
+    assert program.sent["p5", Hello] >= 5 and not program.sent["p5", KeepAlive]
+
+
+def test_hello_is_repeated_when_it_has_news_or_may_be_forgotten():
+    peer = IdleDialler(NeighboursConfig())
+    peer.run(5)
+    peer.links.on_refused(peer.now, "p6", ErrorReply(ErrorCode.NOT_LINKED, ""))
+    peer.links.on_refused(peer.now, "p7", ErrorReply(ErrorCode.DENIED, "not a member"))
+    peer.run(0.1)
+    assert peer.sent["p6", Hello] == 1
+    peer.run(4)
+    assert peer.sent["p7", Hello] == 1
+    peer.links.accepts_circuits = True
+    peer.run(4.1)
+    assert min(peer.count(Hello)) == 1
+
+
+def test_a_peer_that_seeks_a_coordinator_keeps_asking_all_relays():
+    peer = IdleDialler(NeighboursConfig())
+    peer.links.sought = frozenset({"home"})
+    peer.run(13)
+    assert min(peer.count(Hello)) == 3
+
+
+def test_keep_alives_do_not_keep_a_link_that_nobody_needs():
+    links = Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1))
+    links.keep(0, Reason.VIEW, [HUB])
+    links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", ()))
+    links.keep(0, Reason.VIEW, [])
+    for now in range(SECOND, 12 * SECOND, SECOND):
+        links.on_heard(now, "p0", KeepAlive())
+        links.on_tick(now)
+    assert not links.linked
