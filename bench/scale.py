@@ -6,6 +6,7 @@ included. Larger grids are simulated with the topology of an invitation and prod
 
 from __future__ import annotations
 
+import os
 import statistics
 import subprocess
 import tempfile
@@ -91,9 +92,12 @@ class RealGrid:
         self._logs[process.pid] = log
         return process
 
+    def read_log(self, process: subprocess.Popen[bytes]) -> str:
+        return self._logs[process.pid].read_text()
+
     def wait_for(self, process: subprocess.Popen[bytes], text: str) -> subprocess.Popen[bytes]:
         until = time.monotonic() + common.SILENCE_S
-        while text not in (output := self._logs[process.pid].read_text()):
+        while text not in (output := self.read_log(process)):
             if process.poll() is not None or time.monotonic() > until:
                 raise RuntimeError(f"{process.args!r} did not print {text!r}: {output}")
             time.sleep(0.05)
@@ -164,7 +168,11 @@ def measure_program(count: int, seconds: float) -> Rows:
         program = grid.wait_for(grid.start(user, "-c", IDLE_PROGRAM), " slots")
         time.sleep(IDLE_AFTER_S)
         cores, _ = measure([program], seconds)
-    yield f"idle program with {count} peers behind NAT", f"{100 * cores:.1f} % of a core"
+        slots, files = grid.read_log(program).strip(), len(os.listdir(f"/proc/{program.pid}/fd"))
+    yield (
+        f"idle program with {count} peers behind NAT",
+        f"{100 * cores:.1f} % of a core, {slots}, {files} fds",
+    )
 
 
 def measure_queue(jobs: int) -> Rows:

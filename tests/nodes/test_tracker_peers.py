@@ -9,7 +9,7 @@ from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker import queries
 from zlb.protocols.tracker.roster import ROSTER_NS
-from zlb.wire.messages import Goodbye, LoadUpdate
+from zlb.wire.messages import Goodbye, Hello, LoadUpdate
 from zlb.wire.tracker_messages import AskKind, Beat, HeartbeatAck, Heartbeats, Roster, RosterJob
 
 AT = "tcp://127.0.0.1:1"
@@ -298,3 +298,17 @@ def test_a_peer_that_left_does_not_come_back_with_a_heartbeat_that_was_under_way
     room.hear(follower, "p", Goodbye("stopped"))
     room.run(2 * SECOND)
     assert "p" not in room.nodes[leader].registry.peers
+
+
+def test_only_peers_that_announce_it_get_rosters_as_changes() -> None:
+    room, leader, _ = led()
+    room.hear(leader, "old", Hello("old", 1, at(leader), "", ""))
+    for number in range(4):
+        room.command(leader, submit(f"j{number}"))
+    live(room, leader, "old", "p", ns=2 * SECOND)
+    room.inbox.clear()
+    for job in ("j0", "j1"):
+        room.command(leader, c.Steer(job, c.Status.PAUSED))
+        room.run(200 * MS)
+    assert [len(roster.jobs) for roster in room.take("old", Roster)] == [4, 4]
+    assert [[job.job for job in roster.jobs] for roster in room.take("p", Roster)] == [["j0"], ["j1"]]

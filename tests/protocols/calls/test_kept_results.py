@@ -15,7 +15,7 @@ from zlb.protocols.balancing.source_patience import GRACE_NS
 from zlb.protocols.calls.channel import ResultPart
 from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.call_messages import BlobInResult, BlobPiece, CallFrame, Finished, ReleaseResult, RunOpen
-from zlb.wire.function_messages import DataPiece
+from zlb.wire.function_messages import DataHeld, DataPiece, Supplier
 
 SIZE = 8 * FILE_PIECE_BYTES
 MEMORY = 40 * SIZE
@@ -233,3 +233,16 @@ def test_a_shared_object_is_uploaded_once(peers):
 def test_a_shared_object_crosses_a_slow_uplink_about_once():
     grid = Grid(peers=4, uplinks={"s": 1e6})
     assert grid.use_everywhere(make_shared(3 * SIZE)) < 1.3 * 3 * SIZE / 1e6 * SECOND
+
+
+@pytest.mark.parametrize("is_confined", [False, True])
+def test_a_sandboxed_submitter_cannot_make_a_peer_dial_anybody(is_confined):
+    grid, dialled = Grid(peers=4), []
+    grid.world.run(SECOND)
+    for pool in grid.pools.values():
+        pool.node.calls.is_confined = lambda key: is_confined
+        pool.node.data._dial = lambda now, endpoints: dialled.extend(endpoints) or []
+    suppliers = (Supplier("elsewhere", ("tcp://127.0.0.1:9",)),)
+    grid.rewrite = lambda sent: replace(sent, suppliers=suppliers) if isinstance(sent, DataHeld) else sent
+    grid.use_everywhere(make_shared(SIZE))
+    assert bool(dialled) != is_confined

@@ -7,6 +7,7 @@ from zlb.core.config import WIDE_LINKS, NeighboursConfig
 from zlb.core.effects import Send
 from zlb.core.errors import ErrorCode
 from zlb.core.limits import MS, SECOND
+from zlb.core.timers import NEVER
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.capabilities import CURRENT, UNANNOUNCED
@@ -112,3 +113,14 @@ def test_keep_alives_do_not_keep_a_link_that_nobody_needs():
         links.on_heard(now, "p0", KeepAlive())
         links.on_tick(now)
     assert not links.linked
+
+
+def test_the_deadline_follows_each_change_of_the_endpoints():
+    links = Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1))
+    assert links.deadline() == NEVER
+    links.keep(0, Reason.VIEW, [HUB])
+    assert links.deadline() < SECOND
+    links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", ()))
+    assert links.deadline() == 4 * SECOND
+    links.on_heard(1, "p0", LoadUpdate("p0", 2, 1, 0, 1.0, 0, 1))  # it was restarted
+    assert links.deadline() < SECOND
