@@ -172,6 +172,21 @@ def test_put_shares_arrays_of_any_layout(grid, tmp_path, beside):
     assert described == [(array.tolist(), array.dtype, False) for array in arrays]
 
 
+def test_a_future_as_an_argument_ignores_later_changes_of_its_result(grid):
+    gate, foreign = Future(), Future()
+    foreign.set_result([0])
+    finished, pending = grid.submit(lambda: [0]), grid.submit(lambda _: [0], gate)
+    finished.result()
+    slow = Future()
+    call = grid.submit(lambda *values: values[:3], finished, pending, foreign, slow)
+    gate.set_result(None)
+    for future in (finished, pending, foreign):
+        future.result()[0] = 99
+    slow.set_result(None)
+    assert call.result() == ([0], [0], [0])
+    assert grid.submit(list, finished).result() == [99]
+
+
 def test_futures_are_arguments(grid):
     last = first = Future()
     for _ in range(50):

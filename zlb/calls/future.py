@@ -9,6 +9,7 @@ from concurrent import futures
 from functools import partial
 from typing import Any, TypeVar
 
+from zlb.calls.pickled_calls import ResultSnapshot
 from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
 
 T = TypeVar("T")
@@ -19,6 +20,10 @@ class Future(futures.Future[T]):
 
     remote_result: object = None
     """While this exists, the peer keeps a large result for later calls: see `result_origins.py`."""
+    _snapshot: ResultSnapshot | None = None
+    """Shared by the calls that wait for the result."""
+    _value: tuple[T] | None = None
+    """The result, from just before the program can see it."""
 
     def __init__(self, stop: Callable[[Future[T]], None], has_started: Callable[[], bool] = bool) -> None:
         super().__init__()
@@ -64,6 +69,10 @@ class Future(futures.Future[T]):
         self._stop, self._has_started = None, bool  # these refer to the arguments
         try:
             if error is None:
+                with self._condition:
+                    self._value, snapshot, self._snapshot = (value,), self._snapshot, None
+                if snapshot is not None:
+                    snapshot.take(self, value)
                 self.set_result(value)
             else:
                 self.set_exception(error)
@@ -86,6 +95,20 @@ class Future(futures.Future[T]):
         import asyncio  # it takes longer to load than all the rest
 
         return asyncio.wrap_future(self).__await__()
+
+
+def snapshot_result(future: futures.Future[Any]) -> ResultSnapshot:
+    """Pickle the result now if there is one, else just before the program gets it. Other executors cannot do that."""
+    snapshot = ResultSnapshot()
+    if isinstance(future, Future):
+        with future._condition:
+            if future._value is None:
+                future._snapshot = future._snapshot or snapshot
+                return future._snapshot
+        snapshot.take(future, *future._value)
+    elif future.done() and not future.cancelled() and future.exception() is None:
+        snapshot.take(future, future.result())
+    return snapshot
 
 
 def _run_callback(callback: Callable[[futures.Future[T]], object], future: futures.Future[T]) -> None:

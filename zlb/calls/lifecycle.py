@@ -27,10 +27,11 @@ and errors concern single calls. Calls with a timeout, a memory limit or cores n
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from enum import Enum, auto
 from functools import partial
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
 
 from zlb.calls.blobs import Blob
@@ -41,7 +42,7 @@ from zlb.calls.deliveries import MapDelivery
 from zlb.calls.file_blobs import FileBlob
 from zlb.calls.input_files import CallFiles
 from zlb.calls.output_files import has_outputs, write_outputs
-from zlb.calls.pickled_calls import PackedArguments, PackedFunction, insert_results, name_of
+from zlb.calls.pickled_calls import PackedArguments, PackedFunction, ResultSnapshot, insert_results, name_of
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
@@ -58,6 +59,7 @@ NO_ARGUMENTS = PackedArguments((), b"", ())
 
 Deaths = tuple[tuple[str, Died], ...]
 """On which peer, and how, each earlier attempt has ended."""
+NO_SNAPSHOTS: Mapping[int, ResultSnapshot] = MappingProxyType({})
 
 
 class CallState(Enum):
@@ -131,6 +133,8 @@ class Call(ABC):
     _files: tuple[Blob, ...] = ()
     _patterns: tuple[str, ...] = ()
     _poll: Poll | None = None
+    _snapshots: Mapping[int, ResultSnapshot] = NO_SNAPSHOTS
+    """For `_inputs`. A `map` takes none, as it reads its input only when it needs it."""
 
     def __init__(
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
@@ -252,7 +256,8 @@ class Call(ABC):
     def _insert_inputs(self) -> bool:
         """Replace the futures by their results. If one has none, end the call in the same way."""
         try:
-            self._arguments, self._inputs = insert_results(self._arguments, self._inputs), {}
+            self._arguments, self._inputs = insert_results(self._arguments, self._inputs, self._snapshots), {}
+            self._snapshots = NO_SNAPSHOTS
         except CancelledError:
             self.cancel(running=False)
         except BaseException as error:  # noqa: BLE001 - the call fails like its argument
@@ -407,6 +412,7 @@ class Call(ABC):
 
     def _release(self) -> None:
         """Free the arguments, although a queue or a future among them may still refer to this call."""
+        self._snapshots = NO_SNAPSHOTS
         self._arguments, self._inputs, self._files = NO_ARGUMENTS, {}, ()
         if self._poll:
             self._poll.close()

@@ -380,15 +380,32 @@ def pack_calls(
     return PackedArguments(head, packed, _snapshot(buffers)), _find_futures(buffers)
 
 
-def insert_results(arguments: PackedArguments, futures: dict[int, Future[Any]]) -> PackedArguments:
+class ResultSnapshot:
+    """The result of a future that is an argument, pickled before the program can change it."""
+
+    blobs: tuple[Blob, ...] = ()
+
+    def take(self, future: Future[Any], value: object) -> None:
+        with suppress(Exception):  # `insert_results` tries again, and the call fails with that error
+            self.blobs = _pack_input(future, value)
+
+
+def insert_results(
+    arguments: PackedArguments, futures: dict[int, Future[Any]], snapshots: Mapping[int, ResultSnapshot]
+) -> PackedArguments:
     """Replace futures, which are done, by their results. Raise the exception of the first that has failed."""
     buffers = list(arguments.buffers)
     for index, future in futures.items():
-        if remote := getattr(future, "remote_result", None):
-            buffers[index - 1 : index + 1] = pack_result(future.result(), remote)
-        else:
-            buffers[index] = intern(pack_value(future.result(), [], smallest=sys.maxsize))
+        value = future.result()
+        blobs = (index in snapshots and snapshots[index].blobs) or _pack_input(future, value)
+        buffers[index + 1 - len(blobs) : index + 1] = blobs
     return arguments._replace(buffers=tuple(buffers))
+
+
+def _pack_input(future: Future[Any], value: object) -> tuple[Blob, ...]:
+    if remote := getattr(future, "remote_result", None):
+        return pack_result(value, remote)
+    return (intern(pack_value(value, [], smallest=sys.maxsize)),)
 
 
 def pack_result(value: object, remote: object) -> tuple[Blob, Blob]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from zlb.calls.call_batch import Batch, BatchEnd, Returned
 from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.future import Future
+from zlb.calls.future import Future, snapshot_result
 from zlb.calls.input_files import collect_files
 from zlb.calls.lifecycle import Call, may_prefetch, pack_spec
 from zlb.calls.pickled_calls import describe_call, name_of, pack_calls, unpack_results
@@ -41,6 +41,8 @@ class SingleCall(Call):
         super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
         if files := spec.files.merge(files) if spec.files else files:
             self.add_files(files, os.getcwd())
+        if inputs:
+            self._snapshots = {index: snapshot_result(future) for index, future in inputs.items()}
         self.future: Future[Any] = Future(self._interrupt, self.has_started)
         queue.begin(self)
         if queue.is_remote:
