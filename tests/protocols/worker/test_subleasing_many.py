@@ -9,6 +9,7 @@ from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.worker.held_leases import HeldJob
 from zlb.protocols.worker.lease_requests import LeaseRequester
+from zlb.protocols.worker.worker import WIDE_BATCH_NS
 from zlb.wire.messages import JobAdvert, LeaseGrant, TaskReport, TaskRequest, TaskTransfer
 
 
@@ -45,7 +46,7 @@ def test_many_slots_are_presented_as_fewer_and_faster_ones():
     hub.tick(SECOND)
     done = part(grant)
     hub.tell(done)
-    hub.tick(25 * MS)
+    hub.tick(WIDE_BATCH_NS)
     reports = [message for _, message in hub.sent if isinstance(message, TaskReport)]
     assert done.busy_ns // 4 in [one.busy_ns for report in reports for one in report.parts]
 

@@ -125,6 +125,13 @@ def test_two_jobs_share_the_room() -> None:
     assert [(m.job, m.want) for m in bench.tick()] == [("a", 2), ("b", 2)]  # type: ignore[attr-defined]
 
 
+def test_of_equal_jobs_the_older_is_asked_first_whatever_its_id() -> None:
+    bench = Bench(slots=2)
+    bench.advert("z")
+    bench.advert("a")
+    assert [message.job for message in bench.tick()] == ["z", "a"]
+
+
 def test_two_jobs_the_one_held_least_of_is_asked_first() -> None:
     bench = Bench(slots=2)
     bench.advert("a")

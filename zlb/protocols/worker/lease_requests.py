@@ -68,7 +68,7 @@ class LeaseRequester(Core):
         ]
         first = max((job.priority for job in wanted), default=0)
         wanted = [job for job in wanted if job.priority == first]
-        wanted.sort(key=lambda job: (job.unfinished, job.id))
+        wanted.sort(key=lambda job: job.unfinished)  # stable: of equal ones, the oldest comes first
         begun = sum(job.unfinished > 0 or job.request is not None for job in jobs)
         for left, job in zip(range(len(wanted), 0, -1), wanted, strict=True):
             want = -(-room // left)
