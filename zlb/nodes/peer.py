@@ -6,6 +6,7 @@ import itertools
 import random
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from zlb.core.capacity import Capacity
 from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
@@ -55,6 +56,7 @@ from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.calls.peer import CallHost, Report
 from zlb.protocols.membership.dialler import Reason
+from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
@@ -156,7 +158,7 @@ class Peer(MonitoredNode):
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
         slots = config.worker.slots
-        self.view = PartialView(listen, config.links, rng)
+        self.view = PartialView(listen, config.links, rng, partial(rank_endpoint, me))
         self.worker.rates.update(rates)
         self.worker.ready = config.measure_kernel in rates or not config.measure_kernel
         self.tasks = TaskQueue(

@@ -60,3 +60,20 @@ def test_what_strangers_mention_is_bounded() -> None:
     for second in range(20):
         dialled |= set(mine.choose(second, ()))
     assert len(dialled) <= PEERS_MENTIONED_MAX
+
+
+def test_a_referred_peer_dials_only_its_best_members_and_none_worse_than_its_link() -> None:
+    mine = view(15)  # a higher port ranks better
+    mine.on_full(0, at(0), [at(number) for number in range(1, 8)])
+    assert mine.choose(0, ()) == mine.choose(SECOND, ()) == [at(7), at(6)]
+    assert mine.choose(5 * SECOND, ()) == [at(5), at(4)]
+    dialled = {endpoint for second in range(6, 90) for endpoint in mine.choose(second * SECOND, [at(5)])}
+    assert dialled == {at(4), at(5), at(6), at(7)}
+    assert all(len(mine.choose(second * SECOND, [at(5)])) <= 2 for second in range(90, 300))
+
+
+def test_a_refusal_without_a_referral_leaves_the_view_random() -> None:
+    mine = view(15)
+    mine.hear_of(0, [at(number) for number in range(1, 8)])
+    mine.on_full(0, at(1), ())
+    assert len(mine.choose(0, ())) == 7

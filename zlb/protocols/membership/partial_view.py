@@ -9,12 +9,16 @@
 HyParView (Leitão et al. 2007), on links that work both ways. Small grids become a full mesh. In a large one each peer
 knows a random sample of the others, and nobody needs to know all. Now and then one more peer is tried. So the views
 mix, and two halves of a grid that lost each other find each other again.
+
+Thousands of volunteers around a few reachable members cannot have a view each: dialling all of these would fill them
+with links that are shed again seconds later. So a peer that was referred elsewhere for lack of room dials only the
+members that it ranks best (see `link_quota`), and none that is worse than a link that it has.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from itertools import filterfalse
 
@@ -30,6 +34,8 @@ ANSWER_NS = 5 * SECOND
 MIX_NS = 10 * SECOND
 """The time between two links that are tried although there are enough. Shorter: separate halves of a grid find each
 other sooner."""
+RANKED_DIALS = 2
+"""Members that a referred peer without a link dials at a time, so that a dead one does not hold it up."""
 FAILURES_MAX = 10
 """A peer that did not answer so often is forgotten, after some ten minutes."""
 
@@ -46,8 +52,11 @@ class _Known:
 class PartialView:
     """Chooses among the peers that are known, until there are `links` links. With 0 it chooses none."""
 
-    def __init__(self, listen: str, links: int, rng: random.Random) -> None:
-        self._listen, self._links, self._rng = listen, links, rng
+    def __init__(
+        self, listen: str, links: int, rng: random.Random, rank: Callable[[Endpoint], bytes] = str.encode
+    ) -> None:
+        self._listen, self._links, self._rng, self._rank = listen, links, rng, rank
+        self._is_referred = False
         self._known: dict[Endpoint, _Known] = {}
         self._chosen: dict[Endpoint, int] = {}
         """Peers that we dial or have dialled, and when they were last seen linked, or chosen."""
@@ -69,10 +78,11 @@ class PartialView:
                 self._known[endpoint] = _Known()
                 self._choose_at = now
 
-    def on_full(self, now: int, endpoint: Endpoint, elsewhere: Iterable[str]) -> None:
+    def on_full(self, now: int, endpoint: Endpoint, elsewhere: Collection[str]) -> None:
         """Note that the peer at `endpoint` has no room for us, and whom it names instead."""
         if endpoint in self._known:
             self._known[endpoint].was_full = True
+        self._is_referred |= bool(elsewhere)
         self.hear_of(now, elsewhere)
 
     def retry_full(self, now: int) -> None:
@@ -90,21 +100,34 @@ class PartialView:
             elif now - seen_at >= ANSWER_NS:
                 del self._chosen[endpoint]
                 self._put_off(now, endpoint)
+        new = self._choose_ranked(now, linked) if self._is_referred else self._choose_random(now, linked)
+        self._chosen |= dict.fromkeys(new, now)
+        self._choose_at = now + self._jitter(PERIOD_NS) if self._known else NEVER
+        return list(self._chosen)
+
+    def _choose_random(self, now: int, linked: Collection[str]) -> list[Endpoint]:
         missing = (self._links - len({*linked, *self._chosen}) + 1) // 2  # others dial us meanwhile
         if now >= self._mix_at:
             self._mix_at = now + self._jitter(MIX_NS)
             if len(linked) > self._links:
                 self._drop_one(linked)
             missing = max(missing, 1)
-        candidates = [
+        candidates = self._list_candidates(now, linked)
+        return self._rng.sample(candidates, min(max(0, missing), len(candidates)))
+
+    def _choose_ranked(self, now: int, linked: Collection[str]) -> list[Endpoint]:
+        best = max((self._rank(Endpoint(endpoint)) for endpoint in linked), default=b"")
+        better = [endpoint for endpoint in self._list_candidates(now, linked) if self._rank(endpoint) > best]
+        unanswered = sum(endpoint not in linked for endpoint in self._chosen)
+        room = (1 if linked else RANKED_DIALS) - unanswered
+        return sorted(better, key=self._rank, reverse=True)[: max(0, room)]
+
+    def _list_candidates(self, now: int, linked: Collection[str]) -> list[Endpoint]:
+        return [
             endpoint
             for endpoint, known in self._known.items()
             if now >= known.try_at and endpoint not in linked and endpoint not in self._chosen
         ]
-        for endpoint in self._rng.sample(candidates, min(max(0, missing), len(candidates))):
-            self._chosen[endpoint] = now
-        self._choose_at = now + self._jitter(PERIOD_NS) if self._known else NEVER
-        return list(self._chosen)
 
     def _drop_one(self, linked: Collection[str]) -> None:
         """Drop a peer that we have dialled, as there are more links than needed."""
