@@ -75,6 +75,22 @@ def test_task_request_is_repeated_unchanged_backing_off() -> None:
     assert waits == [200, 400, 800, 1600, 2000, 2000]
 
 
+@pytest.mark.parametrize("slow", ["transfer", "ack"])
+def test_a_slow_coordinator_gets_no_retry_before_twice_its_last_delay(slow: str) -> None:
+    bench = Bench()
+    bench.request()
+    bench.now += 300 * MS * (slow == "transfer")
+    bench.transfer(LeaseGrant(0, 100_000, 1), LeaseGrant(100_000, 100_000, 2))
+    bench.finish(0, 5)
+    report = bench.report()
+    if slow == "ack":
+        bench.now += 300 * MS
+        bench.ack(report)
+        bench.finish(1, bench.out[RunId(1)].start)
+        report = bench.report()
+    assert report not in bench.tick(599 * MS) and report in bench.tick(MS)
+
+
 def test_task_request_rate_is_zero_when_not_measured() -> None:
     assert Bench(rate=0).request().rate == 0
 

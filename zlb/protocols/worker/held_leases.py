@@ -128,6 +128,7 @@ class PendingMessage(Struct, Generic[M]):
     """Whether the coordinator has this report. The tracker may not have it yet."""
     receipts: list[ForwardedReport] = field(default_factory=list)
     """A receipt for each piece in it that a subworker has searched."""
+    is_repeated: bool = False
 
 
 class HeldJob(Struct):
@@ -158,6 +159,8 @@ class HeldJob(Struct):
     """Integers a second and slot, once some were searched."""
     width: int = 1
     """How many slots, ours and those of subworkers, we present to the coordinator as one; see `lease_requests`."""
+    answer_ns: int = 0
+    """How long the last answer took, from the first sending of its message."""
     rtts: deque[int] = field(default_factory=lambda: deque(maxlen=RTTS))
     spec: JobSpec | None = None
     claims: list[Send] = field(default_factory=list)
@@ -246,7 +249,7 @@ class HeldJob(Struct):
             receipt.pieces, receipt.orphans = 0, True
         self.waiting = dict.fromkeys(self.receipts)
         self.coordinator, self.epoch, self.ancestors = coordinator, epoch, ancestors
-        self.silent, self.unleased, self.closer_until = False, False, 0
+        self.silent, self.unleased, self.closer_until, self.answer_ns = False, False, 0, 0
 
     def add_orphans(self, spans: Iterable[Span], hits: Iterable[Hit]) -> None:
         """Add results that were found for a coordinator that is gone."""

@@ -9,14 +9,12 @@ from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
 from zlb.protocols.worker.held_leases import HeldJob
-from zlb.protocols.worker.lease_requests import LeaseRequester
+from zlb.protocols.worker.lease_requests import RETRY_NS_MAX, LeaseRequester
 from zlb.protocols.worker.subleasing import Subleasing
 from zlb.wire.messages import (
     TaskReport,
 )
 
-RETRY_NS_MAX = 2 * SECOND
-"""Longest wait for an answer to a request or report before it is sent again."""
 KEPT_NS = 10 * SECOND
 """Resend a report if its durability acknowledgement has not arrived by then."""
 
@@ -70,6 +68,7 @@ class LeaseReporter(Subcore):
             report.wait_ns = KEPT_NS // 2  # doubled when it is sent again
         if known:
             return
+        job.answer_ns = now - report.sent_at
         for later, waiting in job.reports.items():
             if later > sequence and not waiting.arrived:  # under way: links are in order
                 waiting.resend_at = max(waiting.resend_at, now + waiting.wait_ns)
@@ -84,7 +83,7 @@ class LeaseReporter(Subcore):
         for pending in (job.request, *job.reports.values()):
             if pending is not None and now >= pending.resend_at:
                 pending.wait_ns = min(2 * pending.wait_ns, KEPT_NS if pending.arrived else RETRY_NS_MAX)
-                pending.resend_at = now + pending.wait_ns
+                pending.resend_at, pending.is_repeated = now + pending.wait_ns, True
                 self._send(job.coordinator, pending.message)
                 resent = True
         return resent

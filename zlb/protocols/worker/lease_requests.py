@@ -24,7 +24,9 @@ AHEAD_NS = 100 * MS
 """Work held ahead of each slot where leases are shorter than that: several are prefetched then. Longer: fewer, larger
 messages; more work in the hands of one worker."""
 RETRY_NS_MIN = 200 * MS
-"""First wait for an answer to a request or report before it is sent again; it doubles each time."""
+RETRY_NS_MAX = 2 * SECOND
+"""The wait for an answer to a request or report before it is sent again. It starts at twice the time that the last
+answer took, and doubles. With a fixed start, retries would keep a coordinator overloaded once it had fallen behind."""
 PRESENTED_SLOTS_MAX = 256
 """Slots of subworkers that a peer presents to its coordinator. This bounds its leases, and so each pass over them."""
 AT_ONCE = 4
@@ -58,7 +60,7 @@ class LeaseRequester(Core):
         slots = self.config.slots + sum(self._present_slots_below(job) for job in jobs)
         room = (1 + self._ahead) * slots - sum(job.unfinished for job in jobs)
         for job in jobs:  # a coordinator that had to be asked twice does not keep us from asking others
-            if job.request is not None and job.request.wait_ns == RETRY_NS_MIN:
+            if job.request is not None and not job.request.is_repeated:
                 room -= job.request.message.want
         room = min(room, LEASES_PER_MESSAGE_MAX)
         wanted = [
@@ -118,4 +120,5 @@ class LeaseRequester(Core):
     def send_until_answered(self, now: int, job: HeldJob, message: M) -> PendingMessage[M]:
         """Send a message, and return what is needed to repeat it."""
         self._send(job.coordinator, message)
-        return PendingMessage(message, now, now + RETRY_NS_MIN, RETRY_NS_MIN)
+        wait_ns = min(max(2 * job.answer_ns, RETRY_NS_MIN), RETRY_NS_MAX)
+        return PendingMessage(message, now, now + wait_ns, wait_ns)

@@ -31,7 +31,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Outcome, cannot_check
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease
 from zlb.protocols.worker.lease_reports import LeaseReporter
-from zlb.protocols.worker.lease_requests import RETRY_NS_MIN, LeaseRequester
+from zlb.protocols.worker.lease_requests import LeaseRequester
 from zlb.protocols.worker.run_queue import RunQueue
 from zlb.protocols.worker.subleasing import Subleasing
 from zlb.wire.messages import (
@@ -268,8 +268,9 @@ class Worker(Core):
                 self._out += effects
         if job.spec is None:  # a faulty coordinator: ask once more
             return self.flush()
-        if job.request.wait_ns == RETRY_NS_MIN:
-            job.rtts.append(now - job.request.sent_at)
+        job.answer_ns = now - job.request.sent_at
+        if not job.request.is_repeated:
+            job.rtts.append(job.answer_ns)
         job.request = None
         job.unleased = bool(message.leases) and now >= job.closer_until
         for lease in job.add_leases(message.leases):
@@ -454,10 +455,9 @@ class Worker(Core):
             if not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id)
         ]
         for job, want in self._requester.choose_jobs(jobs):
-            if job.unreported and self._requester.count_batch(job) > 1:
-                job.beat_at = now  # it names all leases, and so saves the periodic report
-                self._report(now, job)
-            elif job.report_at < job.beat_at:
+            if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
+                if job.ancestors:  # by naming all leases, it saves a busy parent the periodic report
+                    job.beat_at = now
                 self._report(now, job)
             self._requester.ask(now, job, want)
         self._collect_effects()
