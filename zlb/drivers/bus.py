@@ -41,7 +41,6 @@ from zlb.drivers.publications import Publications
 from zlb.drivers.socket_poller import SocketPoller
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
-from zlb.protocols.membership.permissions import Operation, permits
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
 from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK, Capability
@@ -231,7 +230,7 @@ class Bus:
         ):
             hello, node, relay = self._greeting[1], self._nodes[route], self._tunnels.relay
             if hello.accepts_circuits:
-                relay.add_target(node, key, permits(self.guard.role_of(node), Operation.RETURN_PICKLES))
+                relay.add_target(node, key, self.guard.may_return_pickles(node))
             if hello.wants_circuits:
                 asker = node if Capability.MEMBER_LIST in hello.software.capabilities else None
                 return msgspec.structs.replace(message, relayed=relay.mention_targets(asker))

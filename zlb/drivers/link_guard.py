@@ -353,6 +353,9 @@ class Guard:
         visitor = self.linked.get(node)
         return visitor.key if visitor is not None and permits(visitor.role, Operation.RELAY) else b""
 
+    def may_return_pickles(self, node: NodeId) -> bool:
+        return permits(self.role_of(node), Operation.RETURN_PICKLES)
+
     def review_soon(self) -> None:
         """Have the next `review` look at all roles."""
         self._review_at_s = 0
