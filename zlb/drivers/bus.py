@@ -184,6 +184,9 @@ class Bus:
             self._send_paced(route, message, frame, content)
         elif not self._transmit(route, frame, content) and to in self._dealers:
             self._drop_if_dead(Endpoint(to))
+        elif type(message) is Hello and to in self._dealers and route not in self._nodes:
+            if self.guard.count_hello(self._dealers[Endpoint(to)]):
+                self._drop_if_dead(Endpoint(to))
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
@@ -624,7 +627,7 @@ class Bus:
         return endpoints.with_key(endpoint, self.keys.own.public)
 
     def _drop_if_dead(self, endpoint: Endpoint) -> None:
-        """Close a DEALER that libzmq has given up because of keys, so that the next message dials anew."""
+        """Close a DEALER that gets nowhere because of keys, so that the next message dials anew."""
         if self.guard.explain_mismatch(self._dealers[endpoint], endpoint):
             self.hang_up(endpoint)
 

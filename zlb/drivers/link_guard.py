@@ -71,6 +71,8 @@ PIECE_DISCOUNT = 16
 """Reading another message of the same length takes this many times as long as a piece of data, which is only copied."""
 HANDSHAKE_MS = 10_000
 """A connection that has not proved its key by then is closed."""
+UNANSWERED_HELLOS = 5
+"""After about a second of them, a local listener is asked whether it uses keys."""
 CUT_NS = 500_000_000
 """How long a machine that has lost its role stays connected, only to hear of that."""
 
@@ -144,6 +146,8 @@ class Visitor:
     size: int = 0
     began_ns: int = 0
     """It has sent so many messages and bytes since then."""
+    hellos: int = 0
+    """How many we have sent it before there was a link."""
 
     @property
     def holder(self) -> str:
@@ -254,9 +258,11 @@ class Guard:
     def explain_mismatch(self, dealer: Socket, endpoint: Endpoint) -> str:
         """Return why `dealer` gets nowhere, if only one end of a local connection uses keys; else empty.
 
-        libzmq gives up for good then, and the DEALER takes no more messages.
+        libzmq gives up for good then, and the DEALER takes no more messages; unless the listener has closed the
+        connection first, and libzmq keeps reconnecting. So a DEALER whose HELLOs stay unanswered is looked at too.
         """
-        if int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT:
+        is_unanswered = dealer in self._visitors and self._visitors[dealer].hellos == UNANSWERED_HELLOS
+        if not is_unanswered and int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT:
             return ""
         with suppress(ValueError):
             mechanism = find_mechanism(endpoint) if endpoints.is_local(endpoint) else ""
@@ -265,6 +271,11 @@ class Guard:
             if mechanism == PLAIN and self.is_keyed(dealer):
                 return "it uses no keys, which members of a grid require: restart it as a member, with zlb 0.3 or later"
         return ""
+
+    def count_hello(self, dealer: Socket) -> bool:
+        """Note a HELLO over a connection that is no link yet. Return whether to call `explain_mismatch` now."""
+        self._visitors[dealer].hellos += 1
+        return self._visitors[dealer].hellos == UNANSWERED_HELLOS
 
     def on_ready(self) -> None:
         """Serve `sockets`. A connection is put on probation before its handshake can complete."""
