@@ -22,6 +22,7 @@ import pandas as pd
 import pytest
 
 import zlb
+from tests.support.waiting import wait_until
 from zlb.calls.checkpoint import map_checkpoint, store
 from zlb.calls.checkpoint.digests import Cache, ValueWalk, digest_row
 
@@ -131,6 +132,19 @@ def test_files_count_by_their_contents(grid):
     Path("a").write_text("a")
     Path("b").write_text("B")
     assert run(grid, Path.read_text, map(zlb.File, "ab")) == (["a", "B"], ["b"])
+
+
+def test_a_call_with_files_on_a_thread_leaves_the_program_its_directory(grid, tmp_path):
+    def wait(_file):
+        (tmp_path / "started").touch()
+        wait_until((tmp_path / "seen").exists)
+
+    Path("a").write_text("a")
+    call = grid.submit(wait, zlb.File("a"))
+    wait_until((tmp_path / "started").exists)
+    directory = Path.cwd()
+    (tmp_path / "seen").touch()
+    assert (call.result(), directory) == (None, tmp_path)
 
 
 def test_common_files_count_by_their_contents(caplog):

@@ -1,4 +1,4 @@
-"""Runs the commands of `zlb run` on a cluster's worker the way a peer does: in a worker process of zlb.
+"""Runs commands, and calls with files, on an engine's worker the way a peer does: in a worker process of zlb.
 
 A thread of Dask cannot be interrupted, and shares its working directory and memory limit with the other threads. So
 the cluster's task only hands its batch to a `LocalRunner` and waits. That gives timeouts, cancellation and files the
@@ -20,6 +20,7 @@ from zlb.calls.call_batch import Batch, BatchEnd, Program, Returned
 from zlb.calls.engine_adapters import is_task_cancelled
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.printed_output import show_output
 from zlb.wire.call_messages import NotRun, RunSetup
 
 IDLE_S = 3.0
@@ -50,6 +51,13 @@ class HostedEnd(NamedTuple):
     end: BatchEnd
     expired: bool
     where: str
+    container: bytes = b""
+    """The results, if they are a pickle with its buffers or files, which only a blob can stand for."""
+
+    def unpack(self) -> BatchEnd:
+        if self.container and isinstance(self.end, Returned):
+            return self.end._replace(results=Blob(memoryview(bytearray(self.container))))
+        return self.end
 
 
 _idle: dict[tuple[str, RunSetup], list[_Host]] = {}
@@ -77,7 +85,7 @@ class _Host:
         self._key = first.run, first.setup
         self._program = Program(first.setup, {number: Blob(data) for number, data in first.blobs.items()})
         self._waiting: deque[Batch] = deque()
-        self._runner = LocalRunner(1, self._take, lambda stream, data: None)  # commands return their output
+        self._runner = LocalRunner(1, self._take, show_output)
         self.close = self._runner.close
         self._timer: threading.Timer | None = None
 
@@ -105,9 +113,10 @@ class _Host:
                 end = ends.get(timeout=CANCEL_CHECK_S)
             if end is None and is_task_cancelled():
                 self._runner.stop(batch)
+        container = b""
         if isinstance(end, Returned) and isinstance(end.results, Blob):
-            end = end._replace(results=end.results.to_bytes())
-        return HostedEnd(end, batch.expired, socket.gethostname())
+            end, container = end._replace(results=b""), end.results.to_bytes()
+        return HostedEnd(end, batch.expired, socket.gethostname(), container)
 
     def rest(self) -> None:
         with _idle_lock:

@@ -6,12 +6,10 @@ that is stopped ends with its slice.
 
 from __future__ import annotations
 
-import io
 import itertools
 import logging
 import os
 import pickle
-import tempfile
 import threading
 import time
 import uuid
@@ -29,7 +27,7 @@ from zlb.calls.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.results import describe_error, notices, pack_values
+from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
@@ -44,7 +42,6 @@ KERNELS_MAX = 32
 RECOUNT_S = 0.5
 """How often a cluster is asked for its size while it has calls."""
 
-_directory_lock = threading.Lock()
 _variables, _variables_lock = ModuleVariables(), threading.Lock()
 _thread = threading.local()
 """Has the `loader` of one thread of an engine."""
@@ -141,7 +138,7 @@ class EngineRunner:
     """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`.
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
-    the engine's own threads. With `runs_commands`, batches go through `engine_host`.
+    the engine's own threads. Batches with files, and all with `runs_commands`, go through `engine_host`.
     """
 
     is_remote = False
@@ -149,7 +146,7 @@ class EngineRunner:
     def __init__(self, engine: Any, slots: int | None, feed: NextBatch, runs_commands: bool = False) -> None:
         self.slots = slots or count_workers(engine)
         self._engine, self._feed, self._limit = engine, feed, slots
-        self._hosted_run = uuid.uuid4().hex if runs_commands else ""
+        self._run, self._runs_commands = uuid.uuid4().hex, runs_commands
         self._running: dict[Batch, Any] = {}
         """The future of each batch; None while it is being submitted."""
         self._numbers = itertools.count()
@@ -193,16 +190,13 @@ class EngineRunner:
                 future.cancel()
 
     def _submit(self, batch: Batch) -> Any:
-        if self._hosted_run:
-            return self._engine.submit(run_hosted, HostedBatch.pack(self._hosted_run, batch))
+        if self._runs_commands or batch.files or batch.program.setup.files:
+            return self._engine.submit(run_hosted, HostedBatch.pack(self._run, batch))
         state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
         settings = state["numeric"]
         if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
             settings = settings, _identify_process(), state["variables"]
-        common = [batch.program.blobs[blob].to_bytes() for blob in batch.program.setup.files]
-        files = common, [blob.to_bytes() for blob in batch.files]
-        run = partial(call_with_files, *files) if any(files) else call_all
-        return self._engine.submit(run, next(self._numbers), settings, *batch.flatten())
+        return self._engine.submit(call_all, next(self._numbers), settings, *batch.flatten())
 
     def stop(self, batch: Batch, running: bool = True) -> None:
         """Cancel a batch, if it has not begun."""
@@ -232,8 +226,8 @@ class EngineRunner:
                 batch.end(NotRun(_describe(error)))
         else:
             if isinstance(result, HostedEnd):
-                end, batch.expired, batch.where = result
-                batch.end(end)
+                batch.expired, batch.where = result.expired, result.where
+                batch.end(result.unpack())
             else:
                 batch.end(Returned(result[0], result[1], interrupted=False))
         self.kick()
@@ -285,7 +279,6 @@ def call_all(
     function: bytes,
     calls: bytes,
     buffers: Sequence[bytes],
-    on_success: Callable[[], None] = lambda: None,
 ) -> tuple[bytes, int]:
     """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
     if not hasattr(_thread, "loader"):
@@ -312,29 +305,4 @@ def call_all(
         except Exception as error:  # noqa: BLE001 - raised in the submitter
             errors[len(values)] = describe_error(error)
             values.append(None)
-    try:
-        if not errors:
-            on_success()
-    except OSError as error:
-        errors[-1] = describe_error(error)
     return pack_values(values, errors), time.perf_counter_ns() - began
-
-
-def call_with_files(common: Sequence[bytes], own: Sequence[bytes], *call: Any) -> tuple[bytes, int]:
-    """Like `call_all`, in a directory with the calls' files. A process has one, so its threads take turns."""
-    from zlb.calls.worker.work_directory import Outputs, WorkDirectory
-
-    collected: list[Outputs | None] = []
-    with _directory_lock, tempfile.TemporaryDirectory(prefix="zlb-", ignore_cleanup_errors=True) as path:
-        notices.restart()  # the process outlives the program that it has last warned
-        directory = WorkDirectory(path)
-        directory.set_common(common)
-        try:
-            directory.enter(own)
-            results, busy_ns = call_all(*call, on_success=lambda: collected.append(directory.collect()))  # type: ignore[misc]
-            if collected and collected[0]:
-                collected[0].write(container := io.BytesIO(), [results])
-                results = container.getvalue()
-        finally:
-            directory.leave()
-    return results, busy_ns
