@@ -13,8 +13,17 @@ from tests.windows.conftest import INSTALLED
 
 BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
-NO_BENCHMARKS = {"arm_model", "history", "http_suites", "rivals", "sklearn_search", "storm", "storm_calls"}
-"""Run by tests of their own, by the tracker's benchmark, and by bin/check; `sklearn_search` needs downloads."""
+NO_BENCHMARKS = {
+    "arm_model",
+    "history",
+    "http_suites",
+    "rivals",
+    "scale_data",
+    "sklearn_search",
+    "storm",
+    "storm_calls",
+}
+"""Run by tests of their own, by other benchmarks, and by bin/check; `sklearn_search` needs downloads."""
 NO_TIME = ("--seconds", "0")
 """A busy machine can miss a whole measurement window. This makes it happen in every run."""
 PARTS = {

@@ -212,7 +212,7 @@ def test_who_serves_whom_is_in_the_trackers_log(
             while True:
                 next(updates)
                 rows = trackers.ask(ListSinks("clock"))
-                if [(row.sink, row.server) for row in rows] == [(node.me, node.sink.server)]:
+                if [(row.sink, row.server) for row in rows] == [(node.neighbours.me, node.sink.server)]:
                     return rows[0].server
 
         first = wait_until_logged()
