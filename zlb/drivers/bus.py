@@ -182,11 +182,12 @@ class Bus:
         may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
         if may_wait and self._lanes.takes(route, frame, content):
             self._send_paced(route, message, frame, content)
-        elif not self._transmit(route, frame, content) and to in self._dealers:
+            return
+        is_sent = self._transmit(route, frame, content)
+        if to in self._dealers and (
+            not is_sent or (type(message) is Hello and self.guard.count_hello(route))
+        ):
             self._drop_if_dead(Endpoint(to))
-        elif type(message) is Hello and to in self._dealers and route not in self._nodes:
-            if self.guard.count_hello(self._dealers[Endpoint(to)]):
-                self._drop_if_dead(Endpoint(to))
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""

@@ -272,8 +272,10 @@ class Guard:
                 return "it uses no keys, which members of a grid require: restart it as a member, with zlb 0.3 or later"
         return ""
 
-    def count_hello(self, dealer: Socket) -> bool:
-        """Note a HELLO over a connection that is no link yet. Return whether to call `explain_mismatch` now."""
+    def count_hello(self, dealer: Route) -> bool:
+        """Note a HELLO that we have sent. Return whether to call `explain_mismatch` now."""
+        if dealer in self._linked_routes:
+            return False
         self._visitors[dealer].hellos += 1
         return self._visitors[dealer].hellos == UNANSWERED_HELLOS
 
