@@ -17,7 +17,8 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.world import World
 
 PERIOD_NS = SECOND
-"""The time between two reports of a peer: twice that of production, as reports take most of the simulation's time."""
+"""A fixed time between two reports of a peer, for which detection times can be calculated. Production uses 0.5 s, and
+1.5 s while it is idle."""
 CODED_EVERY = 100
 """One of this many messages is encoded and decoded."""
 
@@ -39,7 +40,7 @@ class MembershipSimulation:
         self.world = World(seed, None, self._on_event, CODED_EVERY)
         self.names = [NodeId(f"p{number}") for number in range(len(known))]
         endpoints = [Endpoint(f"tcp://10.0.0.1:{1 + number}") for number in range(len(known))]
-        gossip = GossipConfig(period_ns=PERIOD_NS)
+        gossip = GossipConfig(period_ns=PERIOD_NS, idle_period_ns=PERIOD_NS)
         config = PeerConfig(neighbours or NeighboursConfig(), links, gossip, measure_kernel="")
         for name, at, others in zip(self.names, endpoints, known, strict=True):
 
