@@ -115,7 +115,7 @@ class _Host:
                 self._runner.stop(batch)
         container = b""
         if isinstance(end, Returned) and isinstance(end.results, Blob):
-            end, container = end._replace(results=b""), end.results.to_bytes()
+            container, end = end.results.to_bytes(), end._replace(results=b"")
         return HostedEnd(end, batch.expired, socket.gethostname(), container)
 
     def rest(self) -> None:
