@@ -80,5 +80,5 @@ def test_a_peer_that_slept_accuses_nobody_and_is_a_member_again() -> None:
     grid.run(20.01)
     grid.separate(())
     assert set(grid.accusers) == {*grid.names} - {sleeper}
-    grid.run(15)
+    grid.run(30)  # a neighbour that has just dialled it in vain for the second time waits up to 29 s
     assert count_links(grid) == [7] * 8 and grid.accusers[sleeper] == 0
