@@ -415,16 +415,19 @@ FIRST = {
     "goodbye_is_not_heard_and_silence_neither": 201,
     "acknowledged_before_entered": 41,
     "a_parent_says_kept_too_early": 207,
-    "what_a_silent_child_holds_is_lost": 345,
+    "what_a_silent_child_holds_is_lost": 35,
     "returned_spans_are_also_kept": 40,
 }
 """A seed from which on a bug is soon found, in a grid that is soon done."""
+GRIDS = {"what_a_silent_child_holds_is_lost": {"faults": LEASE_FAULTS, "topology": grid.Topology.CHAIN}}
+"""For bugs that random grids rarely expose."""
 
 
 @pytest.mark.parametrize("tamper", BUGS, ids=lambda tamper: tamper.__name__)
 def test_is_found(tamper: Tamper) -> None:
     first = FIRST.get(tamper.__name__, 0)
-    assert first_found(tamper, range(first, first + SEEDS)) is not None, f"not found in {SEEDS} seeds"
+    found = first_found(tamper, range(first, first + SEEDS), **GRIDS.get(tamper.__name__, {}))
+    assert found is not None, f"not found in {SEEDS} seeds"
 
 
 def test_rejected_work_that_stays_done_is_found() -> None:
