@@ -19,7 +19,7 @@ from zlb.drivers.curve import CurveKey, new_curve_key
 from zlb.drivers.link_guard import Keys
 from zlb.protocols.membership.admission import Admission
 from zlb.wire import codec
-from zlb.wire.messages import Hello
+from zlb.wire.messages import ErrorReply, Hello
 
 FRAMES = [encode(one) for one in SAMPLES for encode in (codec.encode, codec.encode_keyed)]
 FOUND: tuple[bytes, ...] = (
@@ -111,6 +111,7 @@ def test_a_bus_outlives_damaged_frames(listener: Bus, pytestconfig: pytest.Confi
 def is_last_refused(stranger: zmq.Socket[bytes]) -> bool:
     """Whether the answer to the last frame of a batch has come."""
     while stranger.poll(0):
-        if f"version {LAST}," in codec.decode(stranger.recv()).detail:
+        answer = codec.decode(stranger.recv())  # a damaged frame may still be valid, and get its usual answer
+        if isinstance(answer, ErrorReply) and f"version {LAST}," in answer.detail:
             return True
     return False
