@@ -28,7 +28,10 @@ from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 PORT = 7401
 DATA_PEERS = 9
 IDLE_AFTER_S = AWAKE_NS / SECOND + 5
-ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.001", "--range", ":1000000000", "--all"
+SETTLED_AFTER_S = 60
+"""A mesh that has just grown has surplus links, of which each peer drops one every ten seconds."""
+ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.02", "--range", ":1000000000", "--all"
+"""The kernel sleeps, and wakes rarely, so that the CPU time of a process is that of its messages."""
 IDLE_PROGRAM = "import time, zlb; grid = zlb.Grid(); print(grid.count_slots(), 'slots'); time.sleep(3600)"
 QUEUE_JOBS = """
 import sys, time
@@ -158,7 +161,7 @@ def measure_search(count: int, seconds: float) -> Rows:
 
 def measure_mesh(count: int, seconds: float) -> Rows:
     with run_grid(count, GridRole.SUBMITTER, nat=False) as (_, _, peers):
-        time.sleep(IDLE_AFTER_S)
+        time.sleep(SETTLED_AFTER_S)
         cores, sent = measure(peers[1:], seconds)
     yield f"idle peer in a mesh of {count}", f"{sent:.1f} kB/s, {100 * cores:.2f} % of a core"
 
