@@ -223,6 +223,40 @@ def test_calls_that_run_out_of_order_have_their_own_variables(home, grid):
     assert [grid.submit(config.read).result(), *earlier] == [2, 1, 1, 1]
 
 
+HIDDEN = """
+RATE = 1
+class Model:
+    def __init__(self, size=0): self.weights = bytearray(size)
+    def read(self): return RATE
+"""
+
+
+@pytest.mark.parametrize("place", ["argument", "item", "closure", "put", "future", "kept result", "variable"])
+def test_variables_travel_wherever_an_object_of_their_module_is(peers, home, grid, place):
+    sources = {"lab_hidden": HIDDEN, "lab_holder": "HELD = None\ndef read(): return HELD.read()"}
+    write(home, {f"{name}.py": source for name, source in sources.items()})
+    hidden, holder = map(importlib.import_module, sources)  # a name in this line would get the module watched
+    hidden.RATE = 2
+    data = [*range(100_000), hidden.Model()]
+    match place:
+        case "argument":
+            rate = grid.submit(lambda data: data[-1].read(), data).result()
+        case "item":
+            [rate] = grid.map(lambda data: data[-1].read(), [data])
+        case "closure":
+            rate = grid.submit(lambda: int(data[-1].read())).result()
+        case "put":
+            rate = grid.submit(lambda model: model.read(), grid.put(hidden.Model(100_000))).result()
+        case "variable":
+            holder.HELD = hidden.Model()
+            rate = grid.submit(holder.read).result()
+        case _:
+            with zlb.Grid(*peers.endpoints, state_dir=peers.state_dir) as other:
+                future = other.submit(hidden.Model, 0 if place == "future" else 100_000)
+                rate = grid.submit(lambda model: model.read(), future).result()
+    assert rate == 2
+
+
 def test_engines_get_changed_variables_and_threads_leave_them_alone(home):
     write(home, {"lab_engine.py": "RATE = 1\ndef read(): return RATE"})
     config = importlib.import_module("lab_engine")

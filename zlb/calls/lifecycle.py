@@ -256,8 +256,11 @@ class Call(ABC):
     def _insert_inputs(self) -> bool:
         """Replace the futures by their results. If one has none, end the call in the same way."""
         try:
-            self._arguments, self._inputs = insert_results(self._arguments, self._inputs, self._snapshots), {}
-            self._snapshots = NO_SNAPSHOTS
+            self._arguments, modules = insert_results(self._arguments, self._inputs, self._snapshots)
+            self._inputs, self._snapshots = {}, NO_SNAPSHOTS
+            if modules:
+                program = self._queue.program.extend(self._spec.program, modules=modules)
+                self._spec = self._spec._replace(program=program)
         except CancelledError:
             self.cancel(running=False)
         except BaseException as error:  # noqa: BLE001 - the call fails like its argument

@@ -191,6 +191,10 @@ class ModuleWatcher:
         ]
         return len(self.modules) > count
 
+    @property
+    def watches_all(self) -> bool:
+        return not self._unwatched
+
     def may_be_named(self, pickled: bytes) -> bool:
         """A quick test for whether `watch` could add anything."""
         return any(map(pickled.__contains__, self._unwatched))

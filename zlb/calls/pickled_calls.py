@@ -32,6 +32,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.blobs import Blob, intern
+from zlb.calls.own_modules import find_own_modules
 from zlb.calls.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.results import SCALARS
@@ -380,35 +381,49 @@ def pack_calls(
     return PackedArguments(head, packed, _snapshot(buffers)), _find_futures(buffers)
 
 
+class PackedResult(NamedTuple):
+    """The result of a future that is an argument."""
+
+    blobs: tuple[Blob, ...]
+    """They take the future's places among the buffers. The last one is a pickle."""
+    modules: set[str]
+    """The program's own modules that it refers to."""
+
+
 class ResultSnapshot:
     """The result of a future that is an argument, pickled before the program can change it."""
 
-    blobs: tuple[Blob, ...] = ()
+    packed: PackedResult | None = None
 
     def take(self, future: Future[Any], value: object) -> None:
         with suppress(Exception):  # `insert_results` tries again, and the call fails with that error
-            self.blobs = _pack_input(future, value)
+            self.packed = _pack_result(future, value)
 
 
 def insert_results(
     arguments: PackedArguments, futures: dict[int, Future[Any]], snapshots: Mapping[int, ResultSnapshot]
-) -> PackedArguments:
-    """Replace futures, which are done, by their results. Raise the exception of the first that has failed."""
-    buffers = list(arguments.buffers)
+) -> tuple[PackedArguments, set[str]]:
+    """Replace futures, which are done, by their results. Also return the program's modules that these refer to.
+
+    Raise the exception of the first future that has failed.
+    """
+    buffers, modules = list(arguments.buffers), set()
     for index, future in futures.items():
         value = future.result()
-        blobs = (index in snapshots and snapshots[index].blobs) or _pack_input(future, value)
-        buffers[index + 1 - len(blobs) : index + 1] = blobs
-    return arguments._replace(buffers=tuple(buffers))
+        packed = (index in snapshots and snapshots[index].packed) or _pack_result(future, value)
+        buffers[index + 1 - len(packed.blobs) : index + 1] = packed.blobs
+        modules |= packed.modules
+    return arguments._replace(buffers=tuple(buffers)), modules
 
 
-def _pack_input(future: Future[Any], value: object) -> tuple[Blob, ...]:
+def _pack_result(future: Future[Any], value: object) -> PackedResult:
     if remote := getattr(future, "remote_result", None):
-        return pack_result(value, remote)
-    return (intern(pack_value(value, [], smallest=sys.maxsize)),)
+        return _pack_kept_result(value, remote)
+    packed = pack_value(value, [], smallest=sys.maxsize)
+    return PackedResult((intern(packed),), find_own_modules(packed))
 
 
-def pack_result(value: object, remote: object) -> tuple[Blob, Blob]:
+def _pack_kept_result(value: object, remote: object) -> PackedResult:
     """Return the large data of a result, and a pickle that makes the value from that buffer.
 
     The value is pickled and laid out as a worker does it, so the data equals a part of what the worker has returned,
@@ -434,7 +449,8 @@ def pack_result(value: object, remote: object) -> tuple[Blob, Blob]:
     results = CallOnLoad(partial(pickle.loads, buffers=parts[is_large:]), parts[0] if is_large else packed)
     first = CallOnLoad(operator.getitem, CallOnLoad(operator.getitem, results, 0), 0)
     loader = pickle.dumps(first, 5, buffer_callback=lambda buffer: buffer is not place)
-    return intern(large[0] if len(large) == 1 else b"".join(pieces), remote), intern(loader)
+    data = intern(large[0] if len(large) == 1 else b"".join(pieces), remote)
+    return PackedResult((data, intern(loader)), find_own_modules(packed))
 
 
 def pack_function(function: Callable[..., object]) -> PackedFunction:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 
 from msgspec.structs import replace
 
@@ -13,9 +13,10 @@ from zlb.calls.blobs import Blob, intern
 from zlb.calls.call_batch import NO_PROGRAM, Program
 from zlb.calls.input_files import CommonFiles, collect_files
 from zlb.calls.module_state import ModuleWatcher
-from zlb.calls.own_modules import CODE_BYTES, list_own_names, pack_own_modules, see_program
+from zlb.calls.own_modules import CODE_BYTES, find_own_modules, list_own_names, pack_own_modules, see_program
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, pack_function
 from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
+from zlb.calls.worker.module_variables import ModuleChanges
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
@@ -56,6 +57,8 @@ class ProgramTracker:
         self._own: frozenset[str] = frozenset()
         self._versions: dict[str, str] = {}
         self._watcher = ModuleWatcher()
+        self._followed: ModuleChanges | None = None
+        """The latest changes whose values were searched for further modules."""
         self._lock = threading.RLock()
         self._generation = 0
         self._directory = DirectoryReader()
@@ -77,17 +80,21 @@ class ProgramTracker:
                 if len(self._scanned) >= SCANNED_MAX:
                     self._scanned.clear()
                 self._scanned.add(scan)
-                self._add_modules(_join_starts(function.blobs[0], *self._initializer[:1]), has_code=True)
+                pickles = function.blobs[0], *self._initializer[:1]
+                self._add_modules(_join_starts(*pickles), has_code=True)
+                self._add_data_modules(blob.view() for blob in pickles if blob.size > CODE_BYTES)
             # A pickle without this opcode names no module.
             if arguments and (arguments.head or pickle.STACK_GLOBAL in arguments.tail):
                 self._add_argument_modules(arguments)
+            if (variables := self._watcher.capture()) is not self._followed:
+                variables = self._follow_variables(variables)
             state = (
                 identify_machine(),
                 self._directory.read(),
                 tuple(sys.argv),
                 sys.getrecursionlimit(),
                 capture_settings(),
-                self._watcher.capture(),
+                variables,
             )
             if state != self._state:
                 self._state = machine, directory, argv, limit, numeric, variables = state
@@ -106,15 +113,23 @@ class ProgramTracker:
                 self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
             return self._program
 
-    def extend(self, program: Program, arguments: PackedArguments) -> Program:
-        """Add the modules that items of a `map` need, which `capture` did not see. The rest stays as it was."""
+    def extend(
+        self, program: Program, arguments: PackedArguments | None = None, modules: Collection[str] = ()
+    ) -> Program:
+        """Add what `capture` did not see: the modules of items of a `map`, or of the results of futures.
+
+        The rest stays as it was.
+        """
         with self._lock:
             if program.setup.generation != self._generation:
                 return program
-            self._add_argument_modules(arguments)
+            if arguments:
+                self._add_argument_modules(arguments)
+            self._add_unwatched(modules)
             if program.setup.modules == tuple(blob.id for blob in self._modules.values()):
                 return program
             settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
+            self._follow_variables(self._watcher.capture())
             variables = self._watcher.extend(settings.variables)
             dropped = {program.setup.settings, *program.setup.modules}
             kept = {number: blob for number, blob in program.blobs.items() if number not in dropped}
@@ -142,6 +157,27 @@ class ProgramTracker:
         start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
         if (has_code := b"_make_function" in start) or self._watcher.may_be_named(start):
             self._add_modules(start, has_code)
+        if arguments.head and not self._watcher.watches_all:
+            self._add_data_modules([arguments.join()])
+
+    def _follow_variables(self, variables: ModuleChanges) -> ModuleChanges:
+        """A changed variable may hold objects of further modules. Return the changes, including theirs."""
+        while self._add_data_modules(pickled for _, pickled in variables[1]):
+            variables = self._watcher.capture()
+        self._followed = variables
+        return variables
+
+    def _add_data_modules(self, pickles: Iterable[bytes | memoryview]) -> bool:
+        """Watch the modules of all objects in these pickles. Return whether any is new."""
+        return not self._watcher.watches_all and self._add_unwatched(
+            [name for pickled in pickles for name in find_own_modules(pickled)]
+        )
+
+    def _add_unwatched(self, names: Iterable[str]) -> bool:
+        count = len(self._watcher.modules)
+        if unwatched := [name.encode() for name in names if name not in self._watcher.modules]:
+            self._add_modules(b" ".join(unwatched), has_code=False)
+        return len(self._watcher.modules) > count
 
     def _add_modules(self, pickled: bytes, has_code: bool) -> None:
         """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""

@@ -34,7 +34,7 @@ class RemoteResult:
     def __init__(self, node: NodeId, number: int, container: memoryview) -> None:
         self.node, self.number, self.memory = node, number, weakref.ref(container.obj)
         large = [part for part in locate_parts(container) if part.stop - part.start >= BUFFER_BYTES_MIN]
-        if len(large) > 1:  # a future passes them on together: see `pickled_calls.pack_result`
+        if len(large) > 1:  # a future passes them on together: see `pickled_calls._pack_kept_result`
             large.append(slice(large[0].start, large[-1].stop))
         self._entries = [
             _by_sample.setdefault(take_sample(container[part]), deque(maxlen=LOOKALIKES_MAX))

@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from zlb.calls.blobs import concatenate
 from zlb.calls.input_files import collect_files
+from zlb.calls.own_modules import find_own_modules
 from zlb.calls.pickled_calls import Reducers, pack_value, unpickle_own
 from zlb.calls.process_state import CallOnLoad
 from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
@@ -36,6 +37,7 @@ class Shared(Generic[T]):
             )
         self._blob = concatenate(join_parts([packed, *(buffer.raw() for buffer in buffers)], SHARED_MARK))
         self._parts = list(locate_parts(self._blob.view()))
+        self._modules = sorted(find_own_modules(packed))
         self._type = type(value).__name__
 
     def load(self) -> Any:
@@ -48,10 +50,11 @@ class Shared(Generic[T]):
         view = CallOnLoad(memoryview, pickle.PickleBuffer(self._blob.lend()))
         packed, *buffers = (CallOnLoad(operator.getitem, view, part) for part in self._parts)
         load = partial(pickle.loads, buffers=buffers)
-        if not self._classes:
+        if not (self._classes or self._modules):
             return load, (packed,)
-        # The snapshot is of the object. Its classes go along, with the attributes that they have now.
-        return operator.getitem, ((self._classes, CallOnLoad(load, packed)), 1)
+        # The snapshot is of the object. Its classes go along, with the attributes that they have now. So do the
+        # variables of its modules, once `ProgramTracker` has seen these names.
+        return operator.getitem, ((self._classes, self._modules, CallOnLoad(load, packed)), 2)
 
     def __deepcopy__(self, memo: object) -> Shared[T]:
         return self
