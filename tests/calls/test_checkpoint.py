@@ -134,6 +134,28 @@ def test_files_count_by_their_contents(grid):
     assert run(grid, Path.read_text, map(zlb.File, "ab")) == (["a", "B"], ["b"])
 
 
+def test_a_file_counts_if_only_the_class_of_an_argument_holds_it(grid):
+    Path("table").touch()
+
+    class Job:
+        table = zlb.File("table")
+
+    for content, count in (("1", 2), ("1", 0), ("2", 2)):
+        Path("table").write_text(content)
+        results, computed = run(grid, lambda pair: pair[1].table.read_text(), enumerate([Job(), Job()]))
+        assert (results, " ".join(computed).count("Job")) == ([content] * 2, count)
+
+
+def test_the_command_line_counts_if_the_function_reads_it(monkeypatch):
+    def digest(function, *argv):
+        monkeypatch.setattr(sys, "argv", list(argv))
+        return ValueWalk().digest_whole(function)
+
+    reads, ignores = lambda: sys.argv[1], lambda: sys.maxsize
+    assert digest(reads, "a.py", "1") == digest(reads, "./a.py", "1") != digest(reads, "a.py", "2")
+    assert digest(ignores, "a.py", "1") == digest(ignores, "a.py", "2")
+
+
 def test_a_call_with_files_on_a_thread_leaves_the_program_its_directory(grid, tmp_path):
     def wait(_file):
         (tmp_path / "started").touch()

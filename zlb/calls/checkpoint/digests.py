@@ -38,8 +38,8 @@ _REFLECTION = frozenset(("globals", "eval", "exec"))
 _GENERATED = frozenset(("_abc_impl", "_value2member_map_", "_is_protocol"))
 """Class attributes that Python fills in as the class is used."""
 
-Cache = WeakKeyDictionary[Any, bytes]
-"""Digests of classes and `put` handles, which would otherwise be walked again for each row."""
+Cache = WeakKeyDictionary[Any, tuple[bytes, list[File]]]
+"""The digests and files of classes and `put` handles, which would otherwise be walked again for each row."""
 
 
 class RowDigest(NamedTuple):
@@ -198,8 +198,11 @@ class ValueWalk:
         if self._cache is None:
             return self._encode(value.load()) if type(value) is Shared else self._encode_class(value)
         if (known := self._cache.get(value)) is None:
-            known = self._cache[value] = ValueWalk().digest_whole(value)
-        return known
+            digest = (walk := ValueWalk()).digest_whole(value)
+            known = self._cache[value] = digest, [file for file, _ in walk.files]
+        digest, files = known
+        self.files += [(file, file.snapshot()) for file in files]
+        return digest
 
     def _encode_class(self, kind: type) -> bytes:
         name = f"{kind.__module__}.{kind.__qualname__}"
@@ -244,6 +247,8 @@ class ValueWalk:
 
     def _add_module(self, name: str, attributes: Sequence[str]) -> None:
         """Code may reach any part of a module that it holds, so all its source counts, and the values that it names."""
+        if name == "sys" and "argv" in attributes:  # workers get ours, unlike the other state of libraries
+            self._add_variable(name, "argv", sys.argv[1:], ())
         if not is_own(name):
             return
         if name != "__main__" and f"the module {name}" not in self.parts:
