@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import astuple
+
 from zlb.calls.blobs import Blob
 from zlb.calls.pickled_calls import PackedArguments, PackedFunction, flatten_function
-from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
 
 if TYPE_CHECKING:
     from zlb.calls.data_results import DataResults
@@ -39,6 +41,17 @@ class Returned(NamedTuple):
     last_error: str = ""
     store_failed: bool = False
 
+    @classmethod
+    def from_message(cls, finished: Finished, results: bytes | Blob) -> Returned:
+        return cls(results, *astuple(finished)[1:])
+
+    def to_message(self) -> Finished:
+        """It only names results that are a blob."""
+        results = self.results
+        return Finished(results if isinstance(results, bytes) else results.id, *self[1:])
+
+
+assert Returned._fields == Finished.__struct_fields__, "the conversions go by position, which is faster"
 
 BatchEnd = Returned | Died | NotRun | Recalled
 INTERRUPTED_END = Returned(b"", 0, interrupted=True)

@@ -40,7 +40,6 @@ from zlb.wire.call_messages import (
     BlobWanted,
     CallBatch,
     CallOutput,
-    Finished,
     NotRun,
     ReleaseBlobs,
     RunSetup,
@@ -132,14 +131,11 @@ class HostedRuns:
 
     def _on_end(self, run: int, batches: dict[int, Batch], batch: Batch, end: BatchEnd) -> None:
         batches.pop(batch.number, None)
-        if not isinstance(end, Returned):
-            self._report(run, BatchEnded(batch.number, end, batch.expired))
-        elif isinstance(end.results, bytes):
-            self._report(run, BatchEnded(batch.number, Finished(end.results, *end[1:]), batch.expired))
+        if isinstance(end, Returned):
+            blob = None if isinstance(end.results, bytes) else end.results
+            self._report(run, BatchEnded(batch.number, end.to_message(), batch.expired), blob)
         else:
-            self._report(
-                run, BatchEnded(batch.number, Finished(end.results.id, *end[1:]), batch.expired), end.results
-            )
+            self._report(run, BatchEnded(batch.number, end, batch.expired))
 
     def _report(self, run: int, report: Reported, blob: Blob | None = None) -> None:
         self._reports.append((run, report, blob))

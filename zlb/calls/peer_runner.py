@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import zmq
-from msgspec.structs import astuple
 
 from zlb.calls import legacy
 from zlb.calls.blobs import Blob, create_file_blob
@@ -416,7 +415,7 @@ class PeerRunner:
                     batch.data, results = DataResults(results), b""
                 elif isinstance(packed, int) and isinstance(results, Blob) and not batch.eligibility:
                     self._note_result(node, packed, results)
-                batch.end(Returned(results, *astuple(outcome)[1:]))
+                batch.end(Returned.from_message(outcome, results))
         elif outcome is NO_ELIGIBLE_PEER:
             if batch.eligibility and batch.eligibility.needs_trust:
                 self._spare.run(batch)

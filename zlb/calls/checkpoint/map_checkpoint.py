@@ -41,10 +41,9 @@ log = logging.getLogger("zlb")
 
 
 class CodeChanged(ZlbError):
-    """The checkpoint has the results of other code. `summary` says so without the remedy, which a command words."""
+    """The checkpoint has the results of other code. A command catches this to word its own remedy."""
 
     def __init__(self, summary: str) -> None:
-        self.summary = summary
         remedy = 'Pass if_changed="restart" to start afresh, or if_changed="reuse" to accept the old results'
         super().__init__(f"{summary}. {remedy}", ExitCode.USAGE)
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zlb.core import limits
-from zlb.core.capacity import Needs, explain_misfit
+from zlb.core.capacity import ONE_SLOT, Needs, explain_misfit
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
@@ -41,7 +41,6 @@ NS_PER_BYTE = 2
 SMALL_BLOB_BYTES = 64 * 1024
 IDS_PER_ITEM = 4096
 FUNCTIONS_TIMED_MAX = 256
-ONE_SLOT = Needs()
 
 OfferBlob = Callable[[int, BlobData, bool], bytes]
 """Returns the name under which peers can fetch a blob from each other; empty if it is to be sent directly.
