@@ -20,7 +20,7 @@ from zlb.calls.call_batch import NextBatch, OnOutput
 from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
 from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
-from zlb.calls.input_files import CommonFiles, File, read_patterns
+from zlb.calls.input_files import CommonFiles, read_patterns
 from zlb.calls.local_runner import LocalRunner
 from zlb.calls.map_calls import MapCalls
 from zlb.calls.map_input import order_by_cost
@@ -72,6 +72,9 @@ class Grid(Executor):
     (`"dask:tcp://HOST:8786"`, `"ray:auto"`), all work runs there.
     """
 
+    _runs_commands = False
+    """Whether the calls are commands, which an engine has to run in child processes."""
+
     def __init__(
         self,
         *where: str | int,
@@ -110,7 +113,6 @@ class Grid(Executor):
 
             directory = Path(state_dir or default_state_dir())
             self._target = GridTarget(directory, max_workers or 0, engine=open_engine(engine))
-        self._runs_commands = False
         self._options = DEFAULT_OPTIONS
         self._pid = os.getpid()
         self._calls = CallQueue(
@@ -508,33 +510,6 @@ def _check_map_options(chunksize: int, buffersize: int | None, checkpoint: objec
         raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
     if checkpoint is None and if_changed != "error":
         raise ValueError("if_changed needs a checkpoint")
-
-
-def open_grid(
-    target: GridTarget,
-    limit: int | None,
-    files: Sequence[File],
-    tries: int,
-    volunteers: bool,
-    verify: str | None,
-) -> Grid:
-    """Return the grid that a command's options name. Unlike `max_workers`, `limit` never makes it a local one."""
-    grid = Grid(
-        max_workers=limit,
-        state_dir=target.state_dir,
-        engine=target.engine,
-        files=files,
-        volunteers=volunteers,
-    )
-    grid._runs_commands = True
-    if target.engine is None:
-        if not (target.is_named or target.endpoints):
-            target = find_target((), target.state_dir, 0)
-        grid._target = target._replace(slots=limit or cores_here())
-    grid._options = grid._options._replace(tries=tries, verify=verify)
-    if verify is not None:
-        grid._add_check()  # raises before any item is read
-    return grid
 
 
 def _track_program(

@@ -251,11 +251,11 @@ def _choose_target(ctx: click.Context) -> GridTarget:
 
 
 def _open_grid(flags: dict[str, Any], target: GridTarget, plan: CommandPlan) -> Grid:
-    from zlb.api.grid import open_grid
+    from zlb.api.command_grid import CommandGrid
 
     timeout = flags["timeout"] and flags["timeout"] / SECOND
     try:
-        grid = open_grid(
+        grid = CommandGrid(
             target,
             flags["jobs"] or None,
             plan.common_files,
