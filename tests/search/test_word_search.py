@@ -98,6 +98,13 @@ def test_what_makes_no_sense_is_refused_at_once(grid, words, kernel, given, why)
         grid.search(kernel, words=words, **given)
 
 
+def test_a_part_that_cannot_be_run_fails_the_job_with_the_reason_alone(grid, words):
+    job = grid.options(cores=500).search(has_md5, words=words, digest="")
+    with pytest.raises(zlb.JobFailed, match=rf"^{job.id} failed: .*cores=500") as caught:
+        job.result(DEADLINE_S)
+    assert "was not run" not in str(caught.value)
+
+
 def test_a_compressed_or_missing_list_is_refused(grid, tmp_path):
     with pytest.raises(FileNotFoundError):
         grid.search("md5", words=tmp_path / "list", digest="ab...")

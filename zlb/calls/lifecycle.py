@@ -181,7 +181,7 @@ class Call(ABC):
         options = self._spec.options
         if (options.cores or options.memory) and (why := self._queue.explain_misfit(options)):
             if self._move(QUEUED, ENDED):
-                error = JobFailed(f"{self._describe()} was not run: {why}")
+                error = JobFailed(f"{self._describe()} was not run: {why}", why)
                 self._release()
                 self._on_failed(error)
         elif self._inputs:
@@ -461,7 +461,7 @@ def _explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) -
             f"{call} returned {batch.dropped_bytes:,} bytes, which this program cannot allocate or store in TMPDIR"
         )
     if isinstance(end, NotRun):
-        return JobFailed(f"{call} was not run: {end.why}")
+        return JobFailed(f"{call} was not run: {end.why}", end.why)
     if isinstance(end, Died):
         times = f"{options.retries + 1} times, the last time " if options.retries else ""
         return WorkerLost(f"{call} ended its process {times}{_describe_death(end, batch)}")

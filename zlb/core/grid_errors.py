@@ -38,12 +38,16 @@ class WorkerLost(ZlbError, BrokenExecutor):
 
 
 class JobFailed(ZlbError):
-    """No peer could do the job, or part of it; the text has the last reason."""
+    """No peer could do the job, or part of it; the text has the last reason.
+
+    `reason` is the text without the name of a call that could not be run, and otherwise the whole text.
+    """
 
     __module__ = "zlb"
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, reason: str = "") -> None:
         super().__init__(text, ExitCode.FAILED)
+        self.reason = reason or text
 
 
 class RemoteTraceback(Exception):

@@ -114,7 +114,7 @@ class WordSearch:
         except TimeoutError:
             status, detail = "cancelled", "timeout"
         except JobFailed as error:  # a part could not be run
-            status, detail = "failed", str(error).rpartition(" was not run: ")[2]
+            status, detail = "failed", error.reason
         finally:
             self._results.close()
         return self._end(status, detail, done)
