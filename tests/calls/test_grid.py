@@ -15,6 +15,7 @@ import textwrap
 import threading
 import time
 import tracemalloc
+import weakref
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -557,3 +558,16 @@ def test_a_worker_that_dies_before_replying_leaves_no_result_file(grid):
     with pytest.raises(zlb.WorkerLost):
         grid.options(retries=0).submit(die_after_storing).result(DEADLINE_S)
     assert set(Path(scratch_directory()).glob("*-result-*")) <= before
+
+
+def test_a_closed_grid_is_freed(state_dir):
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        assert grid.submit(abs, -1).result() == 1
+    reference = weakref.ref(grid)
+    del grid
+
+    def is_freed():
+        gc.collect()
+        return reference() is None
+
+    wait_until(is_freed)

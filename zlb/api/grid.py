@@ -7,7 +7,6 @@ import logging
 import os
 import sys
 import threading
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager
@@ -119,8 +118,7 @@ class Grid(Executor):
             self._start,
             _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements, files),
         )
-        self._owner = _Owner()
-        weakref.finalize(self._owner, self._calls.shutdown, False, False).atexit = False
+        self._named_calls = _LazyTaskQueue()
 
     @overload
     def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> Future[Any]: ...
@@ -137,9 +135,7 @@ class Grid(Executor):
         self._check_process()
         if (task := find_name(fn)) is not None:
             self._calls.check_open()
-            return self._owner.open_task_queue().submit(
-                self._find_target(), task, args, kwargs, self._options
-            )
+            return self._named_calls.open().submit(self._find_target(), task, args, kwargs, self._options)
         options = self._options if self._options.verify is None else self._add_check()
         if is_disk_shuffle(fn, args) and ((target := self._find_target()).endpoints or target.engine):
             return run_shuffle_here(fn, args)
@@ -392,7 +388,7 @@ class Grid(Executor):
         self._shut_down(wait, cancel_futures, cancel_running=False)
 
     def _shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
-        tasks = self._owner.task_queue if os.getpid() == self._pid else None
+        tasks = self._named_calls.queue if os.getpid() == self._pid else None
         if tasks is not None:  # cancel them before waiting for anything
             tasks.shutdown(False, cancel_waiting, cancel_running)
         self._calls.shutdown(wait, cancel_waiting, cancel_running)
@@ -545,16 +541,16 @@ def _track_program(
     )
 
 
-class _Owner:
-    """Shared by a grid and what `options` returns: when it is gone, all of them are."""
+class _LazyTaskQueue:
+    """The queue for calls of named tasks, created on first use. A grid shares it with what `options` returns."""
 
     def __init__(self) -> None:
-        self.task_queue: NamedCallQueue | None = None
+        self.queue: NamedCallQueue | None = None
         self._lock = threading.Lock()
 
-    def open_task_queue(self) -> NamedCallQueue:
+    def open(self) -> NamedCallQueue:
         from zlb.tasks.task_queue import NamedCallQueue  # most programs need none of what it imports
 
         with self._lock:
-            self.task_queue = self.task_queue or NamedCallQueue()
-            return self.task_queue
+            self.queue = self.queue or NamedCallQueue()
+            return self.queue
