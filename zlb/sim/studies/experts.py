@@ -58,12 +58,12 @@ Token = tuple[int, ...]
 """The best experts for a token, the first choice first."""
 
 
-def draw_batch(rng: random.Random, tokens: int = TOKENS) -> tuple[list[Token], list[float]]:
+def draw_batch(rng: random.Random) -> tuple[list[Token], list[float]]:
     """Draw a batch. Return its tokens, and for each expert the probability to be the first choice."""
     weights = [exp(rng.gauss(0, SKEW)) for _ in range(EXPERTS)]
     popular = list(accumulate(weights))
     batch = []
-    for _ in range(tokens):
+    for _ in range(TOKENS):
         best: dict[int, None] = {}
         while len(best) < BEST:
             best[rng.choices(range(EXPERTS), cum_weights=popular)[0]] = None

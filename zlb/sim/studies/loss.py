@@ -65,14 +65,14 @@ def calculate_most(size: int, rate: float, config: WorkerConfig) -> float:
     return 100 * rate * (config.report_ns + config.slice_ns) / SECOND / size
 
 
-def measure_zlb(devices: int, deaths: Sequence[int], size: int = SIZE, rate: float = RATE) -> LossRow:
+def measure_zlb(devices: int, deaths: Sequence[int], size: int = SIZE) -> LossRow:
     """Let one of equal devices die at a random time of the job, and measure how much is searched twice."""
     shares, bound = [], 0.0
     for seed in deaths:
-        fleet = Fleet(devices, seed, rate=rate, sigma=0.0)
-        bound = calculate_most(size, rate, scale_configuration(fleet)[0].worker)
+        fleet = Fleet(devices, seed, rate=RATE, sigma=0.0)
+        bound = calculate_most(size, RATE, scale_configuration(fleet)[0].worker)
         scenario = Volunteers(fleet, size)
-        ideal_ns = int(size / (devices * rate) * SECOND)
+        ideal_ns = int(size / (devices * RATE) * SECOND)
         rng = stream(seed, "death")
         scenario.kill(rng.randrange(ideal_ns // 10, ideal_ns * 9 // 10), NodeId(f"p{rng.randrange(devices)}"))
         run = scenario.run(4 * ideal_ns)
