@@ -90,6 +90,10 @@ TASK_FAMILY = "task"
 """Jobs whose kernel is called `task:NAME` call the named task NAME for each of their integers."""
 
 
+def is_named_task(kernel: str) -> bool:
+    return kernel.startswith(f"{TASK_FAMILY}:")
+
+
 def count_room(digest: bytes) -> int:
     """Return how many ordinary hits take as much room as one with that digest, or as that result of a task."""
     return -(-(len(digest) + HIT_BYTES - HIT_DIGEST_BYTES) // HIT_BYTES) or 1

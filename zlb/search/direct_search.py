@@ -16,7 +16,7 @@ from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import UNREACHABLE, Event, JobEnded, NeighbourRefused
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
-from zlb.core.work import TASK_FAMILY, Rate, SearchJob
+from zlb.core.work import Rate, is_named_task
 from zlb.drivers.process_setup import keep_kernels_in
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
@@ -112,7 +112,7 @@ def _prepare_for_peers(
     job, target = request.job, request.target
     peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True, depth=job_depth())
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
-    insecure = publish is None and not _is_task(job)
+    insecure = publish is None and not is_named_task(job.kernel)
     bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
     node = Submitter(
         bus.me,
@@ -155,7 +155,9 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     coordinator.emits_snapshots = True
     node = LocalSearch(coordinator, worker, request.timeout_ns)
     if target.engine is None:
-        return Reactor(node, None, watch, _choose_executor(config.slots, _is_task(job)), state.save)
+        return Reactor(
+            node, None, watch, _choose_executor(config.slots, is_named_task(job.kernel)), state.save
+        )
     from zlb.calls.engine_runs import EngineRuns
 
     reactor = Reactor(node, None, watch, runs := EngineRuns(target.engine), state.save)
@@ -170,10 +172,6 @@ def count_slots(target: GridTarget) -> int:
     from zlb.calls.engine_runs import count_workers
 
     return count_workers(target.engine)
-
-
-def _is_task(job: SearchJob) -> bool:
-    return job.kernel.startswith(f"{TASK_FAMILY}:")
 
 
 def _choose_executor(slots: int, runs_tasks: bool) -> RunExecutor:

@@ -11,7 +11,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
 from zlb.core.limits import HITS_PER_JOB_MAX, INTEGERS_MAX
-from zlb.core.work import TASK_FAMILY, StopRule
+from zlb.core.work import StopRule, is_named_task
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import Kernel, register_kernel
 from zlb.membership.grid_target import GridTarget
@@ -100,7 +100,7 @@ def find_job(target: GridTarget, job: JobId) -> Job:
             request = fetch_request(trackers, job)
     except ZlbError as error:
         raise explain(error) from None
-    kind = TaskJob if request.job.kernel.startswith(f"{TASK_FAMILY}:") else Job
+    kind = TaskJob if is_named_task(request.job.kernel) else Job
     return _run_in_background(TrackedSearch(request), kind)
 
 

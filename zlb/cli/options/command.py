@@ -229,28 +229,25 @@ def peer_option(
     heading: str, help_text: str, envvar: str | None = "ZLB_PEERS", **attrs: Any
 ) -> Callable[[Function], Function]:
     """`--peer`, one node or several of those that the command turns to."""
-    return option(
-        "--peer",
-        heading=heading,
-        callback=_drop_repeated,
-        type=types.EndpointType(),
-        multiple=True,
-        envvar=envvar,
-        show_envvar=envvar is not None,
-        help=help_text,
-        **attrs,
-    )
+    return _endpoints_option("--peer", types.EndpointType(), heading, help_text, envvar, **attrs)
 
 
 def tracker_option(
     heading: str, help_text: str, envvar: str | None = "ZLB_TRACKERS", **attrs: Any
 ) -> Callable[[Function], Function]:
     """`--tracker`, which all commands take that talk to one."""
+    kind = types.EndpointType(usual=types.DEFAULT_TRACKER)
+    return _endpoints_option("--tracker", kind, heading, help_text, envvar, **attrs)
+
+
+def _endpoints_option(
+    name: str, kind: types.EndpointType, heading: str, help_text: str, envvar: str | None, **attrs: Any
+) -> Callable[[Function], Function]:
     return option(
-        "--tracker",
+        name,
         heading=heading,
         callback=_drop_repeated,
-        type=types.EndpointType(usual=types.DEFAULT_TRACKER),
+        type=kind,
         multiple=True,
         envvar=envvar,
         show_envvar=envvar is not None,

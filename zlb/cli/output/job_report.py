@@ -33,7 +33,7 @@ from zlb.core.events import (
 )
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
-from zlb.core.work import TASK_FAMILY, StopRule
+from zlb.core.work import StopRule, is_named_task
 from zlb.protocols.verification.credit import split
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, SearchRun
@@ -73,7 +73,7 @@ def read_result(kernel: str, digest: bytes) -> dict[str, object] | None:
 
     What JSON does not have becomes text: bytes in hexadecimal, and NaN.
     """
-    if not kernel.startswith(f"{TASK_FAMILY}:"):
+    if not is_named_task(kernel):
         return None
     result: dict[str, object] = json.loads(
         json.dumps(values.unpack(digest), default=_show_bytes), parse_constant=str
