@@ -140,7 +140,7 @@ def test_a_variable_holds_several(submit: Call, grid: Any, foreign: Foreign) -> 
 @pytest.mark.parametrize(
     ("params", "error"),
     [
-        (["a=1", "a=2"], "--param a: given twice"),
+        (["a=1", "a=2"], "--param a is given twice"),
         (["difficulty=1"], "--param difficulty: another option already sets it"),
         (["bad=1"], "foreign takes anything but bad"),
         (["steps"], "'steps' is not NAME=VALUE"),

@@ -230,7 +230,7 @@ def test_the_plan_as_json(call: Call, tracked: Any) -> None:
         ("--tracker ipc://t --detach --timeout 5", "--timeout and --detach cannot be combined"),
         ("--tracker ipc://t --priority 10", "'10' is not a number from 0 to 9"),
         ("--tracker ipc://t --priority -1", "'-1' is not a number from 0 to 9"),
-        (f"--tracker ipc://t --name {'x' * 513}", "--name is too long: 512 characters at most"),
+        (f"--tracker ipc://t --name {'x' * 513}", "--name has 513 characters; the limit is 512"),
         ("--tracker ipc://t --name \x1b[31m", "contains characters that cannot be printed"),
         ("--tracker ipc://t -e u64le -r 0:2^64 -d 0", "needs fewer than 2**64 integers"),
         ("--tracker ipc://t --checkpoint c", "--checkpoint and --tracker cannot be combined"),

@@ -148,10 +148,10 @@ def test_a_key_of_another_kind_is_refused(tmp_path: Path) -> None:
 
 def test_what_is_no_file_is_refused_and_not_waited_for(tmp_path: Path) -> None:
     (tmp_path / FILE).mkdir()
-    assert said(tmp_path) == "is not a file"
+    assert said(tmp_path) == "not a regular file"
     (tmp_path / FILE).rmdir()
     os.mkfifo(tmp_path / FILE, 0o600)
-    assert said(tmp_path) == "is not a file"
+    assert said(tmp_path) == "not a regular file"
 
 
 def test_a_state_directory_that_cannot_be_made_is_told(tmp_path: Path) -> None:

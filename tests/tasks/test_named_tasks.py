@@ -58,7 +58,7 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
         grid.map("shift", range(10**9))
     with pytest.raises(ValueError, match="needs peers on 2 machines"):
         grid.options(verify="quorum:2").submit(abs, 1)
-    with pytest.raises(ValueError, match="support only priority and verify"):
+    with pytest.raises(ValueError, match="take only priority and verify"):
         grid.options(timeout=1).submit("shift", 1)
     with pytest.raises(TypeError, match="a named function, not <class 'int'>"):
         zlb.task(int)

@@ -96,7 +96,7 @@ class Grid(Executor):
         if max_workers is not None and type(max_workers) is not int:
             raise TypeError(f"max_workers must be an integer, not {max_workers!r}")
         if max_workers is not None and max_workers <= 0:
-            raise ValueError("max_workers must be greater than 0")
+            raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
         self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
         self._worker_limit, self._state_dir = max_workers, state_dir
         self._uses_volunteers = volunteers
@@ -332,7 +332,7 @@ class Grid(Executor):
         `verify` says how results of others are checked (docs/guides/checking.md).
         `params` are the kernel's parameters (docs/reference/kernels.md).
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
-        Raise `ValueError` for what makes no sense.
+        Raise `ValueError` for invalid arguments.
         """
         from zlb.search.grid_search import choose_rule, make_request, start_job
         from zlb.search.job import Job
@@ -367,7 +367,7 @@ class Grid(Executor):
         return find_job(self._find_target(), JobId(id))
 
     def peers(self) -> list[PeerInfo]:
-        """Ask the peers of this grid how busy they are. Without any there is one line, about this machine."""
+        """Ask the peers of this grid how busy they are. Without any the list describes this machine."""
         from zlb.peer.listing import list_peers
 
         return list_peers(self._find_target())
@@ -499,9 +499,9 @@ class Grid(Executor):
 
 def _check_map_options(chunksize: int, buffersize: int | None, checkpoint: object, if_changed: str) -> None:
     if chunksize < 1:
-        raise ValueError("chunksize must be >= 1.")
+        raise ValueError(f"chunksize must be >= 1, not {chunksize}")
     if buffersize is not None and buffersize < 1:
-        raise ValueError("buffersize must be None or > 0")
+        raise ValueError(f"buffersize must be None or > 0, not {buffersize}")
     if if_changed not in get_args(IfChanged):
         raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
     if checkpoint is None and if_changed != "error":
@@ -516,13 +516,13 @@ def _track_program(
     files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None,
 ) -> ProgramTracker:
     if initializer is not None and not callable(initializer):
-        raise TypeError("initializer must be a callable")
+        raise TypeError(f"initializer must be a callable, not {initializer!r:.40}")
     if initializer is None and initargs:
         raise ValueError("initargs needs an initializer")
     if max_tasks_per_child is not None and type(max_tasks_per_child) is not int:
-        raise TypeError("max_tasks_per_child must be an integer")
+        raise TypeError(f"max_tasks_per_child must be an integer, not {max_tasks_per_child!r}")
     if max_tasks_per_child is not None and max_tasks_per_child <= 0:
-        raise ValueError("max_tasks_per_child must be >= 1")
+        raise ValueError(f"max_tasks_per_child must be >= 1, not {max_tasks_per_child}")
     packages = ""
     if requirements is not None:
         from zlb.calls.requirements import read_requirements

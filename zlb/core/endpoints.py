@@ -47,7 +47,7 @@ def parse(endpoint: str) -> Parts:
     if len(endpoint.encode()) > ENDPOINT_BYTES_MAX:
         raise ValueError(f"endpoint is longer than {ENDPOINT_BYTES_MAX} bytes")
     if not address:
-        raise ValueError(f"{endpoint!r} names no {'host' if transport == 'tcp' else 'place'}")
+        raise ValueError(f"{endpoint!r} names no {'host' if transport == 'tcp' else 'path'}")
     if transport != "tcp":
         return Parts(transport, address)
     found = _TCP.match(address)

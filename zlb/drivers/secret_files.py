@@ -35,7 +35,7 @@ def read_secret(path: Path) -> bytes | None:
     try:
         about = os.fstat(file)
         if not stat.S_ISREG(about.st_mode):
-            raise ZlbError(f"key {path}: is not a file", ExitCode.USAGE)
+            raise ZlbError(f"key {path}: not a regular file", ExitCode.USAGE)
         if exposure := find_exposure(path):
             remedy = f"if it leaked, rename it to get a new key; otherwise run: {exposure.fix}"
             why = f"others may use it ({exposure.cause}); {remedy}"
@@ -64,5 +64,5 @@ def create_secret(path: Path, make: Callable[[], bytes]) -> bytes:
         raise ZlbError(f"key {path}: {error.strerror}", ExitCode.USAGE) from None
     made = read_secret(path)
     if made is None:
-        raise ZlbError(f"key {path}: was deleted while it was being created", ExitCode.USAGE)
+        raise ZlbError(f"key {path}: it was deleted while being created; try again", ExitCode.USAGE)
     return made

@@ -54,7 +54,7 @@ def make_request(
             ) from None
         if not request.can_verify(method):
             raise ValueError(
-                f"kernel {kernel} has no test samples: verify='quorum:2' has two peers search everything"
+                f"kernel {kernel} does not support samples: use verify='quorum:2' to search on two peers"
             )
         request = request.with_options(verify=method, copies=copies)
     if target.trackers:  # the job outlives this program, so they enforce the timeout

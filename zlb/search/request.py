@@ -166,7 +166,7 @@ def parse_verification(text: str) -> tuple[Method, int]:
     """Return the method and the number of copies that `none`, `shares`, `spot` or `quorum:N` stands for."""
     method, colon, copies = text.partition(":")
     if method not in list(Method) or bool(colon) != (method == Method.QUORUM):
-        raise ValueError(f"{text!r} is not none, shares, spot or quorum:N, like quorum:2")
+        raise ValueError(f"expected none, shares, spot or quorum:N (such as quorum:2), not {text!r}")
     if colon and not (re.fullmatch(r"[0-9]{1,9}", copies) and 2 <= int(copies) <= COPIES_MAX):
         raise ValueError(f"a quorum must have 2 to {COPIES_MAX} members, not {copies!r}")
     return Method(method), int(copies or 1)

@@ -41,7 +41,7 @@ def open_search(request: SearchRequest) -> SearchRun:
             "checkpoint is for searches without a tracker: trackers keep the progress themselves"
         )
     if not isinstance(name := request.name or "", str) or len(name) > TEXT_BYTES_MAX:
-        raise ValueError(f"name must be a string of at most {TEXT_BYTES_MAX} characters")
+        raise ValueError(f"name must be a string of at most {TEXT_BYTES_MAX} characters, not {name!r:.40}")
     request = request.with_options(chunk_count=min(request.options.chunk_count, COUNT_MAX))
     return TrackedSearch(request._replace(job=fit_to_trackers(request.job, request.make_oracle())))
 

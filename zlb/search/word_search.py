@@ -147,7 +147,7 @@ def start_word_search(
 ) -> WordSearch:
     """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
 
-    Raise `ValueError` with one clear line if it makes no sense.
+    Raise `ValueError` for invalid arguments.
     """
     kernel: Any = load_kernel(wanted) if isinstance(wanted, str) else wanted
     if not hasattr(kernel, "find_words"):

@@ -42,13 +42,15 @@ def make_task(
     `name` must be unique. `cost_ns` estimates the run time on one slot.
     """
     if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
-        raise ValueError(f"hits must be an integer from 1 to {HITS_PER_REPORT_MAX}")
-    if not 0 <= span[0] <= span[1] or cost_ns < 0:
-        raise ValueError("the start and size of span, and cost_ns, must not be negative")
+        raise ValueError(f"hits must be an integer from 1 to {HITS_PER_REPORT_MAX}, not {hits!r:.40}")
+    if not 0 <= span[0] <= span[1]:
+        raise ValueError(f"span must be (start, stop) with 0 <= start <= stop, not {span}")
+    if cost_ns < 0:
+        raise ValueError(f"cost_ns must not be negative, but is {cost_ns}")
     load_kernel(kernel).validate(params, [span])
     packed = values.pack(params)
     if len(packed) > PARAMS_BYTES_MAX:
-        raise ValueError(f"params are longer than {PARAMS_BYTES_MAX} bytes")
+        raise ValueError(f"params take {len(packed):,} bytes; the limit is {PARAMS_BYTES_MAX:,}")
     return Task(name, SearchRange(kernel, packed, *span, hits), cost_ns)
 
 

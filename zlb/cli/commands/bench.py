@@ -33,7 +33,7 @@ WHAT, OUTPUT = "What to measure", "Output"
     "--algo",
     type=types.KernelType(),
     default="sha256",
-    help=f"A kernel that hashes: {describe_hashes()}.",
+    help=f"Hash to measure: {describe_hashes()}.",
 )
 @simd_option(WHAT)
 @shared.state_dir_option(WHAT, "Directory for compiled kernels and the measured rate that --dry-run uses.")
@@ -77,7 +77,9 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path, remember: b
     except KernelError as error:
         raise click.UsageError(str(error)) from None
     if not isinstance(found, HashKernel):
-        raise click.UsageError(f"kernel {kernel} does not hash: its speed depends on its parameters")
+        raise click.UsageError(
+            f"kernel {kernel} cannot be measured, because its speed depends on its parameters: choose a hash"
+        )
     with State(state_dir) as state:
         prepare_process(state.kernel_dir())
         params = values.pack({"difficulty": found.algorithm.digest_bits})  # nothing hits

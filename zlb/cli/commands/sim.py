@@ -81,7 +81,7 @@ def sim() -> None:
 
 
 @sim.command("jobs", variables=VARIABLES)
-@option("--peers", heading=FLEET, type=types.CountType(), default=100, help="Number of simulated nodes.")
+@option("--peers", heading=FLEET, type=types.CountType(), default=100, help="Number of simulated peers.")
 @option(
     "--topology",
     type=click.Choice(["direct", "invitation"]),
@@ -168,7 +168,7 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
     if (given["reachable"] or 1) > given["peers"]:
         raise click.UsageError(f"--reachable {given['reachable']} is more than --peers {given['peers']}")
     if given["peers"] > WORKERS_PER_JOB_MAX:
-        raise click.UsageError(f"a job has at most {WORKERS_PER_JOB_MAX} workers")
+        raise click.UsageError(f"--peers must be at most {WORKERS_PER_JOB_MAX}, not {given['peers']}")
     from zlb.sim.scenarios.churn import SETI
     from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
@@ -228,9 +228,11 @@ def _check(fleet: Fleet, hours: float) -> None:
     """Refuse what no job can be, or no peer may say."""
     fastest = max(map(fleet.rate_of, fleet.names))
     if fastest > RATE_MAX:
-        raise click.UsageError(f"the fastest peer would test {fastest:.2g} integers a second")
+        raise click.UsageError(
+            f"the fastest peer would test {fastest:.2g} integers per second; the limit is {RATE_MAX:.0e}"
+        )
     if (size := fleet.estimate_tests(hours)) >= INTEGERS_MAX:
-        raise click.UsageError(f"that is a job of {size:.2g} integers; the limit is 2**64")
+        raise click.UsageError(f"the job would have {size:.2g} integers; the limit is 2**64: lower --hours")
 
 
 def _describe_progress(room: Volunteers) -> str:

@@ -27,7 +27,7 @@ REQUESTS_MIN = 100
     type=click.IntRange(1, GATEWAYS_MAX),
     metavar="N",
     default=4,
-    help="Number of simulated nodes.",
+    help="Number of simulated gateways.",
 )
 @option(
     "--servers",

@@ -76,7 +76,7 @@ def tasks(
         raise click.UsageError("--record would overwrite the task file")
     wanted = list(read_tasks(file))
     if not wanted:
-        raise click.UsageError("FILE has no tasks")
+        raise click.UsageError('the input has no tasks: write one per line, such as {"kernel": "sleep"}')
     peer = find_endpoints(peer, tracker)
     began = time.perf_counter()
     done_by: Counter[str] = Counter()
@@ -170,7 +170,7 @@ def _read_task(name: str, given: object) -> Task:
         raise ValueError(f"unknown key {unknown[0]!r}; known: {', '.join(KEYS)}")
     params, hits = given.get("params", {}), given.get("hits", 1)
     if not isinstance(params, Mapping):
-        raise ValueError("params must be an object")
+        raise ValueError(f"params must be an object, not {params!r:.40}")
     start, stop = parse_range(str(given.get("range", ":1")))
     cost_ns = COST_NS if "cost" not in given else types.read_duration(str(given["cost"]))
     if cost_ns is None:

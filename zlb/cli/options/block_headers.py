@@ -101,13 +101,13 @@ def integer_spans(versions: Versions, nonces: Iterable[Span]) -> tuple[Span, ...
     """The integers that stand for these nonces in all versions; raises `click.UsageError` if that is too much."""
     nonces = tuple(nonces)
     if any(stop > NONCES for _, stop in nonces):
-        raise click.UsageError("--range: nonces end at 2**32")
+        raise click.UsageError("--range must end at 2**32 or below, because a nonce has 32 bits")
     if nonces == ((0, NONCES),):  # everything, which is one span however many versions there are
         return ((0, versions.count * NONCES),)
     count, shared = len(nonces) * versions.count // versions.shared, versions.shared
     if count > SPANS_MAX:
         what = f"{len(nonces)} ranges of nonces in {versions.count} versions"
-        raise click.UsageError(f"{what} are too many spans: {count}, the limit is {SPANS_MAX}")
+        raise click.UsageError(f"{what} make {count} ranges; the limit is {SPANS_MAX}")
     firsts = range(0, versions.count, shared)
     spans, _ = merge(
         # the end is that of the last integer, because the nonce after the last one may belong to another group

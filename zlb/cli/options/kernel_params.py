@@ -72,9 +72,9 @@ def merge_params(params: dict[str, object], given: tuple[Given, ...]) -> dict[st
     everything = dict(params)
     for name, value in given:
         if name in params:
-            raise click.UsageError(f"--param {name}: another option already sets it")
+            raise click.UsageError(f"--param {name}: another option already sets it; give only one of them")
         if name in everything:
-            raise click.UsageError(f"--param {name}: given twice")
+            raise click.UsageError(f"--param {name} is given twice")
         everything[name] = value
     return everything
 

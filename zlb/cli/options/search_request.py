@@ -111,7 +111,7 @@ def refuse_conflicts(flags: SubmitFlags) -> None:
         )
     if flags.name is not None:
         if len(flags.name) > TEXT_BYTES_MAX:
-            raise click.UsageError(f"--name is too long: {TEXT_BYTES_MAX} characters at most")
+            raise click.UsageError(f"--name has {len(flags.name)} characters; the limit is {TEXT_BYTES_MAX}")
         if not flags.name.isprintable():
             raise click.UsageError(f"--name {flags.name!a} contains characters that cannot be printed")
 
@@ -162,7 +162,7 @@ def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[Sear
         return request if is_explicit else request.drop_needless_samples(), ""
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"
     if is_explicit:
-        raise click.UsageError(f"--verify {text}: {why}. --verify quorum:2 has two peers search everything")
+        raise click.UsageError(f"--verify {text}: {why}; use --verify quorum:2 to search on two peers")
     note = f"note: {why}. To have two peers search everything: --verify quorum:2"
     return request.with_options(verify=Method.NONE), note
 

@@ -39,7 +39,7 @@ class ChunkType(types.TextType[tuple[int, int]]):
         """Return the duration in ns and the number of integers. One of them is 0."""
         duration_ns = types.read_duration(text.strip())
         if duration_ns is not None:
-            return types.require_bounded(duration_ns), 0
+            return types.require_bounded(duration_ns, text.strip()), 0
         try:
             count = parse_integer(text.strip())
         except RangeError as error:

@@ -108,8 +108,8 @@ class DurationType(TextType[int]):
         text = text.strip()
         duration_ns = read_duration(f"{text}s" if _PLAIN_SECONDS.fullmatch(text) else text)
         if duration_ns is None:
-            raise ValueError(f"{text!r} is not a duration: 90, 90s, 250ms, 5m or 1h30m")
-        return require_bounded(duration_ns)
+            raise ValueError(f"{text!r} is not a duration like 90, 90s, 250ms, 5m or 1h30m")
+        return require_bounded(duration_ns, text)
 
 
 class NumberType(TextType[int]):
@@ -189,12 +189,12 @@ class MembersType(TextType[dict[NodeId, Endpoint]]):
                 raise ValueError(f"{piece!r} is not ID=ENDPOINT, like a=tcp://127.0.0.1:7101")
             node = NodeNameType().parse(name)
             if node in members:
-                raise ValueError(f"{name} is named twice")
+                raise ValueError(f"{name} is named twice: give each member its own id")
             members[node] = EndpointType().parse(endpoint)
         if not members:
-            raise ValueError("the list is empty")
+            raise ValueError("the list is empty: write ID=ENDPOINT, separated by commas")
         if len(set(members.values())) < len(members):
-            raise ValueError("two members have the same endpoint")
+            raise ValueError("two members have the same endpoint: give each its own host or port")
         return members
 
 
@@ -233,7 +233,7 @@ class CountType(TextType[int]):
     def parse(self, text: str) -> int:
         count = parse_integer(text)
         if count == 0:
-            raise ValueError("at least 1")
+            raise ValueError(f"the number must be at least 1, not {text}")
         return count
 
 
@@ -331,11 +331,11 @@ def read_duration(text: str) -> int | None:
     return total_ns
 
 
-def require_bounded(duration_ns: int) -> int:
+def require_bounded(duration_ns: int, text: str) -> int:
     if duration_ns <= 0:
-        raise ValueError("the duration must be positive")
+        raise ValueError(f"the duration must be positive, not {text}")
     if duration_ns > DURATION_NS_MAX:
-        raise ValueError("the duration must not exceed ten years")
+        raise ValueError(f"the duration must not exceed ten years, but is {text:.40}")
     return duration_ns
 
 

@@ -65,16 +65,18 @@ def _parse(line: str) -> HistoryOperation:
     client, name, arguments, result, invoked_at, returned_at = (fields[field] for field in FIELDS)
     for field, value in (("client", client), ("operation", name)):
         if not isinstance(value, str):
-            raise ValueError(f"{field} is {value!r}, not a string")
+            raise ValueError(f"{field} must be a string, not {value!r}")
     if not isinstance(arguments, list):
-        raise ValueError(f"arguments is {arguments!r}, not an array")
+        raise ValueError(f"arguments must be an array, not {arguments!r}")
     if type(invoked_at) is not int:  # a bool is an int to isinstance
-        raise ValueError(f"invoke_ns is {invoked_at!r}, not an integer")
+        raise ValueError(f"invoke_ns must be an integer, not {invoked_at!r}")
     if returned_at is None:
         if result is not None:
             raise ValueError(f"the result is {result!r}, but the outcome is unknown")
     elif type(returned_at) is not int or returned_at < invoked_at:
-        raise ValueError(f"return_ns is {returned_at!r}, neither null nor an integer from {invoked_at} on")
+        raise ValueError(
+            f"return_ns must be null or an integer of at least {invoked_at}, not {returned_at!r}"
+        )
     frozen = tuple(_freeze(argument) for argument in arguments)
     return HistoryOperation(client, name, frozen, _freeze(result), invoked_at, returned_at)
 

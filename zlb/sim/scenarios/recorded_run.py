@@ -156,7 +156,7 @@ def read_run(lines: Iterable[str | bytes]) -> RecordedRun:
             raise ValueError(f"line {number} is earlier than the one before it")
         length_s = one.at_s
     if not run.tasks or not run.heard:
-        raise ValueError(f"no {'peers' if run.tasks else 'tasks'} in it")
+        raise ValueError(f"the recording has no {'peers' if run.tasks else 'tasks'}")
     return replace(run, length_s=max(LENGTH_S_MIN, length_s))
 
 
