@@ -7,8 +7,12 @@ vector j holds only the bits j, j + 8, j + 16 … of a word, but for all eight s
     streams    vector s, byte i, bit j  =  bit 8 i + j of stream s's word
     slices     vector j, byte i, bit s  =  the same bit
 
-A rotation then renumbers the slices, which is free, and rotates whole bytes, which is one shuffle. The state is too
-large for registers, so each round reads it from one buffer and writes it to another, one slice at a time.
+A rotation then renumbers the slices, which is free, and rotates whole bytes, which is one shuffle. The bytes of the two
+words in each 128 bits alternate, so that this shuffle rotates all 16 bytes: that needs no register for a mask.
+
+The state is too large for registers, so each round reads it from one buffer and writes it to another, one slice at a
+time. Loads and stores limit the speed. So a round also computes the next round's θ effect, while the words for it are
+still in registers, and a buffer holds these five words after the state.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from functools import cache, partial
 from llvmlite import ir
 
 from zlb.kernels.hashes.blocks import UnrolledCompressor
+from zlb.kernels.hashes.fips202 import column_parities, finish_round, theta_effect
 from zlb.kernels.hashes.hash_function import HashFunction, State, absorb_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, locate_word, loop, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
@@ -26,9 +31,18 @@ from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 SLICES = 8
 EXCHANGES = ((1, 0x55), (2, 0x33), (4, 0x0F))
 """The steps that transpose a matrix of 8 by 8 bits: the distance of rows and columns, and the lower columns."""
+PAIR_BYTES = 16
+ALTERNATE = tuple(at // 2 + at % 2 * 8 for at in range(PAIR_BYTES))
+"""For each byte of a slice, its place in a pair of words."""
+SEPARATE = tuple(ALTERNATE.index(at) for at in range(PAIR_BYTES))
+"""The inverse order."""
+PLANE_WORDS, STATE_WORDS = 5, 25
+BUFFER_WORDS = STATE_WORDS + PLANE_WORDS
 
 Sliced = Callable[[int], Word]
 """A word that emits the instructions for slice j when it is called with j. So the caller decides their order."""
+Conversion = Callable[[ir.IRBuilder, list[ir.Value]], list[ir.Value]]
+"""Turns the streams of a word into its slices, or back."""
 
 
 class _SlicedOperations:
@@ -51,12 +65,8 @@ class _SlicedOperations:
         return cache(lambda j: operation(*(word(j) if callable(word) else 0 for word in words)))
 
     def _rotate_bytes(self, word: Word, count: int) -> Lanes:
-        e, b, size = self._e, self._e.late, self._e.word_bytes
-        order = [at - at % size + (at + count) % size for at in range(e.lanes * size)]
-        vector = b.bitcast(e.get_vector(word, 0), ir.VectorType(I8, len(order)))
-        return Lanes(
-            (b.bitcast(b.shuffle_vector(vector, vector, ir.VectorType(I32, len(order))(order)), e.type),)
-        )
+        order = [(at + 2 * count) % PAIR_BYTES for at in range(PAIR_BYTES)]
+        return Lanes((_shuffle_bytes(self._e.late, self._e.get_vector(word, 0), order),))
 
 
 class SlicedCompressor(UnrolledCompressor):
@@ -64,65 +74,121 @@ class SlicedCompressor(UnrolledCompressor):
 
     def __init__(self, e: Emitter, function: HashFunction) -> None:
         super().__init__(e, function)
-        low_bits = e.plain.all_ones // 0xFF
-        slices = [(k >> j & low_bits) * 0xFF for k in function.constants for j in range(SLICES)]
-        self._constants = e.late.bitcast(
-            table(e.late.module, "constants", slices, e.word), e.word.as_pointer()
+        self._ops = _SlicedOperations(e)
+        # All streams have the same constant, so a byte of its slice is all ones or zero.
+        slices = bytearray(
+            0xFF * (k >> 8 * (at % PAIR_BYTES // 2) + j & 1)
+            for k in function.constants
+            for j in range(SLICES)
+            for at in range(e.lanes * e.word_bytes)
         )
+        constants = table(e.late.module, "constants", slices, I8)
+        constants.align = e.lanes * e.word_bytes
+        self._constants = e.late.bitcast(constants, e.type.as_pointer())
         self._buffers = self._allocate(), self._allocate()
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
         """Return the state after one more block. Without `whole`, only the words of the digest."""
-        e, b, function = self._e, self._e.late, self._function
-        words, absorbed = absorb_block(e, state, block), self._allocate()
-        # Words that are the same for a whole row are sliced before its loop.
-        for builder, varies in ((e.early, False), (b, True)):
+        e, b, last = self._e, self._e.late, len(self._function.constants) - 1
+        absorbed = self._slice(absorb_block(e, state, block))
+        with loop(b, I64(0), I64(last + whole), 1, [absorbed, *self._buffers]) as iteration:
+            source, target, spare = iteration.carried
+            self._store_round(self._do_round(source, iteration.index), target)
+            iteration.carried = [target, spare, target]
+        result = iteration.carried[0]
+        if whole:
+            self._convert(b, result, range(STATE_WORDS), self._to_streams)
+            return e.unflatten([b.load(locate_word(b, result, at)) for at in range(STATE_WORDS * SLICES)])
+        # The last round stays out of memory, so LLVM drops all that the tested word does not need.
+        digest = self._do_round(result, I64(last))[: self._function.digest_words]
+        slices = [[e.get_vector(word(j), 0) for j in range(SLICES)] for word in digest]
+        return tuple(Lanes(tuple(self._to_streams(b, word))) for word in slices)
+
+    def _slice(self, state: State) -> ir.Value:
+        """Return a new buffer for a state. Words that are the same for a whole row are sliced before its loop."""
+        e, buffer = self._e, self._allocate()
+        words = (*state, *theta_effect(e, column_parities(e, state)))
+        for builder, varies in ((e.early, False), (e.late, True)):
             numbers = [at for at, word in enumerate(words) if isinstance(word, Lanes) == varies]
             for at in numbers:
                 for stream, vector in enumerate(e.flatten([words[at]])):
-                    builder.store(vector, locate_word(builder, absorbed, at * SLICES + stream))
-            self._transpose(builder, absorbed, numbers)
-        with loop(b, I64(0), I64(len(function.constants)), 1, [absorbed, *self._buffers]) as iteration:
-            source, target, spare = iteration.carried
-            self._do_round(source, target, iteration.index)
-            iteration.carried = [target, spare, target]
-        result, count = iteration.carried[0], len(words) if whole else function.digest_words
-        self._transpose(b, result, range(count))
-        return e.unflatten([b.load(locate_word(b, result, at)) for at in range(count * SLICES)])
+                    builder.store(vector, locate_word(builder, buffer, at * SLICES + stream))
+            self._convert(builder, buffer, numbers, self._to_slices)
+        return buffer
 
-    def _do_round(self, source: ir.Value, target: ir.Value, t: ir.Value) -> None:
+    def _do_round(self, source: ir.Value, t: ir.Value) -> State:
+        """Return the sliced words of the state after round t."""
+        b = self._e.late
+
+        def load_slice(words: ir.Value, at: int, j: int) -> Lanes:
+            return Lanes((b.load(locate_word(b, words, at * SLICES + j)),))
+
+        constant = partial(load_slice, locate_word(b, self._constants, b.mul(t, I64(SLICES))), 0)
+        before = tuple(partial(load_slice, source, at) for at in range(BUFFER_WORDS))
+        return finish_round(self._ops, before[:STATE_WORDS], before[STATE_WORDS:], constant)
+
+    def _store_round(self, state: State, target: ir.Value) -> None:
+        """Emit the sliced words of a state and their θ effect, in an order that needs few registers."""
         e, b = self._e, self._e.late
 
-        def load_slice(at: int, j: int) -> Lanes:  # at each use, as a load costs less than a spill
-            return Lanes((b.load(locate_word(b, source, at * SLICES + j)),))
+        def store_slice(at: int, word: Sliced, j: int) -> None:
+            b.store(e.get_vector(word(j), 0), locate_word(b, target, at * SLICES + j))
 
-        constant = partial(e.load_for_all, locate_word(b, self._constants, b.mul(t, I64(SLICES))))
-        before = tuple(partial(load_slice, at) for at in range(len(self._function.initial)))
-        after = self._function.round(_SlicedOperations(e), before, constant, 0)
+        # For each word, the parity of its column up to its plane.
+        parities = list(state[:PLANE_WORDS])
+        for word in state[PLANE_WORDS:]:
+            parities.append(self._ops.parity(parities[-PLANE_WORDS], word, 0))
+        effect = theta_effect(self._ops, tuple(parities[-PLANE_WORDS:]))
         for j in range(SLICES):
-            for at, word in enumerate(after):
-                b.store(e.get_vector(word(j), 0), locate_word(b, target, at * SLICES + j))
+            for at, (word, parity) in enumerate(zip(state, parities, strict=True)):
+                store_slice(at, word, j)
+                parity(j)  # emitted now, so that the word's register is free
+            # The effect on a slice needs the slice before it, which for the first is the last.
+            for at, word in enumerate(effect, STATE_WORDS):
+                if j > 0:
+                    store_slice(at, word, j)
+                if j == SLICES - 1:
+                    store_slice(at, word, 0)
 
-    def _transpose(self, b: ir.IRBuilder, buffer: ir.Value, numbers: Sequence[int]) -> None:
-        """Turn these words of a buffer from streams into slices, or back."""
+    def _convert(
+        self, b: ir.IRBuilder, buffer: ir.Value, numbers: Sequence[int], convert: Conversion
+    ) -> None:
+        """Convert these words of a buffer in place."""
         if not numbers:
             return
-        e = self._e
         starts = table(b.module, "words", [at * SLICES for at in numbers], I64)
         with loop(b, I64(0), I64(len(numbers)), 1) as iteration:
             start = locate_word(b, buffer, b.load(b.gep(starts, [I64(0), iteration.index])))
             places = [locate_word(b, start, j) for j in range(SLICES)]
-            rows = [b.load(place) for place in places]
-            for distance, columns in EXCHANGES:
-                shift, mask = e.constant(distance), e.constant(e.plain.all_ones // 0xFF * columns)
-                for j in (j for j in range(SLICES) if not j & distance):
-                    differ = b.and_(b.xor(b.lshr(rows[j], shift), rows[j + distance]), mask)
-                    rows[j] = b.xor(rows[j], b.shl(differ, shift))
-                    rows[j + distance] = b.xor(rows[j + distance], differ)
-            for row, place in zip(rows, places, strict=True):
-                b.store(row, place)
+            for vector, place in zip(convert(b, [b.load(place) for place in places]), places, strict=True):
+                b.store(vector, place)
+
+    def _to_slices(self, b: ir.IRBuilder, streams: list[ir.Value]) -> list[ir.Value]:
+        return [_shuffle_bytes(b, vector, ALTERNATE) for vector in self._transpose(b, streams)]
+
+    def _to_streams(self, b: ir.IRBuilder, slices: list[ir.Value]) -> list[ir.Value]:
+        return [_shuffle_bytes(b, vector, SEPARATE) for vector in self._transpose(b, slices)]
+
+    def _transpose(self, b: ir.IRBuilder, vectors: list[ir.Value]) -> list[ir.Value]:
+        """Exchange the number of the vector with the number of the bit, in each byte."""
+        e, rows = self._e, list(vectors)
+        for distance, columns in EXCHANGES:
+            shift, mask = e.constant(distance), e.constant(e.plain.all_ones // 0xFF * columns)
+            for j in (j for j in range(SLICES) if not j & distance):
+                differ = b.and_(b.xor(b.lshr(rows[j], shift), rows[j + distance]), mask)
+                rows[j] = b.xor(rows[j], b.shl(differ, shift))
+                rows[j + distance] = b.xor(rows[j + distance], differ)
+        return rows
 
     def _allocate(self) -> ir.Value:
-        """Return stack memory for a state."""
+        """Return stack memory for a state and its θ effect."""
         with self._e.late.goto_entry_block():
-            return self._e.late.alloca(self._e.type, len(self._function.initial) * SLICES)
+            return self._e.late.alloca(self._e.type, BUFFER_WORDS * SLICES)
+
+
+def _shuffle_bytes(b: ir.IRBuilder, vector: ir.Value, order: Sequence[int]) -> ir.Value:
+    """Return a vector in which each pair of words has its bytes in this order."""
+    size = vector.type.count * vector.type.element.width // 8
+    places = [pair + at for pair in range(0, size, PAIR_BYTES) for at in order]
+    octets = b.bitcast(vector, ir.VectorType(I8, size))
+    return b.bitcast(b.shuffle_vector(octets, octets, ir.VectorType(I32, size)(places)), vector.type)

@@ -43,10 +43,7 @@ class LaneCompressor:
         )
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
-        """Return the hash values after one more block. Without `whole`, the first and the last take less.
-
-        If the function's rounds are all unrolled, `block` may already include the schedule.
-        """
+        """Return the hash values after one more block. Without `whole`, the first and the last take less."""
         function = self._function
         last = self._rounds if whole else self._rounds - PARTIAL
         rolled = range(ROLLED_FROM, last) if function.repeats else range(self._rounds, self._rounds)

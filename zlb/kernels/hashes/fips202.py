@@ -26,16 +26,28 @@ OFFSETS = (0, 1, 62, 28, 27, 36, 44, 6, 55, 20, 3, 10, 43, 25, 39, 41, 45, 15, 2
 
 def keccak_round(ops: Any, state: State, constant: Any, _t: int) -> State:
     """Return the state after one round of §3.3. The word at x, y is `state[x + 5 * y]`."""
+    return finish_round(ops, state, theta_effect(ops, column_parities(ops, state)), constant)
+
+
+def column_parities(ops: Any, state: State) -> State:
+    """Return C of §3.2.1."""
+    return tuple(
+        ops.parity(ops.parity(state[x], state[x + 5], state[x + 10]), state[x + 15], state[x + 20])
+        for x in range(5)
+    )
+
+
+def theta_effect(ops: Any, parities: State) -> State:
+    """Return D of §3.2.1: what θ adds to each of the five columns."""
+    return tuple(ops.parity(parities[x - 1], rotl(ops, parities[(x + 1) % 5], 1), 0) for x in range(5))
+
+
+def finish_round(ops: Any, state: State, change: State, constant: Any) -> State:
+    """Return the state after one round, given the `theta_effect` of the state before it."""
 
     def xor(x: Any, y: Any) -> Any:
         return ops.parity(x, y, 0)
 
-    # θ
-    parities = [
-        ops.parity(ops.parity(state[x], state[x + 5], state[x + 10]), state[x + 15], state[x + 20])
-        for x in range(5)
-    ]
-    change = [xor(parities[x - 1], rotl(ops, parities[(x + 1) % 5], 1)) for x in range(5)]
     # One plane of the result at a time: a CPU with 16 registers then stores each word only once per round.
     mixed = []
     for y in range(5):

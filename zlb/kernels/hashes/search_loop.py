@@ -17,12 +17,13 @@ from functools import reduce
 
 from llvmlite import ir
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.early_reject import find_earliest_test
-from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
+from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
 from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
@@ -304,10 +305,24 @@ class _LoopEmitter:
 
     def _hash_first_block(self, index: ir.Value) -> list[State]:
         """Return the states after the first block, for each set of versions."""
+        if self.spec.looks_up_schedule:
+            return [self._hash_with_schedule_columns(index)]
         block = self._make_block(0, index)
         if self.spec.sets > 1:
             return self.blocks.compress_each(self.states, block)
         return [self.blocks.compress(self.states[0], block, whole=bool(self._list_stages()))]
+
+    def _hash_with_schedule_columns(self, index: ir.Value) -> State:
+        """Return the state after the first block. Each word is looked up in its round, or it would be spilled."""
+        e, function, (varying,) = self.e, self.spec.function, self.spec.varying
+        row = expand_block(e, function, self.words)
+
+        def look_up(t: int) -> Word:
+            digits = self._load_column(varying.index(t), index) if t in varying else 0
+            return e.parity(row[t], digits, 0)
+
+        block = [look_up(t) for t in range(function.block_words)]
+        return compress(e, replace(function, schedule=lambda _ops, _w, t: look_up(t)), self.states[0], block)
 
     def _list_stages(self) -> list[Stage]:
         """Return the stages that follow the first block."""
@@ -357,11 +372,8 @@ class _LoopEmitter:
         size = self.spec.function.block_words
         words: list[Word] = list(self.words[size * number : size * (number + 1)])
         column = sum(len(varying) for varying in self.spec.varying[:number])
-        if self.spec.looks_up_schedule:
-            words = expand_block(self.e, self.spec.function, words)
         for at in self.spec.varying[number]:
-            digits = self._load_column(column, index)
-            words[at] = self.e.add(words[at], digits) if at < size else self.e.parity(words[at], digits, 0)
+            words[at] = self.e.add(words[at], self._load_column(column, index))
             column += 1
         return words
 
