@@ -23,9 +23,14 @@ from msgspec.structs import replace
 from zlb.calls.call_queue import Options
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
+from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.cpu_variants import NUMBA, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.fips202 import SHA3_256
+from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.md5 import MD5
+from zlb.kernels.hashes.message_rows import Layout
 from zlb.kernels.interface import Found, Hit, Pattern
 from zlb.membership.grid_target import GridTarget
 from zlb.search.grid_search import make_request
@@ -132,6 +137,21 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
 def test_shortcuts_in_several_blocks_and_iterations(kernel, encoding, prefix, suffix, times, monkeypatch):
     monkeypatch.setenv(VARIABLE, list_supported()[0].name)
     check_planted(Random(0), kernel, encoding, prefix, suffix, times)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("word", "prefix_bytes"), [(0, 0), (1, 11), (2, 62), (3, 114)])
+def test_bit_slices_compute_all_bits_of_any_tested_word(word, prefix_bytes):
+    """The last round computes only that word. The digits are in each of the five columns in turn."""
+    variant = VARIANTS["avx2"] if VARIANTS["avx2"] in list_supported() else VARIANTS["generic"]
+    prefix = Random(word).randbytes(prefix_bytes)
+    layout = Layout(SHA3_256, [prefix], read_encoding("dec:8"), 8, b"")
+    finder = CompiledFinder(layout, 1, replace(variant, slices=True))
+    digests = [hashlib.sha3_256(prefix + b"%08d" % n).digest() for n in range(WINDOW)]
+    for half, (n, digest) in itertools.product((2 * word, 2 * word + 1), enumerate(digests)):
+        value = int.from_bytes(digest[4 * half : 4 * half + 4], "little")
+        test = WordTest(half, "little", Pattern(2**32 - 1, value))
+        assert finder.find(layout.rows(0, WINDOW), test, (), np.zeros(1, np.uint8), 2).passed == [[n]]
 
 
 @pytest.mark.slow
