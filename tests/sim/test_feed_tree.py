@@ -5,9 +5,13 @@ import random
 import pytest
 
 from zlb.core.config import FeedConfig, Polling
+from zlb.core.effects import Emit
+from zlb.core.errors import ErrorCode
+from zlb.core.events import Stopped
 from zlb.core.limits import MS, SECOND
-from zlb.sim.scenarios.feeds import SOURCE, FeedTree, least_depth
+from zlb.sim.scenarios.feeds import FEED, SOURCE, FeedTree, least_depth
 from zlb.sim.studies import tree as tree_study
+from zlb.wire.feed_messages import FeedPoll
 
 
 def most_children(tree: FeedTree) -> int:
@@ -74,6 +78,16 @@ def test_one_fast_leaf_makes_the_nodes_above_it_fast_as_long_as_it_is_there() ->
     polls = tree.tree(above[0]).polls_sent
     tree.run(10 * SECOND)
     assert tree.tree(above[0]).polls_sent - polls in (9, 10, 11)
+
+
+def test_a_poll_that_arrives_after_the_source_has_left_is_refused() -> None:
+    tree = FeedTree(5, FeedConfig())
+    child = tree.join()
+    tree.run(SECOND)
+    source, now = tree.node(SOURCE), tree.world.now
+    assert Emit(Stopped()) in source.on_stop(now)
+    (answer,) = source.on_message(now, child, FeedPoll(FEED, 0, 0, SECOND, 1, 0, 1, 0, 1, 0, 0))
+    assert answer.message.code == ErrorCode.NOT_LINKED
 
 
 def test_random_polls_cost_half_a_period_a_level() -> None:

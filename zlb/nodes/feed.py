@@ -120,7 +120,8 @@ class FeedNode(LinkedNode):
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
         """Answer polls of children at once, as they are most of what arrives; else as any node."""
         tree, node = self.tree, NodeId(src)
-        if type(message) is not FeedPoll or node not in tree.children.by_node or message.feed != tree.feed:
+        is_child = node in tree.children.by_node and self.neighbours.is_linked(node)  # not after we have left
+        if type(message) is not FeedPoll or not is_child or message.feed != tree.feed:
             return super().on_message(now, src, message)
         self.neighbours.on_heard(now, node, message)
         self._out += tree.on_poll(now, node, self._find_listen(node), message)
