@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 import zlb
-from tests.support.processes import Answer, Process, free_endpoints
+from tests.support.processes import Answer, Peer, Process, free_endpoints
 from zlb.cli.commands import feed as feed_command
 from zlb.cli.commands.feed_inputs import publish_output
 from zlb.core.config import FeedConfig
@@ -220,6 +220,8 @@ def test_who_serves_whom_is_in_the_trackers_log(
             next(updates)
         listens = node.neighbours.listen_of(NodeId(first))
         next(server for server in servers if any(listens in line for line in server.said)).end(signal.SIGKILL)
+        while node.sink.server == first:  # updates that it has sent may still be unread
+            next(updates)
         assert wait_until_logged() != first
         tracker.end(signal.SIGKILL)
         for _ in range(3):  # nobody needs it to go on
@@ -269,6 +271,13 @@ def test_a_pipe_gets_bytes_unchanged_and_ends_the_follower_when_closed(
             follow, shell=True, capture_output=True, env=environment, timeout=60, check=False
         )
     assert (ended.stdout, ended.stderr) == (b"42 \xb0C\n", b"")
+
+
+def test_a_failing_exec_is_reported(spawn: Callable[..., Process], publisher: FeedPublisher) -> None:
+    publisher.publish("broken")
+    follow = "feed", "follow", "t", "--state-dir", str(publisher.state_dir), "--exec", "exit 3"
+    said = spawn(Peer, "zlb.cli.main", *follow).next()  # a peer's lines include stderr
+    assert said == "zlb feed: --exec ended with exit code 3; it runs again at the next value"
 
 
 def test_a_command_that_prints_without_end_is_ended(spawn: Callable[..., Process], tmp_path: Path) -> None:

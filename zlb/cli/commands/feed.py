@@ -59,7 +59,7 @@ class PeriodType(types.DurationType):
         """The time in ns."""
         period_ns = super().parse(text)
         if period_ns < FEED_PERIOD_NS_MIN:
-            raise ValueError("the period must be at least 10ms")
+            raise ValueError(f"the period must be at least 10ms, not {text}")
         return period_ns
 
 
@@ -93,7 +93,7 @@ def _value_options(function: shared.Function) -> shared.Function:
         "--command",
         heading=WHAT,
         metavar="CMD",
-        help="Publish what this shell command prints, each time it is run.",
+        help="Publish the output of this shell command, once per --every.",
     )
     every = option(
         "--every", heading=WHAT, type=PeriodType(), default="1s", help="Time between two runs of --command."

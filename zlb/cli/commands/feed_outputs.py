@@ -17,6 +17,7 @@ import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.output.writer import Writer, watch_reader
+from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode
 from zlb.core.events import FeedUpdated
 from zlb.core.humanize import escape_controls
@@ -103,6 +104,7 @@ class CommandRunner:
                 return
 
     def _work(self) -> None:
+        complaint = Complaint(complain)
         while (update := self._next.get()) is not None:
             more = {"ZLB_FEED": update.feed, "ZLB_VERSION": str(update.version)}
             with start_foreground(
@@ -110,6 +112,9 @@ class CommandRunner:
             ) as child:
                 child.communicate(as_bytes(update))
             self._code = child.returncode
+            if not self._stop.requested:  # else Ctrl-C has ended it, or --once passes its code on
+                failure = f"--exec ended with exit code {self._code}; it runs again at the next value"
+                complaint(failure if self._code else "")
 
 
 def as_bytes(update: FeedUpdated) -> bytes:
