@@ -168,3 +168,51 @@ def test_a_server_that_ignores_modes_is_reported(root, address, monkeypatch, cap
         monkeypatch.setattr(FileClient, "create", lambda self, path, shown, mode: create(self, path))
         copying.put(client, root / source, b"second", lambda *_: None, print)
     assert caplog.messages == [copying.MODES_LOST]
+
+
+def test_a_pipe_in_the_target_is_not_replaced(copy: Callable[..., list[str]], root: Path) -> None:
+    (root / "data/pipe").write_text("new")
+    (root / "copy/data").mkdir(parents=True)
+    os.mkfifo(root / "copy/data/pipe")
+    assert copy("copy") == ["pipe"]
+    assert (root / "copy/data/pipe").is_fifo()
+
+
+def test_get_keeps_the_link_or_pipe_that_is_its_target(root: Path, address: str, zlb) -> None:
+    (root / "new").write_text("new")
+    (root / "old").write_text("old")
+    (root / "link").symlink_to("old")
+    os.mkfifo(root / "pipe")
+    assert zlb("files", "get", f"{address}/new", str(root / "link")).code == 0
+    assert (root / "link").is_symlink() and (root / "old").read_text() == "new"
+    refused = zlb("files", "get", f"{address}/new", str(root / "pipe"))
+    assert refused.code == 2 and "use zlb files cat" in refused.err
+    assert (root / "pipe").is_fifo()
+
+
+def test_a_target_with_a_trailing_slash_does_not_become_a_file(root: Path, address: str, zlb) -> None:
+    (root / "file").touch()
+    refused = zlb("files", "get", f"{address}/file", f"{root}/missing/")
+    assert refused.code == 2 and "there is no directory" in refused.err
+    assert not (root / "missing").exists()
+    assert zlb("files", "get", f"{address}/data", f"{root}/missing/").code == 0
+    assert (root / "missing/sub").is_dir()
+
+
+def test_put_stores_a_link_under_its_own_name(root: Path, address: str, zlb) -> None:
+    (root / "monday").write_text("new")
+    (root / "latest").symlink_to("monday")
+    assert zlb("files", "put", str(root / "latest"), f"{address}/data/sub/empty").code == 0
+    assert {path.name: path.read_text() for path in (root / "data/sub/empty").iterdir()} == {"latest": "new"}
+
+
+@pytest.mark.parametrize("verb", ["get", "put"])
+def test_sources_of_one_name_do_not_replace_each_other(root: Path, address: str, zlb, verb: str) -> None:
+    (root / "data/result").write_text("first")
+    (root / "data/sub/result").write_text("second")
+    source, target = (address, root) if verb == "get" else (root, address)
+    sources = (f"{source}/{path}" for path in ("data/result", "data/result", "data/sub/result"))
+    copied = zlb("files", verb, *sources, f"{target}/")
+    assert (copied.code, (root / "result").read_text()) == (6, "first")
+    assert f"left out {source}/data/sub/result: it would replace" in copied.err
+    assert "1 file could not be copied" in copied.err

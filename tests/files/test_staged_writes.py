@@ -161,3 +161,13 @@ def test_a_killed_writer_leaves_a_hidden_file_that_expires(
         while any(root.glob("*.part")) and time.monotonic() < deadline:
             time.sleep(0.01)
     assert contents(root) == {"old": b"old"}
+
+
+def test_new_content_of_a_private_file_is_private_while_it_is_staged(root: Path, address: str) -> None:
+    (root / "old").chmod(0o600)
+    fs, _ = fsspec.url_to_fs(address, skip_instance_cache=True)
+    with fs.client:
+        for open_file in (fs.client.open, fs.open):
+            with open_file("old", "wb") as file:
+                file.write(bytes(9 << 20))
+                assert [path.stat().st_mode & 0o777 for path in root.glob(".zlb-*")] == [0o600]

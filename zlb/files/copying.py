@@ -51,7 +51,7 @@ def get(
     """Copy a remote file or directory to `target`, or into it if it is a directory.
 
     A directory that the same copy created earlier is updated instead, unless `into`. Raises `OSError`, or `ZlbError`
-    (USAGE) if the target lies inside the source.
+    (USAGE) if the target lies inside the source, or is a device or pipe.
     """
     path = posixpath.normpath(b"/" + path.lstrip(b"/")).lstrip(b"/")
     if (name := posixpath.basename(path)) and target.is_dir():
@@ -59,7 +59,17 @@ def get(
     if client.stat(path).kind is FileKind.DIRECTORY:
         _Download(client, path, encode_name(target.resolve()), on_progress, on_skip).run(name, into)
     else:
-        download(client, path, target / decode_name(name) if target.is_dir() else target, on_progress)
+        file = target / decode_name(name) if target.is_dir() else target
+        download(client, path, _find_replaceable(file), on_progress)
+
+
+def _find_replaceable(target: Path) -> Path:
+    """Return the file that `cp` would write to. A download ends with a rename, which would destroy a link or device."""
+    if target.is_file():
+        return target.resolve() if target.is_symlink() else target
+    if target.exists() and not target.is_dir():
+        raise ZlbError(f"{target} is a device, pipe or socket: use zlb files cat", ExitCode.USAGE)
+    return target
 
 
 def put(
@@ -71,7 +81,8 @@ def put(
     into: bool = False,
 ) -> None:
     """Copy a local file or directory to a server, like `get`. A trailing slash implies `into`."""
-    name, into = encode_name(source.resolve().name), into or path.endswith(b"/")
+    named = source.resolve() if source.name in ("", "..") else source  # a link keeps its own name
+    name, into = encode_name(named.name), into or path.endswith(b"/")
     path = path.rstrip(b"/")
     if source.is_dir():
         _Upload(client, encode_name(source.resolve()), path, on_progress, on_skip).run(name, into)
@@ -227,6 +238,8 @@ class _TreeCopy(ABC):
                 # This includes a link to a directory, which could lead out of the target.
                 number = errno.EISDIR if old.kind is FileKind.DIRECTORY else errno.ENOTDIR
                 self._on_skip(self._local_path(relative), os_error(number))
+            elif old and old.kind is FileKind.OTHER:  # a device, pipe or socket
+                self._on_skip(self._local_path(relative), os_error(errno.EEXIST))
             else:
                 yield relative, entry, old
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 import posixpath
 import sys
+from contextlib import suppress
 
 from zlb.core import files
 from zlb.core.files import Attributes
 from zlb.drivers.file_names import partial_name
 from zlb.files.connection import FileConnection
+from zlb.files.permissions import DEFAULT_FILE_MODE, partial_mode
 
 log = logging.getLogger(__name__)
 
@@ -25,11 +27,16 @@ class Replacement:
 
     def reserve(self, connection: FileConnection) -> None:
         """Create `path` as an empty file. Raise `FileExistsError` if it exists."""
-        self._create(connection, self._path)
+        self._create(connection, self._path, DEFAULT_FILE_MODE)
 
     def begin(self, connection: FileConnection) -> files.Handle:
-        """Create the temporary file."""
-        return self._create(connection, self._partial)
+        """Create the temporary file, as private as the file that it will replace."""
+        mode = DEFAULT_FILE_MODE
+        with suppress(FileNotFoundError):
+            existing = connection.ask(files.Lookup(self._path), self._name)
+            assert isinstance(existing, Attributes)
+            mode &= partial_mode(existing.mode)
+        return self._create(connection, self._partial, mode)
 
     def commit(self, connection: FileConnection) -> files.Handle | None:
         """Rename the temporary file and return its new handle; None if it was discarded."""
@@ -45,9 +52,9 @@ class Replacement:
         while self._created:
             remove_leftover(connection, *self._created.popitem())
 
-    def _create(self, connection: FileConnection, path: bytes) -> files.Handle:
+    def _create(self, connection: FileConnection, path: bytes, mode: int) -> files.Handle:
         # The random name need not be exclusive, so a retry after a server restart succeeds.
-        created = connection.ask(files.CreateFile(path, exclusive=path == self._path), self._name)
+        created = connection.ask(files.CreateFile(path, exclusive=path == self._path, mode=mode), self._name)
         assert isinstance(created, Attributes)
         self._created[path] = created.handle
         return created.handle

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import os
+import posixpath
 import stat
 import sys
 import time
@@ -38,6 +40,7 @@ REASONS = {
     errno.ENOTSUP: "not a regular file, but a pipe, device or socket",
 }
 """What a server means by an error, where the usual words for it would leave people guessing."""
+NAMESAKE = FileExistsError(errno.EEXIST, "it would replace another source of the same name")
 
 EPILOG = """\b
 Examples:
@@ -156,24 +159,33 @@ def cat(addresses: tuple[str, ...]) -> None:
 
 @files.command("get")
 @click.argument("addresses", metavar="ZLB://HOST/PATH...", nargs=-1, required=True)
-@click.argument("target", type=click.Path(path_type=Path))
+@click.argument("typed_target", metavar="TARGET", type=click.Path())
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Show no progress.")
 @shared.keys_option("Network")
-def get(addresses: tuple[str, ...], target: Path, quiet: bool) -> None:
+def get(addresses: tuple[str, ...], typed_target: str, quiet: bool) -> None:
     """Copy files, or whole directories, from a server to TARGET.
 
     Repeat the command to resume an interrupted copy.
     """
     from zlb.files import copying
 
+    target, copied = Path(typed_target), set[bytes]()
+    lacks_directory = typed_target.endswith(("/", os.sep)) and not target.is_dir()
     if len(addresses) > 1 and not target.is_dir():
         raise click.UsageError(f"{target} is not a directory, but there are several files to copy")
     if not target.parent.is_dir():
         raise ZlbError(f"there is no directory {target.parent}", ExitCode.USAGE)
     with _report_skipped() as on_skip:
-        for address in addresses:
-            name = address.rstrip("/").rpartition("/")[2]
-            with _remote(address) as (client, path), _progress(name, quiet) as on_progress:
+        for address in dict.fromkeys(addresses):
+            shown = address.rstrip("/").rpartition("/")[2]
+            with _remote(address) as (client, path), _progress(shown, quiet) as on_progress:
+                name = posixpath.basename(path.rstrip(b"/"))
+                if lacks_directory and not _is_directory(client.stat(path)):
+                    raise ZlbError(f"there is no directory {target}", ExitCode.USAGE)
+                if name in copied and not _is_remote_directory(client, path):
+                    on_skip(address, NAMESAKE)
+                    continue
+                copied.add(name)
                 copying.get(client, path, target, on_progress, on_skip, into=len(addresses) > 1)
 
 
@@ -193,7 +205,12 @@ def put(sources: tuple[Path, ...], address: str, quiet: bool) -> None:
         into = path.endswith(b"/") or not path or _is_remote_directory(client, path)
         if len(sources) > 1 and not into:
             raise click.UsageError(f"{address} is not a directory, but there are several files to copy")
-        for source in sources:
+        copied = set[str]()
+        for source in dict.fromkeys(sources):
+            if source.name in copied and not source.is_dir():
+                on_skip(source, NAMESAKE)
+                continue
+            copied.add(source.name)
             with _progress(source.name, quiet) as on_progress:
                 copying.put(client, source, path, on_progress, on_skip, into=len(sources) > 1)
 
@@ -299,11 +316,11 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
 
 
 @contextmanager
-def _report_skipped() -> Iterator[Callable[[Path, OSError | None], None]]:
+def _report_skipped() -> Iterator[Callable[[Path | str, OSError | None], None]]:
     """Print each entry that a copy skips, and fail at the end if any was skipped because of an error."""
     failures = 0
 
-    def on_skip(path: Path, error: OSError | None) -> None:
+    def on_skip(path: Path | str, error: OSError | None) -> None:
         nonlocal failures
         failures += error is not None
         why = "a link, a pipe or a device" if error is None else _explain(error)
