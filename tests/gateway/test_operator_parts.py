@@ -16,11 +16,11 @@ from multidict import CIMultiDict
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
-from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS
+from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.gateway import gateway_directory, proxy, upstream
 from zlb.gateway.access_log import AccessLog, Served, format_line
 from zlb.gateway.agent import measure_server
-from zlb.gateway.backend_list import BackendList, read_backends
+from zlb.gateway.backend_list import BackendList, BackendsFile
 from zlb.gateway.certificate import CertificateFiles
 from zlb.gateway.status import AnswerCounts, show_status
 from zlb.protocols.gateway.router import Router
@@ -38,7 +38,7 @@ def ask(path: str, **headers: str) -> Any:
 def test_the_list_of_servers_has_comments_and_drains(tmp_path: Path) -> None:
     path = tmp_path / "servers"
     path.write_text("a:80  # the old one\n\n[::1]:81 drain\n")
-    assert read_backends(path) == BackendList(("a:80", "[::1]:81"), frozenset(["[::1]:81"]))
+    assert BackendsFile(path).read() == BackendList(("a:80", "[::1]:81"), frozenset(["[::1]:81"]))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_a_wrong_line_is_named(tmp_path: Path, line: str) -> None:
     path = tmp_path / "servers"
     path.write_text(f"a:80\n{line}\n")
     with pytest.raises(ZlbError, match=re.escape(f"{path}:2: {line!r} is not HOST:PORT")):
-        read_backends(path)
+        BackendsFile(path).read()
 
 
 def test_clients_cannot_forge_the_access_log(tmp_path: Path) -> None:
@@ -188,3 +188,21 @@ def test_too_many_servers_are_refused_and_the_old_ones_stay() -> None:
     with pytest.raises(ZlbError, match="at most 10,000"):
         router.set_backends(0, (f"b:{port + 1}" for port in range(GATEWAY_BACKENDS_MAX + 1)))
     assert list(router.backends) == ["a:1"]
+
+
+def test_a_half_written_list_is_not_used(tmp_path: Path) -> None:
+    path = tmp_path / "servers"
+    path.write_text("a:80\nb:80\n")
+    listed = BackendsFile(path)
+    listed.look(0)
+    with path.open("w") as file:
+        print("a:80", file=file, flush=True)
+        listed.look(SECOND)
+        assert listed.read().addresses == ("a:80", "b:80")
+        print("c:80", file=file)
+    for seconds in (2, 3):
+        listed.look(seconds * SECOND)
+    assert listed.read().addresses == ("a:80", "c:80")
+    path.unlink()
+    with pytest.raises(ZlbError, match="servers"):
+        listed.look(4 * SECOND)

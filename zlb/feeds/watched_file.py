@@ -29,8 +29,10 @@ class _Stamp(NamedTuple):
 
 
 class WatchedFile:
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    """Reads at most one byte more than `bytes_max`, so that the caller can refuse a longer file."""
+
+    def __init__(self, path: Path, bytes_max: int = FEED_VALUE_BYTES_MAX) -> None:
+        self._path, self._bytes_max = path, bytes_max
         self._seen: _Stamp | None = None
         self._seen_at = 0
         self._read: _Stamp | None = None
@@ -55,7 +57,7 @@ class WatchedFile:
             has_writer = is_open_for_writing(file.fileno())
             if not self._is_complete(stamp, has_writer, now - self._seen_at, now - self._pending_since):
                 return None
-            content = file.read(FEED_VALUE_BYTES_MAX + 1)
+            content = file.read(self._bytes_max + 1)
             if _read_stamp(file.fileno()) != stamp:
                 return None
         self._read, self._pending_since = stamp, None

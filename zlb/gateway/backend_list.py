@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable
+import time
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,9 +12,10 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated, Stopped
 from zlb.core.ids import Endpoint
 from zlb.core.limits import BACKEND_FILE_BYTES_MAX
-from zlb.core.text_input import decode_lines
-from zlb.drivers.input_files import read_chunks
+from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.feeds.feed import FeedFollower, FeedOptions
+from zlb.feeds.watched_file import WatchedFile
 
 FIRST_LIST_S = 5.0
 """How long a gateway waits for the first value of a feed."""
@@ -50,7 +51,7 @@ class BackendsFeed:
 
     def read(self) -> BackendList:
         """Return the newest list. Raise `ZlbError` as `parse_backends` does."""
-        return _decode_backends([self._value], f"feed {self._name}")
+        return _decode_backends(self._value, f"feed {self._name}")
 
     def close(self) -> None:
         """Stop following it."""
@@ -63,13 +64,34 @@ class BackendsFeed:
             self._news.set()
 
 
-def read_backends(path: Path) -> BackendList:
-    """Read a file. Raise `ZlbError` (USAGE) as `parse_backends` does, or if it cannot be read."""
-    return _decode_backends(read_chunks(path, BACKEND_FILE_BYTES_MAX), str(path))
+class BackendsFile:
+    """Follows a file, but not while it is half written: clients of the missing servers would lose their sessions.
+
+    Raise `ZlbError` (USAGE) if it cannot be read.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._name, self._watched = str(path), WatchedFile(path, BACKEND_FILE_BYTES_MAX)
+        self._content = b"".join(read_chunks(path, BACKEND_FILE_BYTES_MAX))
+
+    def look(self, now: int) -> None:
+        """Take the file's content if it has changed and is complete."""
+        try:
+            found = self._watched.look(now, time.time_ns())
+        except OSError as error:
+            raise UnreadableInput(self._name, error.strerror or str(error)) from error
+        if found is not None:
+            self._content = found[0]
+
+    def read(self) -> BackendList:
+        """Return the newest list. Raise `ZlbError` as `parse_backends` does."""
+        return _decode_backends(self._content, self._name)
 
 
-def _decode_backends(chunks: Iterable[bytes], source: str) -> BackendList:
-    return parse_backends("\n".join(decode_lines(chunks, source)), source)
+def _decode_backends(content: bytes, source: str) -> BackendList:
+    if len(content) > BACKEND_FILE_BYTES_MAX:
+        raise InputError(source, f"longer than the limit of {BACKEND_FILE_BYTES_MAX:,} bytes")
+    return parse_backends("\n".join(decode_lines([content], source)), source)
 
 
 def parse_backends(text: str, source: str) -> BackendList:

@@ -29,7 +29,7 @@ from zlb.drivers.dns import with_own_address
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
 from zlb.gateway.access_log import AccessLog, Log, Served
-from zlb.gateway.backend_list import BackendList, BackendsFeed, read_backends
+from zlb.gateway.backend_list import BackendList, BackendsFeed, BackendsFile
 from zlb.gateway.certificate import CertificateFiles
 from zlb.gateway.forwarding import Network
 from zlb.gateway.gateway_directory import GatewayDirectory
@@ -102,6 +102,7 @@ class Gateway:
         self, options: GatewayOptions, feed: BackendsFeed | None, log: Log, say: Say, complain: Say
     ) -> None:
         self.options, self._feed, self._say, self._complain = options, feed, say, Complaint(complain)
+        self._file = None if options.backends_file is None else BackendsFile(options.backends_file)
         self._backends = self._read_backends()
         self.router = Router((), options.requests_max, random.Random(), POLICIES[options.policy])
         self.router.set_backends(-SLOW_START_NS, *self._backends)  # all are new: none needs to be spared
@@ -143,12 +144,8 @@ class Gateway:
             log(served)
 
     def _read_backends(self) -> BackendList:
-        path, feed = self.options.backends_file, self._feed
-        lists = (
-            BackendList(self.options.backends),
-            BackendList() if path is None else read_backends(path),
-            BackendList() if feed is None else feed.read(),
-        )
+        lists = [BackendList(self.options.backends)]
+        lists += [source.read() for source in (self._file, self._feed) if source is not None]
         return BackendList(
             tuple(address for one in lists for address in one.addresses),
             frozenset().union(*(one.draining for one in lists)),
@@ -157,6 +154,8 @@ class Gateway:
     def _follow_files(self) -> None:
         """Apply changed files and feeds. Report an invalid one once, and keep the old content."""
         try:
+            if self._file is not None:
+                self._file.look(time.monotonic_ns())
             found = self._read_backends()
             if found != self._backends:
                 if not (found.addresses or self.options.accept_agents):  # more likely a mistake than a wish
