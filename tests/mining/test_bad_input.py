@@ -71,6 +71,14 @@ def test_a_syncing_node_gets_one_line_and_is_awaited(scripted_node, mine) -> Non
 
 
 @pytest.mark.slow
+def test_a_node_that_gives_no_work_is_quoted(scripted_node, mine) -> None:
+    options, script = scripted_node
+    script["getblocktemplate"].insert(0, -9)
+    script["getbestblockhash"].append("22" * 32)
+    assert mine(*options, "--blocks", "1").err == "warning: the node gives no work: no; retrying\n"
+
+
+@pytest.mark.slow
 def test_rejected_blocks_are_explained_kept_and_not_paid(scripted_node, mine, state_dir) -> None:
     options, script = scripted_node
     script["submitblock"] = ["bad-cb-amount"]

@@ -24,7 +24,8 @@ T = TypeVar("T")
 TIMEOUT_S = 30.0
 OUT_OF_RANGE = -8
 SYNCING = "the node is still synchronising"
-_NOT_READY = {-9: "the node has no peers", -10: SYNCING, -28: "the node is starting"}
+_NOT_READY = {-9: "the node gives no work: {reason}", -10: SYNCING, -28: "the node is starting"}
+"""Code -9 usually means that the node has no peers, but Knots also uses it after its expiry date."""
 
 
 class NodeUnavailable(ZlbError):
@@ -142,6 +143,7 @@ class NodeRpc:
 def _raise_fault(method: str, fault: _RpcFault | None) -> None:
     if fault is None:
         return
+    refusal = RpcRefused(method, fault.code, fault.message)
     if fault.code in _NOT_READY:
-        raise NodeNotReady(_NOT_READY[fault.code], ExitCode.UNREACHABLE)
-    raise RpcRefused(method, fault.code, fault.message)
+        raise NodeNotReady(_NOT_READY[fault.code].format(reason=refusal.reason), ExitCode.UNREACHABLE)
+    raise refusal

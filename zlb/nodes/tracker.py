@@ -329,7 +329,8 @@ class Tracker(LinkedNode):
                     self._out.append(effect)
                 case NeighbourRefused(where, ErrorCode.WRONG_CLUSTER, why):
                     self._admin.on_wrong_cluster(where, why)
-                    self._emit_once(why, f"{where} is kept apart: ")
+                    shown = where if "://" in where else "a connecting tracker"  # it is only a routing id
+                    self._emit_once(why, f"{shown} is kept apart: ")
                 case NeighbourLost(node, _):
                     self._founding.on_lost(node)
                     self.gossip.on_lost(node)

@@ -257,7 +257,7 @@ def _check(given: dict[str, Any]) -> None:
     if given["haproxy"] and given["trusted_proxy"]:
         raise click.UsageError("--trusted-proxy has no effect with --haproxy: configure it in HAProxy")
     if given["check"] is not None and not given["check"].startswith("/"):
-        raise click.UsageError("--check takes a path that begins with /")
+        raise click.UsageError(f"--check takes a path that begins with /, not {given['check']!r}")
 
 
 def main() -> None:

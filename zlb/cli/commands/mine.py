@@ -235,7 +235,7 @@ def _choose_source(given: dict[str, Any], typed: set[str]) -> SoloOptions | Pool
     )
     every_s, refresh_s = (given["every"] or 0) / SECOND, given["refresh"] / SECOND
     if refresh_s < 0.1:
-        raise click.UsageError("--refresh must be at least 100ms")
+        raise click.UsageError(f"--refresh must be at least 100ms, not {refresh_s * 1000:g}ms")
     return SoloOptions(**{name: given[name] for name in same}, every_s=every_s, refresh_s=refresh_s)
 
 
