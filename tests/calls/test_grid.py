@@ -381,6 +381,17 @@ def test_bad_arguments_are_refused():
         zlb.Grid().map(abs, [1, 2], costs=[1])
 
 
+@pytest.mark.parametrize("name", ["chunksize", "buffersize"])
+def test_sizes_of_a_map_may_be_any_number(name):
+    with zlb.Grid(1) as grid:
+        for size in (2.5, 1e3, math.inf, np.int64(3)):
+            assert list(grid.map(abs, range(50), timeout=60, **{name: size})) == list(range(50))
+        with pytest.raises(TypeError, match=f"{name} must be an integer, not '4'"):
+            grid.map(abs, [], **{name: "4"})
+        with pytest.raises(ValueError, match=f"{name} must be .*, not nan"):
+            grid.map(abs, [], **{name: math.nan})
+
+
 def test_an_exception_cancels_what_runs():
     futures = []
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
+import math
 import os
 import sys
 import threading
@@ -217,6 +218,7 @@ class Grid(Executor):
             return self._map_task(task, iterables, timeout, progress)
         options = self._options if self._options.verify is None else self._add_check()
         _check_map_options(chunksize, buffersize, checkpoint, if_changed)
+        chunksize = math.ceil(min(chunksize, sys.maxsize))  # it may be a float, such as `len(items) / 8`
         order = None
         if costs is not None:
             if ordered and buffersize is not None:
@@ -497,11 +499,19 @@ class Grid(Executor):
             raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
 
 
+def _check_size(name: str, size: float, rule: str) -> None:
+    try:
+        is_valid = size >= 1
+    except TypeError:
+        raise TypeError(f"{name} must be an integer, not {size!r:.40}") from None
+    if not is_valid:
+        raise ValueError(f"{name} must be {rule}, not {size}")
+
+
 def _check_map_options(chunksize: int, buffersize: int | None, checkpoint: object, if_changed: str) -> None:
-    if chunksize < 1:
-        raise ValueError(f"chunksize must be >= 1, not {chunksize}")
-    if buffersize is not None and buffersize < 1:
-        raise ValueError(f"buffersize must be None or > 0, not {buffersize}")
+    _check_size("chunksize", chunksize, ">= 1")
+    if buffersize is not None:
+        _check_size("buffersize", buffersize, "None or > 0")
     if if_changed not in get_args(IfChanged):
         raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
     if checkpoint is None and if_changed != "error":
