@@ -50,6 +50,12 @@ def test_quiet(submit: Call) -> None:
     assert (result.stdout, result.stderr) == (HIT, "")
 
 
+def test_quiet_still_says_why_a_job_failed(submit: Call, grid: Any) -> None:
+    grid.ending = lambda job: grid.ended(job, status="failed", detail="every peer is banned")
+    result = submit("-d", "20", "-q")
+    assert (result.exit_code, result.stderr) == (6, f"{grid.job.id} failed: every peer is banned\n")
+
+
 def test_a_name_is_shown(submit: Call, grid: Any) -> None:
     assert submit("-d", "20", "--name", "scan 7").stderr.startswith(f"scan 7 ({grid.job.id}): found")
 

@@ -297,6 +297,8 @@ class Report:
         if not self._quiet:
             for line in summarise(self._request, ended):
                 self.screen.say(line)
+        elif ended.status == "failed":  # an error is no summary
+            self.screen.say(f"{self._request.title} failed: {ended.detail}")
 
     def finish(self, search: SearchRun, ended: JobEnded) -> ExitCode:
         """Print the summary, and then write the certificate, whose failure must not hide the result."""
@@ -346,7 +348,8 @@ def summarise(request: SearchRequest, ended: JobEnded) -> list[str]:
         more = f", and {len(by_credit) - CREDITED_MAX} more" if len(by_credit) > CREDITED_MAX else ""
         lines.append(f"done by {', '.join(parts)}{more}")
     if ended.recomputed and ended.done:
-        lines.append(f"about {humanize.count(ended.recomputed, 'integer')} were searched twice")
+        verb = "was" if ended.recomputed == 1 else "were"
+        lines.append(f"about {humanize.count(ended.recomputed, 'integer')} {verb} searched twice")
     return lines
 
 
