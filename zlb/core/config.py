@@ -85,8 +85,9 @@ class WorkerConfig(Struct, frozen=True):
     """A job is passed on when we have held it for this long: until then its coordinator may reach them itself."""
     offer_period_ns: int = 500 * MS
     """The time between two adverts of jobs that are passed on."""
-    sublease_ns: int = 2 * SECOND
-    """Longest time that what is passed on takes its worker. Longer: less traffic, more to wait for in the end."""
+    sublease_ns: int = 2_800 * MS
+    """Longest time that what is passed on takes its worker. Longer: less traffic, more to wait for in the end. Just
+    under a multiple of `report_ns`, the report of a sublease's end replaces a periodic one."""
     sublease_silence_ns: int = 3 * SECOND
     """Subleases that were not mentioned for this long are taken back: 3 reports."""
     rtt_ns_max: int | None = None

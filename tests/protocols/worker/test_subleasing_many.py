@@ -9,7 +9,8 @@ from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.worker.held_leases import HeldJob
 from zlb.protocols.worker.lease_requests import LeaseRequester
-from zlb.protocols.worker.worker import WIDE_BATCH_NS
+from zlb.protocols.worker.subleasing import HUB_SLOTS
+from zlb.protocols.worker.worker import HUB_BATCH_NS
 from zlb.wire.messages import JobAdvert, LeaseGrant, TaskReport, TaskRequest, TaskTransfer
 
 
@@ -46,7 +47,7 @@ def test_many_slots_are_presented_as_fewer_and_faster_ones():
     hub.tick(SECOND)
     done = part(grant)
     hub.tell(done)
-    hub.tick(WIDE_BATCH_NS)
+    hub.tick(HUB_BATCH_NS)
     reports = [message for _, message in hub.sent if isinstance(message, TaskReport)]
     assert done.busy_ns // 4 in [one.busy_ns for report in reports for one in report.parts]
 
@@ -62,11 +63,14 @@ def test_a_transfer_recalls_only_some_waiting_subworkers():
     assert [to for to, message in sent if isinstance(message, JobAdvert)] == [f"n{n}" for n in range(16)]
 
 
-def test_a_peer_whose_role_is_denied_stops_advertising():
+def test_a_peer_advertises_only_while_its_role_may_sublease():
     hub = make_hub()
-    hub.core.subleasing.on_denied(K)
+    hub.core.subleasing.is_permitted = lambda: False
     hub.tick(3 * SECOND)
-    assert hub.published == []
+    assert hub.published == [] and hub.do(hub.core.on_neighbour(hub.now, "new")) == []
+    hub.core.subleasing.is_permitted = lambda: True
+    hub.tick(SECOND)
+    assert hub.published
 
 
 @pytest.mark.parametrize(("ancestors", "held", "wants"), [((C,), 13, []), ((C,), 12, [4]), ((), 15, [1])])
@@ -75,3 +79,53 @@ def test_a_subworker_of_many_slots_asks_for_several_leases_at_once(ancestors, he
     job = HeldJob(J, K, "k", 0, 0, ancestors=ancestors, unleased=True)
     job.add_leases(tuple(LeaseGrant(10 * number, 10, number + 1) for number in range(held)))
     assert [want for _, want in requester.choose_jobs([job])] == wants
+
+
+def count_adverts(hub, seconds):
+    """Return how many adverts are published in that time, in which the coordinator keeps advertising."""
+    before = len(hub.published)
+    for _ in range(2 * seconds):
+        hub.hear()
+        hub.tick(500 * MS)
+    return len(hub.published) - before
+
+
+@pytest.mark.parametrize(("slots", "adverts"), [(4, 12), (HUB_SLOTS, 4)])
+def test_a_hub_repeats_an_unchanged_advert_less_often(slots, adverts):
+    hub = make_hub()
+    ask(hub, K, slots)
+    count_adverts(hub, 3)
+    assert count_adverts(hub, 6) == adverts
+
+
+def test_a_hub_keeps_advertising_while_a_subworker_waits():
+    hub = make_hub(size=300)
+    assert not ask(hub, K, HUB_SLOTS)
+    count_adverts(hub, 3)
+    assert count_adverts(hub, 3) == 6
+
+
+def test_a_hub_announces_a_new_priority_in_the_next_period():
+    hub = make_hub()
+    ask(hub, K, HUB_SLOTS)
+    count_adverts(hub, 3)
+    for priority in (6, 7, 8):
+        hub.do(hub.core.on_job_advert(hub.now, JobAdvert(C, 1, 1, "j", "k", 9, 0, priority, ())))
+        hub.tick(500 * MS)
+        assert hub.published[-1][1].priority == priority
+
+
+@pytest.mark.parametrize(("slots", "lease"), [(2, 1), (3, 0)])
+def test_the_oldest_lease_is_passed_on_first_if_most_slots_are_below(slots, lease):
+    hub = Bench()
+    hub.hold(LeaseGrant(0, 10**6, 1), LeaseGrant(10**6, 10**6, 2))
+    (grant,) = ask(hub, K, slots)
+    assert grant.start // 10**6 == lease
+
+
+def test_a_request_takes_no_pass_over_many_leases(monkeypatch):
+    hub = Bench()
+    hub.hold(*(LeaseGrant(number * 10**4, 10**4, number + 1) for number in range(40)))
+    ask(hub, "first", 8)
+    monkeypatch.setattr(HeldJob, "left", property(lambda job: pytest.fail("the leases were counted")))
+    assert all(ask(hub, f"n{number}", 8) for number in range(10))

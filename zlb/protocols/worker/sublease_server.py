@@ -47,6 +47,8 @@ LONGEST_NS_PER_SLOT = 4 * MS
 """It may last this long for each slot, if that exceeds `sublease_ns`: usually 250 end in a second."""
 RECALLED_MAX = 16
 """Waiting subworkers that are told of one transfer. If all were, most would ask in vain; the others hear the advert."""
+COUNTED_LEASES_MAX = 16
+"""With more leases, what is left of them is counted at each transfer and tick, not for each request."""
 SLOTS_COUNTED_MAX = 2_500
 """More slots than this make subleases no longer: subworkers only claim them, and the job's end waits for the last."""
 
@@ -92,6 +94,8 @@ class SubleaseServer(LeaseServer):
         self._counted: dict[NodeId, tuple[int, float]] = {}
         """The slots and power of each subworker, as they stand in the two totals."""
         self._slots_below, self._power_below = 0, 0.0
+        self._left = 0
+        """An estimate of `job.left`, which takes a pass over the leases; 0 if that is due."""
 
     def __len__(self) -> int:
         return len(self._subleases)
@@ -100,9 +104,14 @@ class SubleaseServer(LeaseServer):
         """Count the slots of all subworkers."""
         return self._slots_below
 
-    def take_underserved(self) -> list[NodeId]:
-        """List the subworkers that got too little longest ago, if there is more for them now."""
-        if not (self._underserved and self.job.left):
+    @property
+    def has_underserved(self) -> bool:
+        return bool(self._underserved)
+
+    def on_leases(self) -> list[NodeId]:
+        """Note that we have got more leases. Return the subworkers that got too little longest ago."""
+        self._left = self.job.left
+        if not self._left:
             return []
         underserved = list(islice(self._underserved, RECALLED_MAX))
         for node in underserved:
@@ -111,6 +120,7 @@ class SubleaseServer(LeaseServer):
 
     def on_tick(self, now: int) -> None:
         """Take back what silent subworkers hold."""
+        self._left = 0
         for lease_id in self._renewals.find_silent(now):
             sublease = self._subleases[lease_id]
             self._emit(Notice(f"{sublease.worker} is silent: its part of job {self.job_id} is taken back"))
@@ -195,12 +205,14 @@ class SubleaseServer(LeaseServer):
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
         """Lease slices of the leases that came last, as our own slots begin with the first.
 
-        Our own slots would take too long over wide leases: then the oldest come first.
+        If most slots are below us, the oldest come first: our own would leave them waiting for long.
         """
         self._recount(record)
         granted: list[LeaseId] = []
-        leases, left = self.job.leases.values(), self.job.left
-        held = iter(leases) if self.job.width > 1 else reversed(leases)
+        leases = self.job.leases.values()
+        if not self._left or len(leases) <= COUNTED_LEASES_MAX:
+            self._left = self.job.left
+        held = iter(leases) if self._slots_below > 2 * self._slots else reversed(leases)
         lease: HeldLease | None = None
         for _ in range(want):
             if lease is None or not lease.todo:
@@ -208,9 +220,9 @@ class SubleaseServer(LeaseServer):
             if lease is None:
                 self._underserved[record.node] = None
                 return granted
-            span = lease.todo.take_lowest(self._choose_count(record, left))
+            span = lease.todo.take_lowest(self._choose_count(record, self._left))
             assert span is not None, "the lease has something to do"
-            left -= span[1] - span[0]
+            self._left = max(0, self._left - (span[1] - span[0]))
             if not lease.todo:
                 self._queue.remove(lease)
             lease.running += 1

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect
@@ -31,6 +31,11 @@ from zlb.wire.transport_messages import TransferProgress
 
 SUBLEASES_PER_PROCESS = 1 << 20
 """The distance between the first sublease numbers of two incarnations, so that their subleases differ."""
+HUB_SLOTS = 32
+"""A peer with this many slots below it is a hub: it trades a little latency for fewer messages."""
+HUB_ADVERT_PERIODS = 3
+"""A hub repeats an advert that is news to no subworker only after this many periods. That is within `offer_ns`, after
+which a worker forgets that it has heard of a shorter path."""
 
 
 class Subleasing(Core):
@@ -51,12 +56,16 @@ class Subleasing(Core):
         self.me, self.incarnation, self.config = me, incarnation, config
         self._queue, self._jobs, self._sequence = queue, jobs, sequence
         self._checker, self._rng = checker, rng
+        self.is_permitted: Callable[[], bool] = lambda: True
+        """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
         self._servers: dict[JobId, SubleaseServer] = {}
         self._lease_ids = itertools.count(incarnation * SUBLEASES_PER_PROCESS % INTEGERS_MAX + 1)
         self._advert_at = NEVER
         self._neighbours: dict[NodeId, None] = {}
         """Nodes that could hear our adverts."""
         self._offer_at: dict[JobId, int] = {}
+        self._published: dict[JobId, tuple[tuple[object, ...], int]] = {}
+        """What the last advert of each job said, and when a hub has to repeat it."""
 
     def deadline(self) -> int:
         """Return the time in ns of the next advert. Silent subworkers are looked for then, too."""
@@ -69,6 +78,9 @@ class Subleasing(Core):
         """Count the slots of all subworkers of a job."""
         server = self._servers.get(job)
         return 0 if server is None else server.count_slots()
+
+    def is_hub(self, job: JobId) -> bool:
+        return self.count_slots(job) >= HUB_SLOTS
 
     def flush(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -90,7 +102,7 @@ class Subleasing(Core):
             above = (job.coordinator, *job.ancestors)
             is_heard = any(node not in above for node in self._neighbours)
             if is_heard and self._is_offered(now, job):
-                self._publish(self._advert(job))
+                self._publish_if_due(now, job)
 
     def on_neighbour(self, now: int, node: NodeId) -> None:
         """Send our adverts to a new neighbour, which may not have subscribed yet."""
@@ -98,10 +110,6 @@ class Subleasing(Core):
         for job in self._jobs.values():
             if self._is_offered(now, job):
                 self._send(node, self._advert(job))
-
-    def on_denied(self, node: NodeId) -> None:
-        """Stop advertising for the sake of a neighbour that has said that our role may not sublease."""
-        self._neighbours.pop(node, None)
 
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
         for server in self._servers.values():
@@ -121,7 +129,7 @@ class Subleasing(Core):
             self._offer_at[job.id] = at = now + self.config.offer_ns
             self._advert_at = min(self._advert_at, at)
         if job.id in self._servers:
-            for node in self._servers[job.id].take_underserved():
+            for node in self._servers[job.id].on_leases():
                 self._send(node, self._advert(job))
 
     def on_message(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> HeldJob | None:
@@ -163,6 +171,7 @@ class Subleasing(Core):
     def drop(self, job: HeldJob, over: bool) -> None:
         """Forget a job: it is `over`, also for all below us, or we only leave it."""
         self._offer_at.pop(job.id, None)
+        self._published.pop(job.id, None)
         server = self._servers.pop(job.id, None)
         if server is not None:
             if over:
@@ -184,7 +193,20 @@ class Subleasing(Core):
     def _is_offered(self, now: int, job: HeldJob) -> bool:
         """Return whether neighbours should hear of the job now: not while the owner of the machine needs it."""
         is_due = self._offer_at.get(job.id, NEVER) <= now
-        return is_due and self._passes_on(job) and not self._queue.halted
+        return is_due and self._passes_on(job) and not self._queue.halted and self.is_permitted()
+
+    def _publish_if_due(self, now: int, job: HeldJob) -> None:
+        advert = self._advert(job)
+        news = advert.unleased > 0, advert.epoch, advert.priority, advert.ancestors
+        said, repeat_at = self._published.get(job.id, ((), 0))
+        if (
+            news != said
+            or now >= repeat_at
+            or not self.is_hub(job.id)
+            or self._servers[job.id].has_underserved
+        ):
+            self._published[job.id] = news, now + HUB_ADVERT_PERIODS * self.config.offer_period_ns
+            self._publish(advert)
 
     def _advert(self, job: HeldJob) -> JobAdvert:
         unleased = min(job.left, COUNT_MAX) or int(job.unleased)
