@@ -82,3 +82,10 @@ def test_a_peer_that_slept_accuses_nobody_and_is_a_member_again() -> None:
     assert set(grid.accusers) == {*grid.names} - {sleeper}
     grid.run(30)  # a neighbour that has just dialled it in vain for the second time waits up to 29 s
     assert count_links(grid) == [7] * 8 and grid.accusers[sleeper] == 0
+
+
+def test_a_grid_that_has_grown_fast_sheds_its_surplus_links() -> None:
+    grid = MembershipSimulation([[], *([0] for _ in range(29))], FEW)
+    grid.run(80)
+    _, *others = count_links(grid)
+    assert sum(others) / len(others) <= FEW + 1.5 and len(find_parts(grid)) == 1

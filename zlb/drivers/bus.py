@@ -444,7 +444,8 @@ class Bus:
         """Return the time in ns at which to call `resume`."""
         if self._notices:
             return 0
-        at = min(self._review_at, self.guard.deadline(), self._lanes.tick_at, self._tunnels.tick_at)
+        review_by = self._review_at + limits.ROLE_REVIEW_NS // 2  # most nodes wake up meanwhile anyway
+        at = min(review_by, self.guard.deadline(), self._lanes.tick_at, self._tunnels.tick_at)
         return min(at, *self._resting.values()) if self._resting else at
 
     def resume(self, now: int) -> list[Arrival]:

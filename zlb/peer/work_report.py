@@ -56,7 +56,8 @@ class WorkReporter:
 
     def _work(self) -> None:
         while not self._ended.wait(LOOK_S):
-            self._reactor.call(self._look)  # the worker belongs to the reactor's thread
+            if self._worker.jobs:  # an idle reactor is left asleep
+                self._reactor.call(self._look)  # the worker's leases belong to the reactor's thread
 
     def _look(self, now: int) -> list[Effect]:
         self._told.intersection_update(self._worker.jobs)

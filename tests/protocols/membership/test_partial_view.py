@@ -77,3 +77,27 @@ def test_a_refusal_without_a_referral_leaves_the_view_random() -> None:
     mine.hear_of(0, [at(number) for number in range(1, 8)])
     mine.on_full(0, at(1), ())
     assert len(mine.choose(0, ())) == 7
+
+
+def test_a_view_with_all_its_links_sleeps_until_one_is_lost() -> None:
+    mine, both = view(), [at(1), at(2)]
+    mine.hear_of(0, both)
+    mine.choose(0, ())
+    assert mine.deadline() < 2 * SECOND
+    mine.choose(SECOND, both)
+    assert mine.deadline() > 7 * SECOND
+    mine.on_lost(7 * SECOND)
+    assert mine.deadline() < 9 * SECOND
+    assert at(2) in mine.choose(mine.deadline(), [at(1)]), "it has its full time to answer again"
+
+
+def test_peers_of_a_large_grid_try_extra_links_less_often() -> None:
+    def count_extra_dials(known: int) -> int:
+        mine, linked, dials, chosen = view(), [at(number) for number in range(1, 5)], 0, []
+        mine.hear_of(0, [at(number) for number in range(1, known + 1)])
+        for second in range(120):
+            before, chosen = chosen, mine.choose(second * SECOND, [*linked, *chosen[-1:]])
+            dials += len(set(chosen) - set(before))
+        return dials
+
+    assert 2 <= count_extra_dials(100) <= 3 < count_extra_dials(7)

@@ -118,7 +118,7 @@ class Gossip(Core):
             self._untold[node] = None
         else:
             self._untold.pop(node, None)
-        strangers = self._find_strangers(message.hearsay)
+        strangers = self._find_strangers(message.hearsay) if message.hearsay else ()
         if strangers is None:
             self._distrusted.add(node)
         return () if strangers is None or node in self._distrusted else strangers

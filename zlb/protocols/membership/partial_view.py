@@ -28,12 +28,15 @@ from zlb.core.limits import PEERS_MENTIONED_MAX, SECOND
 from zlb.core.timers import NEVER
 
 PERIOD_NS = 1 * SECOND
-"""The time between two looks at whether there are enough links."""
+"""The time between two looks while links are missing."""
 ANSWER_NS = 5 * SECOND
 """How long a peer may take to answer, before another one is tried."""
 MIX_NS = 10 * SECOND
-"""The time between two links that are tried although there are enough. Shorter: separate halves of a grid find each
-other sooner."""
+"""The time between two links that are tried although there are enough, and between two surplus ones that are dropped.
+Shorter: separate halves of a grid find each other sooner."""
+MIX_SLOWDOWN_MAX = 6
+"""One link joins two halves, so the peers of a large grid can try up to this many times less often. Each handshake
+costs as much as a minute of a link's heartbeats."""
 RANKED_DIALS = 2
 """Members that a referred peer without a link dials at a time, so that a dead one does not hold it up."""
 FAILURES_MAX = 10
@@ -61,7 +64,9 @@ class PartialView:
         self._chosen: dict[Endpoint, int] = {}
         """Peers that we dial or have dialled, and when they were last seen linked, or chosen."""
         self._choose_at = NEVER
-        self._mix_at = 0
+        self._drop_at = self._mix_at = 0
+        self._is_settled = False
+        """Whether there is nothing to wait for and nobody to dial, until a link is lost or the view is mixed."""
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `choose` again."""
@@ -85,6 +90,12 @@ class PartialView:
         self._is_referred |= bool(elsewhere)
         self.hear_of(now, elsewhere)
 
+    def on_lost(self, now: int) -> None:
+        """Note that a link has ended."""
+        if self._is_settled:
+            self._is_settled, self._chosen = False, dict.fromkeys(self._chosen, now)
+            self._choose_at = min(self._choose_at, now + self._jitter(PERIOD_NS))
+
     def retry_full(self, now: int) -> None:
         """Try at once those that had no room: our last link is lost, and they may have refused only a spare one."""
         for known in self._known.values():
@@ -102,15 +113,25 @@ class PartialView:
                 self._put_off(now, endpoint)
         new = self._choose_ranked(now, linked) if self._is_referred else self._choose_random(now, linked)
         self._chosen |= dict.fromkeys(new, now)
-        self._choose_at = now + self._jitter(PERIOD_NS) if self._known else NEVER
+        wanted = self._chosen if len(linked) >= self._links else self._known
+        self._is_settled = not self._is_referred and all(endpoint in linked for endpoint in wanted)
+        if not self._known:
+            self._choose_at = NEVER
+        elif self._is_settled:
+            self._choose_at = min(self._drop_at, self._mix_at)
+        else:
+            self._choose_at = now + self._jitter(PERIOD_NS)
         return list(self._chosen)
 
     def _choose_random(self, now: int, linked: Collection[str]) -> list[Endpoint]:
         missing = (self._links - len({*linked, *self._chosen}) + 1) // 2  # others dial us meanwhile
-        if now >= self._mix_at:
-            self._mix_at = now + self._jitter(MIX_NS)
-            if len(linked) > self._links:
+        if now >= self._drop_at:
+            self._drop_at = now + self._jitter(MIX_NS)
+            if len(linked) > self._links + 1:  # with no slack, the other end would dial a replacement
                 self._drop_one(linked)
+        if now >= self._mix_at:
+            slowdown = min(max(1, len(self._known) // max(1, self._links)), MIX_SLOWDOWN_MAX)
+            self._mix_at = now + self._jitter(slowdown * MIX_NS)
             missing = max(missing, 1)
         candidates = self._list_candidates(now, linked)
         return self._rng.sample(candidates, min(max(0, missing), len(candidates)))
