@@ -1,5 +1,6 @@
 """Links with keys on real sockets: who gets in, who is believed, and what becomes of those who are removed."""
 
+import random
 import socket
 import time
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import zmq
 
 from tests.support.buses import WITHIN_S, Grid, connect, hear, run_until
 from tests.support.sample_messages import SAMPLES
+from zlb.core.config import PeerConfig
 from zlb.core.endpoints import parse, with_host, with_key
 from zlb.core.files import Content, Lookup
 from zlb.core.ids import Endpoint, NodeId
@@ -21,9 +23,11 @@ from zlb.drivers import link_guard
 from zlb.drivers.bus import ABOUT_LANES, Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.link_guard import Keys
+from zlb.drivers.reactor import Reactor
 from zlb.membership import keyed_call
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.signing_key import is_signed
+from zlb.nodes.peer import Peer
 from zlb.protocols.membership.admission import Admission, GridRole, name_node, sign_payload
 from zlb.protocols.membership.permissions import explain_refusal
 from zlb.wire.file_messages import FileReply, FileRequest
@@ -297,3 +301,18 @@ def test_large_data_is_no_flood_but_other_messages_of_that_length_are(
         for _ in range(100):
             dialler.send(listener.me, Goodbye("x" * 100))
         run_until(lambda *_: False, listener, dialler, until=lambda: listener.counts["FULL"] > 0)
+
+
+@pytest.mark.parametrize(
+    ("role", "may_sublease"), [(None, False), (GridRole.WORKER, False), (GridRole.SUBMITTER, True)]
+)
+def test_a_peer_offers_jobs_only_if_its_certificate_lets_it(grid: Grid, role, may_sublease) -> None:
+    bus = grid.machine("otter", role)
+    peer = Peer(bus.me, 1, "", "", [], PeerConfig(measure_kernel=""), random.Random(1), {})
+    reactor = Reactor(peer, bus, lambda _event: None)
+    assert peer.worker.subleasing.is_permitted() is may_sublease
+    assert bus.keys is not None
+    bus.keys.rules.certificate = grid.certify("otter", GridRole.OWNER, bus.keys.own)
+    assert peer.worker.subleasing.is_permitted(), "a new certificate counts at once"
+    reactor.stop()
+    reactor.run()

@@ -220,3 +220,20 @@ def test_a_series_of_call_frames_hides_no_deadline_of_another_part():
     with patch.object(node.worker, "deadline", lambda: -2):
         node.on_message(0, S, ADVERT)
         assert node.deadline() == -2
+
+
+def test_a_busy_neighbours_report_makes_an_idle_peer_due_sooner() -> None:
+    node = peer()
+    node.on_message(0, S, LoadUpdate("s", 1, 1, 0, 0.0, 0, 1))
+    idle_due_at = node.deadline()
+    node.on_message(0, S, LoadUpdate("s", 1, 2, SECOND, 0.0, 3, 1, SECOND))
+    assert node.deadline() == node.tasks.deadline() < idle_due_at
+
+
+def test_a_report_of_a_restarted_neighbour_makes_the_peer_dial_it() -> None:
+    node = peer(linked=False)
+    node.on_message(0, S, Hello("s", 1, "", "tcp://127.0.0.1:2", ""))
+    node.on_tick(0)
+    node.on_message(0, S, LoadUpdate("s", 1, 1, 0, 0.0, 0, 1))
+    node.on_message(0, S, LoadUpdate("s", 2, 1, 0, 0.0, 0, 1))
+    assert node.deadline() <= 100 * MS

@@ -361,6 +361,15 @@ class Guard:
         visitor = self.linked.get(node) or self._greeted.get(node)
         return GridRole.STRANGER if visitor is None else visitor.role
 
+    def find_own_role(self) -> Role:
+        """Return the role that other machines give to this one."""
+        if self.keys is None:
+            return LocalRole.SELF
+        rules, key = self.keys.rules, self.keys.own.public
+        if rules.certificate is not None:
+            rules.on_credential(key, rules.certificate)
+        return rules.find_role(key, int(time.time()))
+
     def find_relay_key(self, node: NodeId) -> bytes:
         """Return the key of a neighbour that may use and be a relay; else empty."""
         visitor = self.linked.get(node)

@@ -66,7 +66,7 @@ class Reactor:
         self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
         self.bus = cast("Bus", NoBus()) if bus is None else bus
         if bus is not None and (links := getattr(node, "neighbours", None)) is not None:
-            links.role_of = bus.guard.role_of
+            links.role_of, links.find_own_role = bus.guard.role_of, bus.guard.find_own_role
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
         self._resume_at = NEVER
@@ -223,11 +223,6 @@ class ReactorThread:
         """Called in that thread, once there is a failure."""
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
-
-    @property
-    def is_current(self) -> bool:
-        """Return whether this is called from that thread."""
-        return threading.current_thread() is self._thread
 
     def join(self) -> None:
         """Stop the node, wait until it has ended, and raise what ended it early."""

@@ -36,14 +36,9 @@ COMPLETE_S = 0.7
 
 def may_coordinate(bus: Bus, node: NodeId) -> bool:
     """Return whether a neighbour, or the owner of the bus, may forward messages to other members."""
-    role, keys = bus.guard.role_of(node), bus.keys
-    if keys is not None and keys.rules.certificate and (node == bus.me or role is LocalRole.SELF):
-        # Other members go by this machine's certificate.
-        keys.rules.on_credential(keys.own.public, keys.rules.certificate)
-        role = keys.rules.find_role(keys.own.public, int(time.time()))
-    elif node == bus.me:
-        return keys is None
-    return permits(role, Operation.LEND)
+    role = bus.guard.role_of(node)
+    is_own = node == bus.me or role is LocalRole.SELF  # other members go by this machine's certificate
+    return permits(bus.guard.find_own_role() if is_own else role, Operation.LEND)
 
 
 class GridWatch:

@@ -60,7 +60,7 @@ from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
-from zlb.protocols.membership.permissions import Operation
+from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.tracker import commands
@@ -126,7 +126,7 @@ class Peer(MonitoredNode):
     rest_reason = ""
     """Shown on dashboards while the peer rests."""
     _others_due_at: int | None = None
-    """The deadline as it was before a series of call frames. They cannot make other parts due sooner."""
+    """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
 
     def __init__(
         self,
@@ -156,6 +156,7 @@ class Peer(MonitoredNode):
         self.neighbours.is_working = self.gossip.is_working
         self.capacity = Capacity(config.worker.slots, config.memory)
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
+        self.worker.subleasing.is_permitted = self._may_sublease
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
         slots = config.worker.slots
         self.view = PartialView(listen, config.links, rng, partial(rank_endpoint, me))
@@ -198,14 +199,32 @@ class Peer(MonitoredNode):
         return super().flush()
 
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
-        """Call frames bypass the other parts, which would cost more than a short call does."""
+        """Call frames and load reports bypass the other parts, which would cost more than they do themselves."""
         node = NodeId(src)
-        if type(message) is not CallFrame or self._stop_at != NEVER or not self.neighbours.is_linked(node):
-            if type(message) is Hello and not (
-                message.accepts_circuits or self.neighbours.is_linked(NodeId(message.node))
-            ):
-                self.gossip.wake(now)  # a command or program has come, and waits for our load
-            return super().on_message(now, src, message)
+        if self._stop_at == NEVER and self.neighbours.is_linked(node):
+            if type(message) is CallFrame:
+                return self._on_call_frame(now, node, message)
+            if type(message) is LoadUpdate and self._is_routine(node, message):
+                return self._on_routine_load(now, node, message)
+        if type(message) is Hello and not (
+            message.accepts_circuits or self.neighbours.is_linked(NodeId(message.node))
+        ):
+            self.gossip.wake(now)  # a command or program has come, and waits for our load
+        return super().on_message(now, src, message)
+
+    def _is_routine(self, node: NodeId, message: LoadUpdate) -> bool:
+        """Return whether a load report has no effects: it shows no restart or rest, and no dashboard may expire."""
+        is_same_process = message.node == node and message.incarnation == self.neighbours.incarnation_of(node)
+        return is_same_process and message.slots > 0 and not self._dashboards
+
+    def _on_routine_load(self, now: int, node: NodeId, message: LoadUpdate) -> list[Effect]:
+        self.neighbours.on_heard(now, node, message)
+        self._on_load_update(now, node, message)
+        due_at = self._others_due_at
+        self._others_due_at = self.deadline() if due_at is None else min(due_at, self.tasks.deadline())
+        return []
+
+    def _on_call_frame(self, now: int, node: NodeId, message: CallFrame) -> list[Effect]:
         self.neighbours.on_heard(now, node, message)
         effects = self.calls.on_message(now, node, message)
         if self.data.is_fetching:  # the frame may have offered a blob
@@ -420,6 +439,9 @@ class Peer(MonitoredNode):
     def _dial_suppliers(self, now: int, endpoints: list[Endpoint]) -> list[Effect]:
         return self.neighbours.keep(now, Reason.DATA, endpoints)
 
+    def _may_sublease(self) -> bool:
+        return permits(self.neighbours.find_own_role(), Operation.COORDINATE)
+
     def _is_peer(self, node: NodeId) -> bool:
         """Return whether a neighbour is a peer that others can dial."""
         return bool(self.neighbours.listen_of(node)) and not self.neighbours.cluster_of(node)
@@ -432,8 +454,6 @@ class Peer(MonitoredNode):
         super()._on_refused(now, src, message)
         if message.code == ErrorCode.FULL and is_endpoint(src):  # not whoever has connected to us
             self.view.on_full(now, Endpoint(src), message.elsewhere)
-        if message.code == ErrorCode.DENIED and Operation.COORDINATE.value in message.detail:
-            self.worker.subleasing.on_denied(NodeId(src))
 
     def _on_goodbye(self, now: int, src: NodeId) -> None:
         self._absorb(now, self.worker.on_goodbye(now, src))
@@ -531,6 +551,7 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)
+                self.view.on_lost(now)
                 if not self.neighbours.has_peers:
                     self.view.retry_full(now)
                 self._absorb(now, self.calls.on_link(now, node, is_up=False))

@@ -98,6 +98,8 @@ class Links(Core):
         self._rng = rng
         self.role_of: Callable[[NodeId], Role] = lambda node: LocalRole.SELF
         """The role of a neighbour, as its connection has proved it. A driver with real sockets replaces this."""
+        self.find_own_role: Callable[[], Role] = lambda: LocalRole.SELF
+        """The role that other machines give to ours. The driver replaces this too."""
         self.accepts_circuits = False
         """Whether others may reach us through the nodes that we dial."""
         self.has_quota = False
@@ -412,7 +414,9 @@ class Links(Core):
         if node is None or call.tries or not self.supports(node, Capability.KEEP_ALIVE):
             return False
         reported_at = self._linked[node].reported_at
-        if reported_at is None or now - reported_at >= self.config.silence_ns // 2 or self._is_seeking:
+        # Not sooner: a busy hub reports a little late, and HELLOs from all its links would make that worse.
+        is_overdue = reported_at is None or now - reported_at >= self.config.silence_ns * 3 // 4
+        if is_overdue or self._is_seeking:
             return False
         if self._turns.needs_hello(now, self._make_hello(endpoint), turn):
             return False

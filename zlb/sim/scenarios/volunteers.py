@@ -263,12 +263,10 @@ class Volunteers:
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
             dialled = [] if listen == HUB else [HUB]
-            config = self.peer_config
-            if fleet.is_invited and not listen:  # neighbours deny the first advert of its role
-                config = replace(config, worker=replace(config.worker, subleases=False))
-            peer = Peer(name, incarnation, listen or "", "", dialled, config, rng, rates)
+            peer = Peer(name, incarnation, listen or "", "", dialled, self.peer_config, rng, rates)
             if fleet.is_invited:
                 peer.neighbours.role_of = self._get_role
+                peer.neighbours.find_own_role = lambda: self._get_role(name)
             return peer
 
         def make_cpu() -> Cpu:
