@@ -79,6 +79,7 @@ def test_a_job_can_be_cancelled_and_limited_in_time(grid):
         ({"numbers": 100}, "numbers must be a non-empty range with step 1"),
         ({"numbers": range(0, 9, 3)}, "step 1"),
         ({"verify": "much"}, "verify must be 'none'"),
+        ({"verify": 2}, "verify must be 'none'.*, not 2"),
         ({"kernel": "sha257"}, "no kernel is named 'sha257'"),
         ({"kernel": abs}, "abs is not a kernel: put @zlb.kernel above its definition"),
         ({"timeout": "1 h"}, "timeout must be a number of seconds"),

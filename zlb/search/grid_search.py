@@ -47,7 +47,7 @@ def make_request(
         request = request.drop_needless_samples()
     else:
         try:
-            method, copies = parse_verification(options.verify)
+            method, copies = parse_verification(str(options.verify))
         except ValueError:
             raise ValueError(
                 f"verify must be 'none', 'shares', 'spot' or 'quorum:N', not {options.verify!r}"
