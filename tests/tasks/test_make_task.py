@@ -1,11 +1,34 @@
 """Invalid tasks are refused before they reach a peer."""
 
+import math
+
 import pytest
 
 from zlb.tasks import make_task
 
 
-@pytest.mark.parametrize("options", [{"span": (2, 1)}, {"span": (-1, 1)}, {"hits": 0}, {"cost_ns": -1}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"span": (2, 1)},
+        {"span": (-1, 1)},
+        {"span": (1, 1)},
+        {"hits": 0},
+        {"cost_ns": -1},
+        {"cost_ns": math.inf},
+    ],
+)
 def test_the_error_names_the_invalid_option(options: dict) -> None:
     with pytest.raises(ValueError, match=next(iter(options))):
         make_task("a", "sleep", {}, **options)
+
+
+@pytest.mark.parametrize("name", ["", "my task", "é", "x" * 65, 7])
+def test_a_name_that_peers_would_refuse_is_invalid(name: str) -> None:
+    with pytest.raises(ValueError, match="name must have 1 to 64"):
+        make_task(name, "sleep", {})
+
+
+def test_a_float_cost_becomes_the_integer_that_peers_accept() -> None:
+    cost_ns = make_task("a", "sleep", {}, cost_ns=1e8).cost_ns
+    assert type(cost_ns) is int and cost_ns == 10**8

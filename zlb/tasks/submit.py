@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import math
 import random
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import msgspec
+
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import Event, NeighbourRefused, TaskEnded
 from zlb.core.ids import Endpoint
-from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, MS, PARAMS_BYTES_MAX, SECOND
+from zlb.core.limits import COUNT_MAX, HITS_PER_REPORT_MAX, MS, NODE_ID_BYTES_MAX, PARAMS_BYTES_MAX, SECOND
+from zlb.core.message import Name
 from zlb.core.work import SearchRange, Task
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
@@ -43,15 +47,20 @@ def make_task(
     """
     if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
         raise ValueError(f"hits must be an integer from 1 to {HITS_PER_REPORT_MAX}, not {hits!r:.40}")
-    if not 0 <= span[0] <= span[1]:
-        raise ValueError(f"span must be (start, stop) with 0 <= start <= stop, not {span}")
-    if cost_ns < 0:
-        raise ValueError(f"cost_ns must not be negative, but is {cost_ns}")
+    try:
+        msgspec.convert(name, Name)
+    except msgspec.ValidationError:
+        rule = f"1 to {NODE_ID_BYTES_MAX} printable ASCII characters without spaces or ://"
+        raise ValueError(f"name must have {rule}, not {name!r:.80}") from None
+    if not 0 <= span[0] < span[1]:
+        raise ValueError(f"span must be (start, stop) with 0 <= start < stop, not {span}")
+    if not 0 <= cost_ns < math.inf:
+        raise ValueError(f"cost_ns must be a finite number of at least 0, not {cost_ns}")
     load_kernel(kernel).validate(params, [span])
     packed = values.pack(params)
     if len(packed) > PARAMS_BYTES_MAX:
         raise ValueError(f"params take {len(packed):,} bytes; the limit is {PARAMS_BYTES_MAX:,}")
-    return Task(name, SearchRange(kernel, packed, *span, hits), cost_ns)
+    return Task(name, SearchRange(kernel, packed, *span, hits), int(cost_ns))
 
 
 def run_tasks(
