@@ -14,7 +14,7 @@ from zlb.core.limits import FEED_VALUE_BYTES_MAX
 from zlb.core.text_input import SNIFF_BYTES, InputError, decode_lines, decode_pem, decode_words
 from zlb.drivers.input_files import read_chunks
 from zlb.drivers.state_dir import State
-from zlb.gateway.backend_list import BackendsFile
+from zlb.gateway.backend_list import read_backends
 
 UNICODE = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 PEM = "-----BEGIN CERTIFICATE-----\nAAAA\nBB==\n-----END CERTIFICATE-----\n"
@@ -113,11 +113,11 @@ def test_damaged_pem_is_refused(text, message):
 def test_a_server_list_may_have_a_bom_but_no_spreadsheet_rows(tmp_path):
     path = tmp_path / "servers"
     path.write_text("a:80\r\n", encoding="utf-8-sig")
-    assert BackendsFile(path).read().addresses == ("a:80",)
+    assert read_backends(path).addresses == ("a:80",)
     for line in ("web1,a:80", "web1;a:80", "web1=a:80", "a\u200bb:80"):
         path.write_text(line, encoding="utf-8")
         with pytest.raises(ZlbError, match="servers:1: "):
-            BackendsFile(path).read()
+            read_backends(path)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.gateway import gateway_directory, proxy, upstream
 from zlb.gateway.access_log import AccessLog, Served, format_line
 from zlb.gateway.agent import measure_server
-from zlb.gateway.backend_list import BackendList, BackendsFile
+from zlb.gateway.backend_list import BackendList, BackendsFile, read_backends
 from zlb.gateway.certificate import CertificateFiles
 from zlb.gateway.status import AnswerCounts, show_status
 from zlb.protocols.gateway.router import Router
@@ -38,7 +38,7 @@ def ask(path: str, **headers: str) -> Any:
 def test_the_list_of_servers_has_comments_and_drains(tmp_path: Path) -> None:
     path = tmp_path / "servers"
     path.write_text("a:80  # the old one\n\n[::1]:81 drain\n")
-    assert BackendsFile(path).read() == BackendList(("a:80", "[::1]:81"), frozenset(["[::1]:81"]))
+    assert read_backends(path) == BackendList(("a:80", "[::1]:81"), frozenset(["[::1]:81"]))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_a_wrong_line_is_named(tmp_path: Path, line: str) -> None:
     path = tmp_path / "servers"
     path.write_text(f"a:80\n{line}\n")
     with pytest.raises(ZlbError, match=re.escape(f"{path}:2: {line!r} is not HOST:PORT")):
-        BackendsFile(path).read()
+        read_backends(path)
 
 
 def test_clients_cannot_forge_the_access_log(tmp_path: Path) -> None:

@@ -67,12 +67,15 @@ class BackendsFeed:
 class BackendsFile:
     """Follows a file, but not while it is half written: clients of the missing servers would lose their sessions.
 
-    Raise `ZlbError` (USAGE) if it cannot be read.
+    Raise `ZlbError` as `read_backends` does.
     """
 
     def __init__(self, path: Path) -> None:
         self._name, self._watched = str(path), WatchedFile(path, BACKEND_FILE_BYTES_MAX)
-        self._content = b"".join(read_chunks(path, BACKEND_FILE_BYTES_MAX))
+        self._first = read_backends(
+            path
+        )  # a gateway cannot start without a list, so this one is not held back
+        self._content: bytes | None = None
 
     def look(self, now: int) -> None:
         """Take the file's content if it has changed and is complete."""
@@ -85,7 +88,12 @@ class BackendsFile:
 
     def read(self) -> BackendList:
         """Return the newest list. Raise `ZlbError` as `parse_backends` does."""
-        return _decode_backends(self._content, self._name)
+        return self._first if self._content is None else _decode_backends(self._content, self._name)
+
+
+def read_backends(path: Path) -> BackendList:
+    """Read a file at once. Raise `ZlbError` (USAGE) as `parse_backends` does, or if it cannot be read."""
+    return _decode_backends(b"".join(read_chunks(path, BACKEND_FILE_BYTES_MAX)), str(path))
 
 
 def _decode_backends(content: bytes, source: str) -> BackendList:
