@@ -215,12 +215,62 @@ def read(): return RATE, OPTIONS, NAMES, account.token
     assert grid.submit(config.read).result() == (2, {"a": 1}, ["b"], None)
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "lab_deep.COUNT += 1",
+        "lab_deep.TREE['a']['b'] = 2",
+        "lab_deep.TREE['a']['c'].append(2)",
+        "lab_deep.TREE['n'] += 1",
+        "lab_deep.TREE[str('n').lower()] = 2",
+        "TREE['n'] = 2",
+        "TREE['a'].update(b=2)",
+    ],
+)
+def test_computed_values_travel_after_nested_and_augmented_assignments(home, grid, statement):
+    source = """
+import json, socket
+HOST = {"name": socket.gethostname()}
+COUNT, TREE = json.loads("1"), json.loads('{"a": {"b": 1, "c": []}, "n": 1}')
+def read(): return COUNT, TREE, HOST["name"]
+"""
+    write(home, {"lab_deep.py": source})
+    script = f"""
+import lab_deep
+from lab_deep import HOST, TREE
+seen = {{}}
+seen[HOST["name"]] = seen[lab_deep.HOST["name"] * 2] = seen[isinstance(HOST, dict)] = 1
+seen[HOST["name"] if seen else 0] = 1
+{statement}
+there, here = grid.submit(lab_deep.read).result(), lab_deep.read()
+"""
+    exec(compile(script, home / "script.py", "exec"), variables := {"grid": grid})
+    assert variables["there"] == (*variables["here"][:2], "peer-0")
+
+
 def test_calls_that_run_out_of_order_have_their_own_variables(home, grid):
     write(home, {"lab_order.py": "RATE = 1\ndef read(_=None): return RATE"})
     config = importlib.import_module("lab_order")
     earlier = grid.map(config.read, range(3), buffersize=1)
     vars(config)["RATE"] = 2  # unlike an assignment, this cannot be seen in advance
     assert [grid.submit(config.read).result(), *earlier] == [2, 1, 1, 1]
+
+
+def test_attributes_of_nested_classes_travel(home, grid):
+    source = """
+class Config:
+    class training:
+        rate = 1
+        class solver:
+            steps = [1]
+Config.training.outer = Config
+def read(): return Config.training.rate, Config.training.solver.steps
+"""
+    write(home, {"lab_nested.py": source})
+    nested = importlib.import_module("lab_nested")
+    for nested.Config.training.rate in (2, 3, 1):
+        nested.Config.training.solver.steps.append(2)
+        assert grid.submit(nested.read).result() == nested.read()
 
 
 HIDDEN = """

@@ -28,7 +28,7 @@ from zlb.calls.own_modules import IMPORT_LINE, identify_import, list_own_importe
 from zlb.calls.package_files import zip_files
 from zlb.calls.pickled_calls import pack_value, warn_once
 from zlb.calls.worker.imports import IMPORTED
-from zlb.calls.worker.module_variables import Change, ModuleChanges, Variable
+from zlb.calls.worker.module_variables import Change, ModuleChanges, Variable, find_owner
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
 
 MODIFIABLE_BYTES_MAX = 64 * 1024
@@ -58,7 +58,7 @@ class _Namespace:
         }
         if source and not owner:  # a class decorator may have removed attributes
             self.changed |= source.list_constants() - variables.keys()
-        assigned = find_assigned(getattr(sys.modules[module], owner) if owner else sys.modules[module])
+        assigned = find_assigned(find_owner(module, owner))
         self.changed |= {name for name in assigned & variables.keys() if _is_variable(name, variables[name])}
 
     def list_changed(self) -> Iterator[tuple[Variable, object]]:
@@ -132,6 +132,10 @@ def _is_variable(name: str, value: object) -> bool:
     return not is_special and not issubclass(type(value), ModuleType)
 
 
+def _is_own_class(value: object, module: str) -> bool:
+    return issubclass(type(value), type) and value.__module__ == module and not isinstance(value, EnumType)
+
+
 def _is_code(value: object) -> bool:
     kind = type(value)
     return kind is FunctionType or issubclass(kind, type) or hasattr(kind, "__get__")
@@ -147,11 +151,15 @@ class _Module:
         with suppress(SyntaxError, ValueError):  # it was edited
             definitions = Definitions(ast.parse(source).body, variables) if source else None
         self.namespaces = [_Namespace(name, "", variables, definitions)]
-        for owner, kind in list(variables.items()):
-            if issubclass(type(kind), type) and kind.__module__ == name and not isinstance(kind, EnumType):
-                node = definitions and definitions.classes.get(owner)
-                body = Definitions(node.body, variables, definitions) if node else None
-                self.namespaces.append(_Namespace(name, owner, vars(kind), body))
+        scopes: list[tuple[str, Mapping[str, Any], Definitions | None]] = [("", variables, definitions)]
+        for prefix, members, scope in scopes:  # which grows by each class, for the classes nested in it
+            for member, kind in list(members.items()):
+                owner = prefix + member
+                if _is_own_class(kind, name) and (not prefix or kind.__qualname__ == owner):
+                    node = scope and scope.classes.get(member)
+                    body = Definitions(node.body, variables, definitions) if node else None
+                    self.namespaces.append(_Namespace(name, owner, vars(kind), body))
+                    scopes.append((f"{owner}.", vars(kind), body))
         self.version = 0
 
     def update(self) -> int:

@@ -13,7 +13,7 @@ from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import UNDEFINED
 
 Variable = tuple[str, str, str]
-"""A module, the name of one of its classes or an empty string, and an attribute."""
+"""A module, the dotted name of one of its classes or an empty string, and an attribute."""
 Change = tuple[tuple[Variable, ...], bytes]
 """Variables that hold the same object, and its pickle. Empty bytes mean that they were deleted."""
 ModuleChanges = tuple[dict[str, bool], tuple[Change, ...]]
@@ -78,17 +78,20 @@ def _is_equal(one: object, other: object) -> bool:
     return other is not UNDEFINED and files[0].getvalue() == files[1].getvalue()
 
 
-def _find_owner(variable: Variable) -> Any:
-    module = sys.modules.get(variable[0])
-    return getattr(module, variable[1], None) if variable[1] else module
+def find_owner(module: str, kind: str) -> Any:
+    """Return the module or class that the first two parts of a `Variable` name; None if it does not exist."""
+    owner = sys.modules.get(module)
+    for name in kind.split(".") if kind else ():
+        owner = getattr(owner, name, None)
+    return owner
 
 
 def _read(variable: Variable) -> object:
-    return getattr(_find_owner(variable), "__dict__", {}).get(variable[2], UNDEFINED)
+    return getattr(find_owner(*variable[:2]), "__dict__", {}).get(variable[2], UNDEFINED)
 
 
 def _write(variable: Variable, value: object) -> None:
-    if (owner := _find_owner(variable)) is None or _read(variable) is value:
+    if (owner := find_owner(*variable[:2])) is None or _read(variable) is value:
         return
     if value is UNDEFINED:
         delattr(owner, variable[2])
