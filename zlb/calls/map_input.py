@@ -163,7 +163,7 @@ def order_by_cost(
     """Return the input with the most expensive calls first, and where each call has gone."""
     rows = list(zip(*iterables, strict=False))
     if len(costs) != len(rows):
-        raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls")
+        raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls: give one cost per call")
     long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
     positions = sorted(range(len(rows)), key=long_first.__getitem__)
     return tuple(zip(*(rows[number] for number in long_first), strict=True)), positions

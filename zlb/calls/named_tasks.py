@@ -75,7 +75,9 @@ def load_task(name: str) -> Callable[..., Any]:
         known = ", ".join(sorted(installed.names)) or "none"
         raise KernelError(f"no task is named {name[:60]!a}; installed tasks: {known}")
     if len(found) > 1:
-        raise KernelError(f"task {name} is provided more than once: {', '.join(sorted(found))}")
+        raise KernelError(
+            f"task {name} is provided more than once, so keep only one of: {', '.join(sorted(found))}"
+        )
     try:
         function = next(iter(found.values())).load()
     except Exception as error:  # whatever importing somebody's module raises
