@@ -35,11 +35,7 @@ if TYPE_CHECKING:
 _live: dict[CallQueue, None] = {}
 """Those that have processes."""
 _ended = threading.Event()
-
-
-def is_ending() -> bool:
-    """Return whether the interpreter is about to end."""
-    return _ended.is_set()
+"""Set when the interpreter is about to end."""
 
 
 def was_interrupted() -> bool:
@@ -178,7 +174,7 @@ class CallQueue:
         """Raise `RuntimeError` if no more calls are taken."""
         if self._shut:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        if is_ending():
+        if _ended.is_set():
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
 
     def count_slots(self) -> int:

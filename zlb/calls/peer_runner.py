@@ -399,7 +399,7 @@ class PeerRunner:
     def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
         batch, outcome = self._batches.pop(ended.number), ended.outcome
         batch.where, batch.expired = node, ended.expired
-        if (session := self._calls.sessions.get(node)) and session.has_advanced:
+        if (session := self._calls.sessions.get(node)) and session.has_advanced and session.attempts:
             session.has_advanced = False  # once for all the ends in a message
             for attempt in session.list_running():
                 self._batches[attempt.batch.number].started = True

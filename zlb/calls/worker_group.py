@@ -57,15 +57,17 @@ class WorkerGroup:
         return sum(map(bool, map(_get_batches, self.workers)))
 
     def acquire(self, worker: WorkerHandle, batch: Batch) -> bool:
-        """Return whether an idle worker may start this batch. It holds its share until it is idle again."""
+        """Return whether an idle worker may start this batch. It holds its share until another needs that."""
         if (capacity := self.capacity) is None:
             return True
-        for idle in [other for other in self._held if not other.batches]:
-            capacity.release(self, self._held.pop(idle))
         needs = ONE_SLOT
         if batch.cores or batch.memory or batch.deaths:
             percent = choose_slots_percent((died for _, died in batch.deaths), not batch.retries_left)
             needs = find_needs(capacity.slots, batch.cores, percent, batch.memory)
+        elif self._held.get(worker) is ONE_SLOT:  # from its last batch
+            return True
+        for idle in [other for other in self._held if not other.batches]:
+            capacity.release(self, self._held.pop(idle))
         if is_granted := capacity.acquire(self, needs):
             self._held[worker] = needs
         return is_granted

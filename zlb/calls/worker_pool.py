@@ -184,9 +184,7 @@ class WorkerPool:
 
     def _dispatch(self) -> None:
         for group in list(self._groups):
-            while self._fill_slot(group):
-                pass
-            if not group.is_closed and (group.queue or not group.is_direct):
+            if self._fill_slots(group) and (group.queue or not group.is_direct):
                 self._send_ahead(group)
         for worker in self._workers:
             if worker.unsent:
@@ -195,13 +193,18 @@ class WorkerPool:
                 if worker.unsent:
                     self._check_by(time.monotonic_ns() + MS)
 
-    def _fill_slot(self, group: WorkerGroup) -> bool:
-        """Start or fail one batch if the group has a free slot. Return whether to go on."""
-        if group.is_closed or group.count_busy() >= self.slots:
-            return False
-        batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
-        if batch is None:
-            return False
+    def _fill_slots(self, group: WorkerGroup) -> bool:
+        """Use the group's free slots. Return False if no further batch can be waiting."""
+        while not group.is_closed and group.count_busy() < self.slots:
+            batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
+            if batch is None:
+                return False
+            if not self._start(group, batch):
+                break
+        return not group.is_closed
+
+    def _start(self, group: WorkerGroup, batch: Batch) -> bool:
+        """Start or fail a batch. Return False if it has gone back to the queue."""
         try:
             worker = self._find_worker(group, batch)
         except InstallFailed as error:
@@ -326,11 +329,13 @@ class WorkerPool:
             if (now := time.monotonic_ns()) >= self._check_at:
                 self._read_direct()  # a batch must not time out because the owner is late
                 self._check(now)
-        self._call_back()
+        if self._callbacks:
+            self._call_back()
         with self._lock:
             self._dispatch()
             should_gather = self._check_busy(WorkerHandle.has_long_queue)
-        self._call_back()
+        if self._callbacks:
+            self._call_back()
         if should_gather:
             time.sleep(GATHER_NS / SECOND)
 

@@ -44,6 +44,8 @@ class RunAdmission:
         self._special = 0
         """How many of the held needs are not `_plain`. The pool only counts batches, so none may queue behind these."""
         self._served_at = 0
+        self._was_refused = False
+        """Whether it may be waiting in the capacity's line."""
 
     @property
     def running(self) -> int:
@@ -65,6 +67,7 @@ class RunAdmission:
         capacity = self._capacity
         admitted: list[tuple[RunSetup, CallBatch]] = []
         if self.is_suspended and self._held and not capacity.acquire(self, self._sum_held()):
+            self._was_refused = True
             return []
         self.is_suspended = False
         while self.ready:
@@ -74,12 +77,15 @@ class RunAdmission:
                 needs = find_needs(capacity.slots, batch.cores, batch.slots_percent, batch.memory, self.level)
             is_special = needs is not self._plain
             if not capacity.acquire(self, needs, may_queue=not (is_special or self._special)):
+                self._was_refused = True
                 return admitted
             admitted.append(self.ready.pop(number))
             self._held[number] = needs
             self._special += is_special
             self._served_at, self.is_stalled = now, False
-        capacity.withdraw(self, self.level)
+        if self._was_refused:
+            self._was_refused = False
+            capacity.withdraw(self, self.level)
         return admitted
 
     def suspend(self) -> None:

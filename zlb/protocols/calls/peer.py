@@ -446,7 +446,7 @@ class CallHost(Core):
                 run.started[batch.number] = ""
             self._emit(StartBatches(run.number, batches, run.python))
         # Queued batches were expected to be short, but need not be. The submitter places them again.
-        must_unqueue = self._capacity.should_unqueue(admission, admission.level)
+        must_unqueue = len(run.started) > 1 and self._capacity.should_unqueue(admission, admission.level)
         if must_unqueue and not run.is_unqueueing:
             self._emit(StopBatches(run.number, RecallBatches(tuple(run.started), running=False)))
         run.is_unqueueing = must_unqueue
