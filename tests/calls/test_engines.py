@@ -1,11 +1,13 @@
 """Somebody else's executor does the work of a grid."""
 
+import sys
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing import get_context
 
 import pytest
 
 import zlb
+from zlb.calls import pickled_calls
 from zlb.calls.engine_adapters import EngineWorkerDied
 
 pytestmark = pytest.mark.slow
@@ -77,3 +79,35 @@ def test_a_search_survives_the_loss_of_workers(state_dir):
     with DyingEngine(1) as engine, zlb.Grid(engine=engine, state_dir=state_dir) as grid:
         [hit] = grid.search("sha256", range(2**20), difficulty=20).result(DEADLINE_S)
     assert hit.n == 828028
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+def test_a_call_that_exits_fails_alone():
+    """If the exception left the task, it would end a Dask worker."""
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
+        assert grid.submit(sys.exit, 3).exception(DEADLINE_S).code == 3
+        assert isinstance(grid.submit(interrupt).exception(DEADLINE_S), KeyboardInterrupt)
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+def test_an_interrupted_worker_of_a_process_pool_fails_its_call():
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool, zlb.Grid(engine=pool) as grid:
+        with pytest.raises(zlb.JobFailed, match="KeyboardInterrupt"):
+            grid.submit(exec, "raise KeyboardInterrupt").result(DEADLINE_S)
+        assert grid.submit(abs, -1).result(DEADLINE_S) == 1
+
+
+@pytest.mark.parametrize("option", ["timeout", "memory"])
+def test_a_limit_that_an_engine_ignores_is_reported_once(option, caplog, monkeypatch):
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
+        assert list(grid.options(**{option: 10**6}).map(abs, [-1, -2])) == [1, 2]
+    assert caplog.text.count(f"options({option}=...) has no effect") == 1
+
+
+def test_an_engine_is_listed_with_its_slots():
+    with ThreadPoolExecutor(3) as engine, zlb.Grid(engine=engine) as grid:
+        assert [(peer.name, peer.slots) for peer in grid.peers()] == [("engine", 3)]

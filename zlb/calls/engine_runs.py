@@ -22,7 +22,7 @@ from zlb.calls.call_batch import Batch, NextBatch, Returned
 from zlb.calls.call_queue import DEFAULT_OPTIONS
 from zlb.calls.engine_adapters import Cluster, EngineWorkerDied
 from zlb.calls.engine_host import HostedBatch, HostedEnd, run_hosted
-from zlb.calls.pickled_calls import was_sent
+from zlb.calls.pickled_calls import warn_once, was_sent
 from zlb.calls.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
@@ -74,7 +74,7 @@ def _follow_size(
         threading.Thread(target=follow, name="zlb-engine-size", daemon=True).start()
 
 
-def _describe(error: Exception) -> str:
+def _describe(error: BaseException) -> str:
     return str(error) if isinstance(error, ZlbError) else f"{type(error).__name__}: {error}"
 
 
@@ -126,7 +126,7 @@ class EngineRuns(RunExecutor):
             try:
                 stopped_at, hits, busy_ns, samples = future.result()
                 outcome = Searched(stopped_at, tuple(Hit(*hit) for hit in hits), busy_ns, samples)
-            except Exception as error:  # noqa: BLE001 - any error of any engine
+            except BaseException as error:  # noqa: BLE001 - a process pool also passes on `KeyboardInterrupt`
                 if retries and isinstance(error, EngineWorkerDied | CancelledError):
                     self._submit(run_id, work, retries - 1)
                     return
@@ -192,6 +192,10 @@ class EngineRunner:
     def _submit(self, batch: Batch) -> Any:
         if self._runs_commands or batch.files or batch.program.setup.files:
             return self._engine.submit(run_hosted, HostedBatch.pack(self._run, batch))
+        for option, value in (("timeout", batch.timeout_ns), ("memory", batch.memory)):
+            if value:
+                why = "the engine's own workers run the calls"
+                warn_once(f"engine {option}", f"options({option}=...) has no effect, because {why}")
         state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
         settings = state["numeric"]
         if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
@@ -213,7 +217,7 @@ class EngineRunner:
         self._running.pop(batch, None)
         try:
             result = future.result()
-        except Exception as error:  # noqa: BLE001 - any error of any engine
+        except BaseException as error:  # noqa: BLE001 - a process pool also passes on `KeyboardInterrupt`
             if batch.stopped:
                 batch.end(Returned(b"", 0, interrupted=True))
             elif isinstance(error, EngineWorkerDied):
@@ -297,12 +301,14 @@ def call_all(
         _thread.loader.load_function(hash(function) & ~IS_MAP, [function])
         began = time.perf_counter_ns()
         call, rows, keywords = _thread.loader.load_calls((), calls, buffers)
-    except Exception as error:  # noqa: BLE001 - raised in the submitter
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - raised in the submitter
         return pack_values([], {-1: describe_error(error)}), time.perf_counter_ns() - began
     for row in rows:
         try:
             values.append(call(*row, **keywords))
-        except Exception as error:  # noqa: BLE001 - raised in the submitter
+        except BaseException as error:  # raised in the submitter; `SystemExit` would end the engine's worker
+            if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+                raise  # a signal: this is how Ray cancels a task
             errors[len(values)] = describe_error(error)
             values.append(None)
     return pack_values(values, errors), time.perf_counter_ns() - began

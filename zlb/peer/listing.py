@@ -24,8 +24,12 @@ class PeerInfo(NamedTuple):
 def list_peers(place: GridTarget) -> list[PeerInfo]:
     """Return the peers of a grid by name: those that answer, and those that these know. It takes about a second.
 
-    Raise `ZlbError` if no tracker answers.
+    An engine counts as one peer. Raise `ZlbError` if no tracker answers.
     """
+    if place.engine is not None:
+        from zlb.calls.engine_runs import count_workers
+
+        return [PeerInfo("engine", "", place.slots or count_workers(place.engine), 0.0)]
     if not place.endpoints:
         return [PeerInfo(socket.gethostname(), "", place.slots, 0.0)]
     from zlb.membership.watch_grid import watch_grid
