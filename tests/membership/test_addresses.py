@@ -1,11 +1,12 @@
 """Members remember where they have seen each other, and find the grid again after an address has changed."""
 
+import queue
 import socket
 
 import pytest
 
 from zlb.core.endpoints import with_key
-from zlb.core.limits import ADDRESSES_KEPT_MAX
+from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX
 from zlb.membership import addresses
 from zlb.membership.addresses import (
     SAVES_MAX,
@@ -19,6 +20,8 @@ from zlb.membership.beacon import Beacon
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import find_grid
+from zlb.membership.grid_target import find_target
+from zlb.peer import member_peer
 from zlb.protocols.membership.permissions import GridRole
 
 
@@ -116,3 +119,34 @@ def test_a_member_behind_the_owners_nat_does_not_replace_the_owners_key(offline)
     member = offline.join("lab")
     store_address(member.record, at("10.0.0.1:7402", 7))
     assert member.list_host_keys()["10.0.0.1"] == offline.owner.curve.public
+
+
+def test_jobs_find_an_early_member_after_all_later_ones_have_left(offline, ports, monkeypatch):
+    monkeypatch.setattr(addresses, "SEARCH_S", 60)
+    (up, down), member = ports, offline.join("lab")
+    member.record.peers = (at(down),)
+    member.record.addresses = (*(at(down, key) for key in range(1, 20)), at(up, 20))
+    assert locate_peers(member) == (at(up, 20),)
+
+
+@pytest.mark.parametrize(("is_alone", "count"), [(False, ADDRESSES_DIALLED_MAX), (True, 20)])
+def test_only_a_peer_without_neighbours_tries_all_addresses(offline, monkeypatch, is_alone, count):
+    monkeypatch.setattr(member_peer, "REREAD_S", 0.001)
+    known = tuple(at(f"10.0.0.{key}:7401", key) for key in range(20))
+    offline.owner.change(lambda record: setattr(record, "addresses", known))
+    mentions = queue.SimpleQueue()
+    with member_peer.mention_known_peers(offline.owner.state_dir, mentions.put, lambda: is_alone):
+        assert {mentions.get(timeout=60) for _ in range(60)} == set(known[:count])
+
+
+def test_a_program_follows_its_grid_when_the_first_peer_has_gone(offline, ports, monkeypatch):
+    monkeypatch.setattr(addresses, "SEARCH_S", 60)
+    (up, down), member = ports, offline.join("lab")
+    with socket.create_server(("127.0.0.1", 0)) as first:
+        owner = at(f"127.0.0.1:{first.getsockname()[1]}")
+        member.change(lambda record: setattr(record, "peers", (owner,)))
+        target = find_target((), member.state_dir, 1)
+    assert target.peers == (owner,)
+    member.change(lambda record: setattr(record, "addresses", (at(down, 1), at(up, 2))))
+    assert target.relocate().peers == (at(up, 2),)
+    assert target._replace(follows_grid=False).relocate().peers == (owner,)

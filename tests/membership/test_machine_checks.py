@@ -11,6 +11,7 @@ from zlb.membership import machine_checks
 from zlb.membership.grid_owner import create_grid
 from zlb.membership.machine_checks import Finding, check_machine, list_visitors
 from zlb.nodes.peer_survey import PeerSeen
+from zlb.wire.membership_messages import ReachReply
 
 
 def find_problems(state_dir: Path) -> list[Finding]:
@@ -55,6 +56,26 @@ def test_a_machine_that_answers_at_one_of_its_addresses_is_no_problem(
     seen.full_at = 1024
     (full,) = [finding for finding in check_machine(tmp_path) if finding.topic == "peer"]
     assert full.is_problem and "1024 links" in full.text and "zlb grid invite" in str(full)
+
+
+@pytest.mark.parametrize("advertise", ["", "tcp://lab.example.org:7401"])
+def test_any_member_tests_the_port_and_nat_is_no_problem_unless_advertised(offline, monkeypatch, advertise):
+    other, member = with_key("tcp://10.0.0.2:7401", bytes(32)), offline.join("lab")
+    member.record.listen, member.record.advertise, member.record.addresses = (
+        "tcp://*:7401",
+        advertise,
+        (other,),
+    )
+
+    def call_peers(curve, peers, **_):
+        return {other: ReachReply(7401, "10.0.0.200", False)} if other in peers else {}
+
+    monkeypatch.setattr(machine_checks, "call_peers", call_peers)
+    monkeypatch.setattr(machine_checks, "list_visitors", lambda port: set())
+    monkeypatch.setattr(machine_checks, "_listens_here", lambda port: True)
+    finding = machine_checks._check_reach(member)
+    assert finding.text == "7401: 10.0.0.2:7401 cannot connect to this machine at 10.0.0.200"
+    assert finding.is_problem == bool(advertise)
 
 
 def test_a_damaged_membership_is_one_line(tmp_path: Path) -> None:

@@ -96,6 +96,18 @@ def test_only_the_peers_of_other_members_are_remembered(offline):
     assert [parse(known).port for known in find_grid(owner.state_dir).record.addresses] == ["7401"]
 
 
+def test_workers_do_not_displace_the_addresses_of_reachable_members(offline):
+    owner = offline.owner
+    keys = follow(owner)
+    for host, role in enumerate((GridRole.SUBMITTER, GridRole.WORKER, GridRole.SUBMITTER), 2):
+        member = offline.join(f"lab{host}", offline.invite(role))
+        keys.rules.on_credential(member.curve.public, member.record.certificate)
+        listen = with_key(f"tcp://10.0.0.{host}:7401", member.curve.public)
+        keys.on_greeting(member.curve.public, Hello("a.b.p-1", 1, "", listen, ""))
+    hosts = [parse(known).host for known in find_grid(owner.state_dir).record.addresses]
+    assert hosts == ["10.0.0.4", "10.0.0.2", "10.0.0.3"]
+
+
 def test_only_a_members_service_without_peers_keeps_a_contact(offline, monkeypatch):
     kept, member = [], offline.join("lab")
     monkeypatch.setattr(upkeep, "CONTACT_DELAY_S", 0)

@@ -282,7 +282,7 @@ ADDRESSES_TOLD_MAX = 4
 ADDRESSES_KEPT_MAX = 64
 """Addresses of other members in a grid file. They also tell which key to expect at a host."""
 ADDRESSES_DIALLED_MAX = 6
-"""The latest of those are dialled when looking for the grid. One that answers leads to all others."""
+"""The first of those are always dialled, and the rest if none answers. One that does leads to all others."""
 MEMBERS_MAX = 100_000
 """Certificates a grid's owner keeps track of: some 20 MB of JSON."""
 CERTIFICATES_KNOWN_MAX = 4_096

@@ -28,8 +28,8 @@ SEARCH_S = PERIOD_S + 0.3
 """Long enough to hear a beacon."""
 
 
-def store_address(record: GridRecord, endpoint: str) -> None:
-    """Record that a peer has proved its key at `endpoint`."""
+def store_address(record: GridRecord, endpoint: str, is_preferred: bool = True) -> None:
+    """Record that a peer has proved its key at `endpoint`. Unless it `is_preferred`, all others come before it."""
     new = endpoints.parse(endpoint)
     moved = [known for known in record.peers if _has_moved(endpoints.parse(known), new)]
     if moved:
@@ -39,7 +39,7 @@ def store_address(record: GridRecord, endpoint: str) -> None:
         for known in record.addresses
         if (old := endpoints.parse(known)).key != new.key and old.address != new.address
     ]
-    addresses = kept if moved else [endpoint, *kept]
+    addresses = kept if moved else [endpoint, *kept] if is_preferred else [*kept, endpoint]
     owner = _find_owner_key(record)
     # Renewal needs the owner's address, so it stays first.
     addresses.sort(key=lambda known: endpoints.parse(known).key != owner)
@@ -64,8 +64,13 @@ def list_owner_endpoints(record: GridRecord) -> list[Endpoint]:
 
 
 def list_remote_endpoints(record: GridRecord) -> list[Endpoint]:
-    """Return where to look for peers of other machines, the owner's first."""
+    """Return where to look first for peers of other machines, beginning with the owner's."""
     return [*map(Endpoint, record.peers + record.addresses[:ADDRESSES_DIALLED_MAX])]
+
+
+def list_all_endpoints(record: GridRecord) -> list[Endpoint]:
+    """Return where to look if those do not answer. The latest members are often the first to leave again."""
+    return [*map(Endpoint, record.peers + record.addresses)]
 
 
 class AddressBook:
@@ -75,17 +80,19 @@ class AddressBook:
         self._saved_at: dict[str, float] = {}
         """An endpoint is stored once per window, or two peers of one machine would keep replacing each other."""
 
-    def note(self, now_s: float, grid: GridMembership, endpoint: str) -> None:
-        """Store the endpoint of another member's peer, if it is news."""
+    def note(self, now_s: float, grid: GridMembership, endpoint: str, is_preferred: bool = True) -> None:
+        """Store the endpoint of another member's peer, if it is news. Only a preferred one may evict another."""
         record = grid.record
         if endpoint in record.peers or endpoint in record.addresses or endpoints.parse(endpoint).port == "*":
             return
         self._saved_at = {known: at for known, at in self._saved_at.items() if now_s - at < SAVES_WINDOW_S}
         keys = {endpoints.parse(known).key for known in record.peers + record.addresses}
         evicts = len(record.addresses) >= ADDRESSES_KEPT_MAX and endpoints.parse(endpoint).key not in keys
+        if evicts and not is_preferred:
+            return
         if endpoint not in self._saved_at and len(self._saved_at) < (1 if evicts else SAVES_MAX):
             self._saved_at[endpoint] = now_s
-            grid.change(lambda record: store_address(record, endpoint))
+            grid.change(lambda record: store_address(record, endpoint, is_preferred))
 
 
 def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
@@ -117,7 +124,6 @@ def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
     peer = search(list(usual), USUAL_S)
     if peer is None:
         with Beacon(None, grid.record.grid, found.put):
-            peer = search(
-                [known for known in list_remote_endpoints(grid.record) if known not in usual], SEARCH_S
-            )
+            others = [known for known in list_all_endpoints(grid.record) if known not in usual]
+            peer = search(others, SEARCH_S)
     return usual if peer is None or peer in usual else (peer,)

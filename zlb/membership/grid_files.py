@@ -47,7 +47,7 @@ class GridRecord(Struct):
     last_options: tuple[str, ...] = ()
     """The names of the options of the last peer that `zlb doctor` checks."""
     addresses: tuple[str, ...] = ()
-    """Where peers of other members were seen, the latest first: see `zlb.membership.addresses`."""
+    """Where peers of other members were seen, the likeliest first: see `zlb.membership.addresses`."""
     invitations: tuple[bytes, ...] = ()
     """The signatures of the invitations used here. Empty if the machine joined before 0.3.0."""
 

@@ -17,7 +17,7 @@ from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_machine_name
-from zlb.membership.addresses import list_remote_endpoints
+from zlb.membership.addresses import list_all_endpoints
 from zlb.membership.grid_files import (
     GRID_FILE,
     GRID_KEY_FILE,
@@ -107,9 +107,7 @@ def revoke(grid: GridMembership, name: str) -> int:
     peers = {peer if endpoints.parse(peer).key else public for peer in grid.peers}
     told = call_peers(grid.curve, peers, question, (Welcome,), TELL_S)
     # Without a peer here, one of another member has to spread it.
-    return len(
-        told or call_peers(grid.curve, list_remote_endpoints(grid.record), question, (Welcome,), TELL_S)
-    )
+    return len(told or call_peers(grid.curve, list_all_endpoints(grid.record), question, (Welcome,), TELL_S))
 
 
 def _list_endpoints(grid: GridMembership) -> list[str]:

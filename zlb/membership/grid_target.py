@@ -24,11 +24,23 @@ class GridTarget(NamedTuple):
     is_named: bool = False
     engine: object = None
     """Runs what would run in this process."""
+    follows_grid: bool = False
+    """Whether `peers` were found through this machine's grid."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
         """Where others listen; none if it is this machine."""
         return self.trackers or self.peers
+
+    def relocate(self) -> GridTarget:
+        """Look for the grid again: a program may outlive the peers through which it found it."""
+        if not self.follows_grid:
+            return self
+        from zlb.membership.addresses import locate_peers
+        from zlb.membership.grid_membership import find_grid
+
+        grid = find_grid(self.state_dir)
+        return self._replace(peers=(grid and locate_peers(grid)) or self.peers)
 
 
 def find_target(named: tuple[Endpoint, ...], state_dir: Path, slots: int) -> GridTarget:
@@ -41,6 +53,7 @@ def find_target(named: tuple[Endpoint, ...], state_dir: Path, slots: int) -> Gri
     trackers, peers = _read_variable("ZLB_TRACKERS"), _read_variable("ZLB_PEERS")
     if not (trackers or peers):
         peers = find_grid_peers(state_dir)
+        return GridTarget(state_dir, slots, peers, follows_grid=bool(peers))
     return GridTarget(state_dir, slots, () if trackers else peers, trackers)
 
 

@@ -7,6 +7,7 @@ import socket
 import tempfile
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ from zlb.drivers.system.sandbox import SandboxUnavailable
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.shell import set_variable
 from zlb.drivers.system.sockets import list_visitors
-from zlb.membership.addresses import list_owner_endpoints, locate_peers
+from zlb.membership.addresses import list_all_endpoints, list_owner_endpoints, locate_peers
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
@@ -227,7 +228,10 @@ def _listens_here(port: int) -> bool:
 
 
 def _check_reach(grid: GridMembership) -> Finding:
-    """Only others can tell whether they reach us: see whether any has, else ask them to try."""
+    """Only others can tell whether they reach us: see whether any has, else ask them to try.
+
+    A member may be behind NAT. That is a problem only for the owner, who admits others, and if it advertises a port.
+    """
     port = endpoints.parse(grid.record.local or grid.record.listen).port
     if port == "*":
         return Finding("port", "a different one at each start", "use a fixed one: --listen 'tcp://*:7401'")
@@ -238,16 +242,17 @@ def _check_reach(grid: GridMembership) -> Finding:
         return Finding("port", f"{port}: no peer of this machine listens there now")
     certificate = grid.record.certificate
     question = [*([Credential(certificate)] if certificate else []), ReachRequest(int(port))]
-    others = [peer for peer in grid.peers if peer != grid.record.local]
-    for asked, reply in call_peers(grid.curve, others, question, (ReachReply,), REACH_S).items():
+    ask = partial(call_peers, grid.curve, question=question, answers=(ReachReply,), is_one_enough=True)
+    owner = list_owner_endpoints(grid.record)
+    others = [peer for peer in list_all_endpoints(grid.record) if peer not in owner]
+    for asked, reply in (ask(owner, patience_s=REACH_S) or ask(others, patience_s=REACH_S)).items():
         assert isinstance(reply, ReachReply), "the only kind that is an answer"
         by = endpoints.shown(asked).removeprefix("tcp://")
         if reply.is_reached:
             return Finding("port", f"{port}: {by} reaches this machine at {reply.host}")
         text = f"{port}: {by} cannot connect to this machine at {reply.host}"
-        return Finding(
-            "port", text, f"open port {port} in the firewall and NAT here; jobs arrive without that too", True
-        )
+        remedy = f"open port {port} in the firewall and NAT here; jobs arrive without that too"
+        return Finding("port", text, remedy, is_problem=grid.is_owner or bool(grid.record.advertise))
     return Finding(
         "port",
         f"{port}: not tested, because no other member is reachable",

@@ -30,13 +30,13 @@ from zlb.core.ids import Endpoint
 from zlb.drivers.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.state_dir import is_peer_id
-from zlb.membership.addresses import AddressBook, list_remote_endpoints
+from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.renewal import RETRY_S_MAX, Renewal
 from zlb.nodes.grid_contact import GridContact
 from zlb.protocols.membership.admission import Admission
-from zlb.protocols.membership.permissions import GridRole
+from zlb.protocols.membership.permissions import GridRole, Operation, permits
 from zlb.wire.messages import Hello, Welcome
 
 log = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ class Upkeep:
         self._renewal, self._contact = _SHARED.setdefault(
             (os.getpid(), grid.state_dir), (Renewal(), _Contact())
         )
-        dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_remote_endpoints(grid.record)))
+        dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_all_endpoints(grid.record)))
         is_informed = dials_peers or grid.role == GridRole.OWNER  # revocations begin at the owner
         self._contact_at = math.inf if is_informed else time.monotonic() + CONTACT_DELAY_S
         self._addresses = AddressBook()
@@ -119,8 +119,11 @@ class Upkeep:
         """Remember where a member's peer listens. Other services listen too, but name no further members."""
         if not is_peer_id(greeting.node) or not greeting.listen or key == self._grid.curve.public:
             return
-        if self._rules.find_role(key, int(time.time())) > GridRole.GUEST:
-            self._addresses.note(time.monotonic(), self._grid, greeting.listen)
+        role = self._rules.find_role(key, int(time.time()))
+        if role > GridRole.GUEST:
+            # Most workers are behind NAT. Thousands of them must not displace the few members that can be dialled.
+            is_preferred = permits(role, Operation.COORDINATE)
+            self._addresses.note(time.monotonic(), self._grid, greeting.listen, is_preferred)
 
 
 @cache  # once per process, however many buses it opens

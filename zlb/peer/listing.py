@@ -35,7 +35,7 @@ def list_peers(place: GridTarget) -> list[PeerInfo]:
     from zlb.membership.watch_grid import watch_grid
     from zlb.tracker.tracker_client import find_peers
 
-    peers = find_peers(place.trackers, place.state_dir) if place.trackers else place.peers
+    peers = find_peers(place.trackers, place.state_dir) if place.trackers else place.relocate().peers
     if not peers:
         return []
     with watch_grid(peers, place.state_dir) as watch:

@@ -12,7 +12,7 @@ from pathlib import Path
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
-from zlb.membership.addresses import list_remote_endpoints
+from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, PUBLISH, find_useless_options
 from zlb.peer.peer_options import PeerOptions
@@ -47,17 +47,24 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
 
 
 @contextmanager
-def mention_known_peers(state_dir: Path, mention: Callable[[Endpoint], None]) -> Iterator[None]:
-    """Meanwhile call `mention` with the remembered addresses, again and again: a peer forgets those that are silent."""
+def mention_known_peers(
+    state_dir: Path, mention: Callable[[Endpoint], None], is_alone: Callable[[], bool]
+) -> Iterator[None]:
+    """Meanwhile call `mention` with the remembered addresses, again and again: a peer forgets those that are silent.
+
+    The less likely ones would crowd out those that neighbours name, so they count only while the peer `is_alone`.
+    """
     ended = threading.Event()
 
     def repeat() -> None:
+        list_endpoints = list_remote_endpoints  # at its start every peer is alone
         while not ended.is_set():
             with suppress(ZlbError):  # the bus reads the same file, and reports damage
                 record = read_record(state_dir / GRID_FILE, GridRecord)
-                for endpoint in list_remote_endpoints(record) if record else ():
+                for endpoint in list_endpoints(record) if record else ():
                     mention(endpoint)
             ended.wait(REREAD_S)
+            list_endpoints = list_all_endpoints if is_alone() else list_remote_endpoints
 
     thread = threading.Thread(target=repeat, name="known peers", daemon=True)
     thread.start()

@@ -292,8 +292,12 @@ def _discover_peers(
     def mention(endpoint: Endpoint) -> None:
         reactor.call(lambda now: peer.on_mentioned(now, endpoint))
 
+    def is_alone() -> bool:
+        """Ask in another thread than the reactor's. `linked` is a copy, and a stale answer does no harm."""
+        return not any(map(peer.gossip.is_working, peer.neighbours.linked))
+
     if grid is not None:
-        sources.enter_context(mention_known_peers(grid.state_dir, mention))
+        sources.enter_context(mention_known_peers(grid.state_dir, mention, is_alone))
     if options.beacon:
         announced = _advertise_in(options, listen) or listen
         sources.enter_context(Beacon(announced, grid.record.grid if grid else b"", mention))

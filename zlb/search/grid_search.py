@@ -41,7 +41,7 @@ def make_request(
             f"numbers must be a non-empty range with step 1 within 0 .. 2**64, not {numbers!r:.40}"
         )
     request = SearchRequest.create(
-        target, kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
+        target.relocate(), kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
     )
     if options.verify is None:
         request = request.drop_needless_samples()
