@@ -1,14 +1,17 @@
 """Somebody else's executor does the work of a grid."""
 
 import sys
+import threading
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing import get_context
+from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
 import zlb
 from zlb.calls import pickled_calls
-from zlb.calls.engine_adapters import EngineWorkerDied
+from zlb.calls.engine_adapters import EngineWorkerDied, RayEngine
 
 pytestmark = pytest.mark.slow
 
@@ -111,3 +114,15 @@ def test_a_limit_that_an_engine_ignores_is_reported_once(option, caplog, monkeyp
 def test_an_engine_is_listed_with_its_slots():
     with ThreadPoolExecutor(3) as engine, zlb.Grid(engine=engine) as grid:
         assert [(peer.name, peer.slots) for peer in grid.peers()] == [("engine", 3)]
+
+
+def test_results_are_not_handled_in_the_thread_of_rays_client():
+    """Submitting the next task there waits for an answer that only this thread could receive."""
+    ray, task, threads = Mock(), Future(), SimpleQueue()
+    ray.exceptions.LocalRayletDiedError = OSError
+    ray.remote()().remote().future.return_value = task
+    future = RayEngine(ray).submit(abs, -1)
+    future.add_done_callback(lambda _: threads.put(threading.current_thread()))
+    task.set_result(1)
+    assert threads.get(timeout=DEADLINE_S) is not threading.current_thread()
+    assert future.result() == 1

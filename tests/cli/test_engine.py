@@ -110,6 +110,14 @@ def test_a_missing_package_is_named(cluster, monkeypatch):
     assert "distributed is not installed; run: " in result.stderr
 
 
+def test_a_missing_ray_client_is_named(cluster, monkeypatch):
+    monkeypatch.setitem(sys.modules, "ray", SimpleNamespace())
+    monkeypatch.setitem(sys.modules, "grpc", None)
+    result = call("submit", "--engine", "ray://127.0.0.1:10001", "-d", "1")
+    assert result.exit_code == 6
+    assert "ray[client]" in result.stderr
+
+
 @pytest.mark.parametrize(
     "words",
     [

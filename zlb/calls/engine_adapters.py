@@ -77,9 +77,7 @@ class DaskEngine(Cluster):
         packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
         task = self._client.submit(pickle.loads, packed, key=key)
         future = make_future(task.release)  # `cancel` would wait for the scheduler
-        # Not in Dask's callback thread: at exit Python would wait for that, and that for a scheduler that is silent.
-        fetch = threading.Thread(target=self._on_done, args=(future, task), daemon=True)
-        task.add_done_callback(lambda _: fetch.start())
+        _call_when_done(task, partial(self._on_done, future))
         return future
 
     def _on_done(self, future: Future[Any], task: Any) -> None:
@@ -127,7 +125,7 @@ class RayEngine(Cluster):
         self._check_connection()
         reference = self._call.remote(function, *arguments)
         future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
-        reference.future().add_done_callback(partial(self._on_done, future))
+        _call_when_done(reference.future(), partial(self._on_done, future))
         return future
 
     def _on_done(self, future: Future[Any], task: Future[Any]) -> None:
@@ -144,6 +142,16 @@ def make_future(cancel_task: Callable[[], object]) -> Future[Any]:
     future: Future[Any] = Future()
     future.add_done_callback(lambda done: done.cancelled() and cancel_task())
     return future
+
+
+def _call_when_done(task: Any, callback: Callable[[Any], None]) -> None:
+    """Call it with the finished task, in a thread of its own, because it may wait for the cluster.
+
+    Ray's client runs callbacks in the thread that receives answers, so submitting the next task there would deadlock.
+    Python waits at exit for Dask's callback thread, which would wait for a scheduler that is silent.
+    """
+    thread = threading.Thread(target=callback, args=(task,), name="zlb-engine-result", daemon=True)
+    task.add_done_callback(lambda _: thread.start())
 
 
 def _copy_outcome(future: Future[Any], deaths: tuple[type[Exception], ...], task: Any) -> None:

@@ -22,6 +22,7 @@ from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any, TypeVar
 
 from zlb.calls.engine_adapters import Cluster, DaskEngine, RayEngine, adapt_engine, make_future
@@ -62,6 +63,8 @@ def connect(address: EngineAddress) -> ClusterConnection:
         library = import_module(package := PACKAGES[address.kind])
     except ImportError:
         raise JobFailed(f"{package} is not installed; run: {install_command(package)}") from None
+    if address.location.startswith("ray://") and find_spec("grpc") is None:
+        raise JobFailed(f"Ray's client is not installed; run: {install_command('ray[client]')}")
     try:
         opened = _call_within(SILENCE_S, partial(_OPENERS[address.kind], library, address))
     except Exception as error:  # any error of either library
