@@ -56,7 +56,7 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
 
 def test_once_it_is_a_table(call: Call, there: list[PeerWatched]) -> None:
     first, _, busy, idle, hidden = call("top", "--once").stdout.splitlines()
-    assert hidden == "peers that only dial out: calm-finch"
+    assert hidden == "peers not reached from here: calm-finch"
     assert first == "2 peers, 3 slots, capacity 3 M/s; 1 busy"
     assert busy.split() == ["p-1", "2", "2", "M/s", "3.00", "s", "30", "-", "-", "tcp://127.0.0.1:7001"]
     assert "idle" in idle

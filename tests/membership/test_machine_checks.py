@@ -72,7 +72,7 @@ def test_any_member_tests_the_port_and_nat_is_no_problem_unless_advertised(offli
 
     monkeypatch.setattr(machine_checks, "call_peers", call_peers)
     monkeypatch.setattr(machine_checks, "list_visitors", lambda port: set())
-    monkeypatch.setattr(machine_checks, "_listens_here", lambda port: True)
+    monkeypatch.setattr(machine_checks, "find_listening", lambda candidates, _: candidates)
     finding = machine_checks._check_reach(member)
     assert finding.text == "7401: 10.0.0.2:7401 cannot connect to this machine at 10.0.0.200"
     assert finding.is_problem == bool(advertise)

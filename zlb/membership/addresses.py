@@ -7,9 +7,6 @@ still answers, or one beacon, then leads back to all others, because peers name 
 
 from __future__ import annotations
 
-import socket
-import threading
-from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from zlb.core import endpoints
@@ -18,6 +15,7 @@ from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX
 from zlb.membership.beacon import PERIOD_S, Beacon
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.open_ports import knock
 from zlb.protocols.membership.permissions import Operation, permits
 
 SAVES_MAX, SAVES_WINDOW_S = 16, 600.0
@@ -106,16 +104,8 @@ def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
         return usual
     found: SimpleQueue[Endpoint] = SimpleQueue()
 
-    def knock(endpoint: Endpoint) -> None:
-        parts = endpoints.parse(endpoint)
-        with suppress(OSError, UnicodeError):  # nobody is there, which is the answer
-            if parts.transport == "tcp":
-                socket.create_connection((parts.host.strip("[]"), int(parts.port)), SEARCH_S).close()
-                found.put(endpoint)
-
     def search(candidates: list[Endpoint], patience_s: float) -> Endpoint | None:
-        for candidate in candidates:
-            threading.Thread(target=knock, args=(candidate,), name="locate peer", daemon=True).start()
+        knock(candidates, SEARCH_S, found.put)
         try:
             return found.get(timeout=patience_s)
         except Empty:

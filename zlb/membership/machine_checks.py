@@ -29,6 +29,7 @@ from zlb.membership.addresses import list_all_endpoints, list_owner_endpoints, l
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
+from zlb.membership.open_ports import find_listening
 from zlb.membership.peer_settings import FUNCTIONS_FROM, find_useless_options
 from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
@@ -182,6 +183,10 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
     candidates = dict.fromkeys((*grid.peers, *list_owner_endpoints(grid.record), *locate_peers(grid)))
     answering = {one.endpoint: one for one in survey(candidates, grid.state_dir)}
     reached = {endpoints.parse(one).key for one in answering}
+    if answering:  # then `survey` has not waited for slow ones
+        silent = [peer for peer in grid.peers if endpoints.parse(peer).key not in reached]
+        answering |= {one.endpoint: one for one in survey(silent, grid.state_dir)}
+        reached = {endpoints.parse(one).key for one in answering}
     for peer in candidates:
         where = endpoints.shown(peer).removeprefix("tcp://")
         seen = answering.get(peer)
@@ -218,15 +223,6 @@ def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:
     )
 
 
-def _listens_here(port: int) -> bool:
-    """Whether any program of this machine accepts connections at a port."""
-    try:
-        socket.create_connection(("localhost", port), PROBE_S).close()
-    except OSError:
-        return False
-    return True
-
-
 def _check_reach(grid: GridMembership) -> Finding:
     """Only others can tell whether they reach us: see whether any has, else ask them to try.
 
@@ -238,7 +234,7 @@ def _check_reach(grid: GridMembership) -> Finding:
     visitors = list_visitors(int(port))
     if visitors:
         return Finding("port", f"{port}: {', '.join(sorted(visitors))} came in")
-    if not _listens_here(int(port)):
+    if not find_listening([Endpoint(f"tcp://localhost:{port}")], PROBE_S):
         return Finding("port", f"{port}: no peer of this machine listens there now")
     certificate = grid.record.certificate
     question = [*([Credential(certificate)] if certificate else []), ReachRequest(int(port))]

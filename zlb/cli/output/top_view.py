@@ -94,7 +94,7 @@ def _name_hidden(nodes: Sequence[str]) -> list[str]:
     """Name the peers that cannot be dialled from here, in a line if there are any."""
     more = f" and {len(nodes) - HIDDEN_SHOWN_MAX} more" if len(nodes) > HIDDEN_SHOWN_MAX else ""
     names = ", ".join(humanize.shorten(node) for node in nodes[:HIDDEN_SHOWN_MAX])
-    return [f"peers that only dial out: {names}{more}"] if nodes else []
+    return [f"peers not reached from here: {names}{more}"] if nodes else []
 
 
 def _as_row(seen: Observation, peer: PeerWatched) -> tuple[str, ...]:

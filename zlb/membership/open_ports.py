@@ -1,0 +1,39 @@
+"""Finds out where something accepts TCP connections. Only a link can tell whether that is a node."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+
+from zlb.core import endpoints
+from zlb.core.ids import Endpoint
+
+
+def knock(
+    candidates: Iterable[Endpoint], patience_s: float, on_open: Callable[[Endpoint], None]
+) -> list[threading.Thread]:
+    """Try all at once, and return the threads that do so. Looking up a name may outlast `patience_s`."""
+
+    def connect(endpoint: Endpoint) -> None:
+        with suppress(OSError, ValueError):  # nobody is there, which is the answer
+            parts = endpoints.parse(endpoint)
+            if parts.transport == "tcp":
+                socket.create_connection((parts.host.strip("[]"), int(parts.port)), patience_s).close()
+                on_open(endpoint)
+
+    threads = [threading.Thread(target=connect, args=(one,), name="knock", daemon=True) for one in candidates]
+    for thread in threads:
+        thread.start()
+    return threads
+
+
+def find_listening(candidates: Sequence[Endpoint], patience_s: float) -> list[Endpoint]:
+    """Return those that accept a connection in that time."""
+    found: set[Endpoint] = set()
+    until = time.monotonic() + patience_s
+    for thread in knock(candidates, patience_s, found.add):
+        thread.join(max(0, until - time.monotonic()))
+    return [candidate for candidate in candidates if candidate in found]
