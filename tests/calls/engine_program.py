@@ -91,7 +91,7 @@ def main():
         with zlb.Grid(engine=engine) as grid:
             assert grid.count_slots() == 2
             assert isinstance(grid.submit(divmod, 1, 0).exception(), ZeroDivisionError)
-            assert grid.submit(sys.exit, 3).exception().code == 3
+            assert repr(grid.submit(sys.exit, 3).exception()) == "SystemExit(3)"
             assert grid.submit(len, grid.put(bytes(1 << 20))).result() == 1 << 20
             with decimal.localcontext(prec=50):
                 assert grid.submit(decimal.Decimal(2).sqrt).result() == decimal.Decimal(2).sqrt()

@@ -91,7 +91,7 @@ def interrupt():
 def test_a_call_that_exits_fails_alone():
     """If the exception left the task, it would end a Dask worker."""
     with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
-        assert grid.submit(sys.exit, 3).exception(DEADLINE_S).code == 3
+        assert repr(grid.submit(sys.exit, 3).exception(DEADLINE_S)) == "SystemExit(3)"
         assert isinstance(grid.submit(interrupt).exception(DEADLINE_S), KeyboardInterrupt)
         assert grid.submit(abs, -1).result(DEADLINE_S) == 1
 
