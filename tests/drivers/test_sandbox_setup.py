@@ -53,6 +53,12 @@ def test_what_the_owner_allows_replaces_the_stand_ins():
         assert run_inside(sandbox, ["cat", path]) == Path(path).read_text()
 
 
+def test_a_self_test_that_cannot_run_names_the_path(tmp_path, monkeypatch):
+    monkeypatch.setattr(bubblewrap, "list_python_paths", lambda: os.listdir(tmp_path / "missing"))
+    with pytest.raises(SandboxUnavailable, match=r"could not run.*missing.*write to TMPDIR"):
+        Sandbox()
+
+
 def test_a_directory_in_var_tmp_can_be_allowed():
     with tempfile.TemporaryDirectory(dir="/var/tmp") as data:
         Path(data, "table").touch()

@@ -151,9 +151,11 @@ class Sandbox:
                         timeout=SELF_TEST_S,
                         check=False,
                     )
-        except (OSError, subprocess.TimeoutExpired) as error:
-            why = getattr(error, "strerror", None) or f"no answer within {SELF_TEST_S} s"
-            raise SandboxUnavailable(f"its self-test could not run ({why})", "try again") from None
+        except subprocess.TimeoutExpired:
+            raise SandboxUnavailable(f"its self-test took over {SELF_TEST_S} s", "try again") from None
+        except OSError as error:
+            remedy = "check that this account can read all of Python's files, and write to TMPDIR"
+            raise SandboxUnavailable(f"its self-test could not run ({error})", remedy) from None
         if ended.stdout != b"confined\n":
             why = ended.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "no output"
             raise SandboxUnavailable(f"its self-test failed ({why})", suggest_remedy(why))
