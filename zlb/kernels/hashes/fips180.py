@@ -115,7 +115,8 @@ def sha1_round(ops: Any, state: State, kw: Any, t: int) -> State:
     """§6.1.2 step 3, with f_t of §4.1.1."""
     a, b, c, d, e = state
     f = (ops.ch, ops.parity, ops.maj, ops.parity)[t // 20](b, c, d)
-    return ops.add(e, kw, f, rotl(ops, a, 5)), a, rotl(ops, b, 30), c, d
+    new_c = rotl(ops, b, 30)  # before the sum, which has to wait for the previous round
+    return ops.add(e, kw, f, rotl(ops, a, 5)), a, new_c, c, d
 
 
 SHA256 = HashFunction("sha256", SHA256_H, SHA256_K, sha256_schedule, sha256_round, repeats=True)
