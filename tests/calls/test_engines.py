@@ -11,7 +11,7 @@ import pytest
 
 import zlb
 from zlb.calls import pickled_calls
-from zlb.calls.engine_adapters import EngineWorkerDied, RayEngine
+from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
 
 pytestmark = pytest.mark.slow
 
@@ -126,3 +126,16 @@ def test_results_are_not_handled_in_the_thread_of_rays_client():
     task.set_result(1)
     assert threads.get(timeout=DEADLINE_S) is not threading.current_thread()
     assert future.result() == 1
+
+
+def test_a_finished_dask_task_is_released_before_its_start_mark_is_cleared(monkeypatch):
+    """Otherwise Dask would run it again if the worker with its result died."""
+    distributed, client, steps = Mock(KilledWorker=OSError), Mock(), SimpleQueue()
+    monkeypatch.setitem(sys.modules, "distributed", distributed)
+    task = client.submit.return_value
+    task.add_done_callback = lambda callback: callback(task)
+    task.release = lambda: steps.put("released")
+    distributed.Event().clear = lambda: steps.put("cleared")
+    assert DaskEngine(client).submit(abs, -1).result(DEADLINE_S) is task.result()
+    assert steps.get(timeout=DEADLINE_S) == "released"
+    assert steps.get(timeout=DEADLINE_S) == "cleared"

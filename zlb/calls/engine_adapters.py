@@ -85,6 +85,7 @@ class DaskEngine(Cluster):
 
         _copy_outcome(future, (KilledWorker,), task)
         with suppress(OSError, RuntimeError, AttributeError):  # the client has been closed
+            task.release()  # or Dask would keep the result, and compute it again if its worker dies
             Event(task.key, self._client).clear()
 
 
