@@ -1,10 +1,12 @@
 """Browser volunteers in the simulator. The dashboard's CPU stands for all its browsers."""
 
+import random
 from functools import partial
 
 import pytest
 
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
+from zlb.core.effects import Send
 from zlb.core.events import HitFound, JobEnded, WorkerAccused
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
@@ -12,10 +14,15 @@ from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.dashboard import DashboardNode
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
+from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
+from zlb.wire import codec
+from zlb.wire.capabilities import CURRENT
+from zlb.wire.messages import Hello
+from zlb.wire.status_messages import Forwarded, StatusRequest
 
 SIZE, RATE = 600_000, 1e4
 HITS = KnownHits(list(range(7, SIZE, 9_973)))
@@ -78,3 +85,13 @@ def test_a_closed_tab_loses_at_most_a_second():
 )
 def test_browsers_get_no_work(options):
     assert Scenario(**options).finish().keys() == PEERS.keys()
+
+
+@pytest.mark.parametrize(("role", "answers"), [(GridRole.SUBMITTER, 1), (GridRole.WORKER, 0)])
+def test_a_peer_answers_through_another_only_if_its_role_allows_that(role, answers):
+    peer = Peer("p0", 1, "", "", [], PeerConfig(), random.Random(0), {})
+    peer.neighbours.find_own_role = lambda: role
+    peer.on_start(0)
+    peer.on_message(0, "from 1", Hello("p1", 1, PEERS["p0"], PEERS["p1"], "", software=CURRENT))
+    effects = peer.on_message(0, "p1", Forwarded("web", "p0", bytes(codec.encode(StatusRequest(False)))))
+    assert sum(isinstance(one, Send) and isinstance(one.message, Forwarded) for one in effects) == answers

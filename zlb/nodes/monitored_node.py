@@ -22,7 +22,7 @@ from zlb.core.ids import Address, NodeId
 from zlb.core.limits import DASHBOARDS_MAX, SECOND, STATUS_ROWS_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
-from zlb.protocols.membership.permissions import Operation
+from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.scheduling.job_status import describe_job
 from zlb.wire import codec
@@ -95,7 +95,9 @@ class MonitoredNode(LinkedNode):
             return
         dashboard, browser = NodeId(envelope.source), NodeId(envelope.browser)
         if isinstance(message, StatusRequest):
-            self._on_status_request(now, dashboard, via, message)
+            # A worker's peer that only dials out is taken for a submitter, but its answer would be refused.
+            if permits(self.neighbours.find_own_role(), Operation.LEND):
+                self._on_status_request(now, dashboard, via, message)
         elif not self._admits_browser(dashboard, browser):
             return
         elif isinstance(message, Goodbye):
