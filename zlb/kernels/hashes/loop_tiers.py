@@ -1,6 +1,6 @@
 """Starts a search with a loop that compiles quickly, and moves to a faster one once the search can gain from it.
 
-Bit slices for Keccak and SHA-1's schedule in columns save a fifth to a third of the time, but take about 0.3 s to
+Bit slices for Keccak and SHA-1's schedule in columns save a fifth to a third of the time, but take up to 0.5 s to
 compile, which is longer than many searches run. Both loops report the same candidates, so a search may switch between
 any two calls. Once the fast loop is cached, searches use it from the start.
 """

@@ -105,8 +105,9 @@ class LoopSpec(Struct, frozen=True):
         """The number of vectors that are hashed at the same time."""
         if self.function.sponge and self.variant.slices:
             return SLICES
-        if self.looks_up_schedule and self.variant.name != "sse2":
-            # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies.
+        if self.looks_up_schedule and self.variant.name not in ("sse2", "avx2"):
+            # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies. With AVX2,
+            # it makes the loop too long for the cache of decoded instructions if two threads share a core.
             return 2
         if self.versions == 1:
             return self.function.streams or self.variant.streams
