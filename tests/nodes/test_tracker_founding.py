@@ -124,3 +124,30 @@ def test_removed_founders_that_lost_their_logs_form_no_second_cluster() -> None:
     del room.saved["a"], room.saved["b"]
     start(start(room, a="abc"), b="abc")
     assert [name for name, node in room.nodes.items() if node.registry.history] == ["c"]
+
+
+def lose_two_logs(seed: int) -> Room:
+    """Return a cluster with one job, in which `a` and `b` are stopped and have lost their disks."""
+    room = start(Room(""), a="abc", b="abc", c="abc")
+    room.command(room.leader, submit())
+    room.run(SECOND)
+    for name in "ab":
+        del room.nodes[name], room.saved[name]
+    room.run(3 * SECOND + seed * SECOND // 10)
+    return room
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_founders_that_lost_their_logs_get_that_of_the_running_member(seed: int) -> None:
+    room = start(lose_two_logs(seed), a="abc", b="abc")
+    assert [room.jobs(name) for name in "abc"] == 3 * [["j"]]
+
+
+def test_a_cluster_founded_while_the_last_member_was_down_is_reported_by_all() -> None:
+    room = lose_two_logs(0)
+    del room.nodes["c"]
+    start(start(room, a="abc", b="abc"), c="abc")
+    warned = {
+        name for name, event in room.events if isinstance(event, Notice) and "two different" in event.text
+    }
+    assert warned == set("abc") and room.jobs("a") == []

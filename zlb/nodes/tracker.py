@@ -181,7 +181,7 @@ class Tracker(LinkedNode):
                         self.duties.on_beat(now, beat)
             case TransferProgress():
                 self.replica.on_progress(now, src, message)
-            case RaftMessage() if not self._is_too_old(src):
+            case RaftMessage() if not (self._is_too_old(src) or self._founding.is_second_founding(message)):
                 self._absorb(now, self.replica.on_message(now, src, message))
 
     def _shares_our_log(self, src: NodeId) -> bool:
