@@ -11,8 +11,10 @@ import pytest
 from tests.support.file_servers import contents, interrupt
 from tests.support.processes import Process
 from zlb.core.errors import ZlbError
+from zlb.core.files import SmallFile
 from zlb.drivers.file_names import check_name
 from zlb.files import FileClient, copying, fetch
+from zlb.files.file_batches import write_partial
 from zlb.files.transfers import download
 from zlb.files.trees import LocalTree, RemoteTree
 
@@ -216,3 +218,20 @@ def test_sources_of_one_name_do_not_replace_each_other(root: Path, address: str,
     assert (copied.code, (root / "result").read_text()) == (6, "first")
     assert f"left out {source}/data/sub/result: it would replace" in copied.err
     assert "1 file could not be copied" in copied.err
+
+
+def test_a_large_copy_is_staged_as_privately_as_the_file_it_replaces(copy, root: Path) -> None:
+    (root / "data/large").write_bytes((3 << 20) * b"n")
+    (root / "data/large").chmod(0o644)
+    (root / "copy/data").mkdir(parents=True)
+    (root / "copy/data/large").touch(0o600)
+    modes: set[int] = set()
+    copy("copy", lambda *_: modes.update(path.stat().st_mode & 0o777 for path in root.rglob(".zlb-*")))
+    assert modes == {0o600}
+
+
+def test_a_small_copy_is_staged_as_privately_as_the_file_it_replaces(tmp_path: Path) -> None:
+    partial, target = tmp_path / "partial", tmp_path / "target"
+    target.touch(0o600)
+    write_partial(bytes(partial), bytes(target), SmallFile(b"target", b"new", 0, 0o644))
+    assert partial.stat().st_mode & 0o777 == 0o600

@@ -17,7 +17,7 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
 )
 from zlb.files.file_contents import write_whole
-from zlb.files.permissions import partial_mode, settle_mode
+from zlb.files.permissions import narrow_mode, partial_mode, settle_mode
 from zlb.files.quota import Quota
 
 OpenDirectory = Callable[[bytes], AbstractContextManager[int]]
@@ -72,8 +72,8 @@ def write_batch(request: WriteFiles, open_directory: OpenDirectory, quota: Quota
     try:
         for parent, members in groups.items():
             with open_directory(parent) as directory:
-                for _, path in members:
-                    write_partial(partials[path], contents[path], directory, quota, sync_each)
+                for name, path in members:
+                    write_partial(partials[path], name, contents[path], directory, quota, sync_each)
                 if not sync_each:
                     devices[os.fstat(directory).st_dev] = parent
         sync_devices()
@@ -94,14 +94,15 @@ def write_batch(request: WriteFiles, open_directory: OpenDirectory, quota: Quota
 
 def write_partial(
     partial: bytes,
+    target: bytes,
     file: SmallFile,
     directory: int | None = None,
     quota: Quota | None = None,
     sync: bool = False,
 ) -> None:
-    """Store `file` under a temporary name, which must be specific to its content and mode."""
+    """Store `file` for `target` under a temporary name, which must be specific to its content and mode."""
     flags = os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW | O_NONBLOCK
-    fd = os.open(partial, flags, partial_mode(file.mode), dir_fd=directory)
+    fd = os.open(partial, flags, partial_mode(narrow_mode(file.mode, target, directory)), dir_fd=directory)
     try:
         with nullcontext() if quota is None else quota.grow(fd, len(file.data)):
             write_whole(fd, file.data, 0)

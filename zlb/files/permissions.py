@@ -23,6 +23,21 @@ def partial_mode(mode: int) -> int:
     return mode & ALL_BITS | 0o600
 
 
+def narrow_mode(mode: int, target: bytes, directory: int | None = None) -> int:
+    """Return `mode` without the bits that a local file at `target` lacks, for content that will replace that file."""
+    old = None if sys.platform == "win32" else _find_replaced(target, directory)
+    return mode if old is None else mode & old.st_mode
+
+
+def _find_replaced(target: bytes, directory: int | None) -> os.stat_result | None:
+    """Return the status of the regular file at `target`, if any. Links are not followed below a shared `directory`."""
+    try:
+        found = os.stat(target, dir_fd=directory, follow_symlinks=directory is None)
+    except FileNotFoundError:
+        return None
+    return found if stat.S_ISREG(found.st_mode) else None
+
+
 def directory_mode(mode: int) -> int:
     return mode & ALL_BITS | 0o700
 
@@ -38,10 +53,7 @@ def settle_mode(partial: bytes, target: bytes, mode: int, directory: int | None 
     Links are not followed below a shared `directory`. On Windows, files inherit the ACL of their directory.
     """
     if sys.platform != "win32":
-        old = None
-        with suppress(FileNotFoundError):
-            found = os.stat(target, dir_fd=directory, follow_symlinks=directory is None)
-            old = found if stat.S_ISREG(found.st_mode) else None
+        old = _find_replaced(target, directory)
         if old is None and mode == partial_mode(mode):
             return
         fd = os.open(partial, os.O_RDONLY | O_NOFOLLOW | O_NONBLOCK, dir_fd=directory)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import posixpath
 import sys
-from contextlib import suppress
 
 from zlb.core import files
 from zlb.core.files import Attributes
@@ -31,12 +30,8 @@ class Replacement:
 
     def begin(self, connection: FileConnection) -> files.Handle:
         """Create the temporary file, as private as the file that it will replace."""
-        mode = DEFAULT_FILE_MODE
-        with suppress(FileNotFoundError):
-            existing = connection.ask(files.Lookup(self._path), self._name)
-            assert isinstance(existing, Attributes)
-            mode &= partial_mode(existing.mode)
-        return self._create(connection, self._partial, mode)
+        mode = narrow_remote_mode(connection, DEFAULT_FILE_MODE, self._path, self._name)
+        return self._create(connection, self._partial, partial_mode(mode))
 
     def commit(self, connection: FileConnection) -> files.Handle | None:
         """Rename the temporary file and return its new handle; None if it was discarded."""
@@ -58,6 +53,16 @@ class Replacement:
         assert isinstance(created, Attributes)
         self._created[path] = created.handle
         return created.handle
+
+
+def narrow_remote_mode(connection: FileConnection, mode: int, path: bytes, shown: str | bytes) -> int:
+    """Return `mode` without the bits that a remote file at `path` lacks, for content that will replace that file."""
+    try:
+        existing = connection.ask(files.Lookup(path), shown)
+    except FileNotFoundError:
+        return mode
+    assert isinstance(existing, Attributes)
+    return mode & existing.mode if existing.kind is files.FileKind.FILE else mode
 
 
 def remove_leftover(connection: FileConnection, path: bytes, handle: files.Handle) -> None:

@@ -18,8 +18,15 @@ from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
 from zlb.files.file_contents import write_whole
-from zlb.files.permissions import ALL_BITS, DEFAULT_FILE_MODE, is_mode_lost, partial_mode, settle_mode
-from zlb.files.replacement import remove_leftover
+from zlb.files.permissions import (
+    ALL_BITS,
+    DEFAULT_FILE_MODE,
+    is_mode_lost,
+    narrow_mode,
+    partial_mode,
+    settle_mode,
+)
+from zlb.files.replacement import narrow_remote_mode, remove_leftover
 from zlb.files.stable_writer import SYNC_BYTES, StableWriter
 
 T = TypeVar("T")
@@ -39,6 +46,7 @@ def upload(
     with source.open("rb") as file:
         found = os.fstat(file.fileno())
         mode = found.st_mode & ALL_BITS if stat.S_ISREG(found.st_mode) else DEFAULT_FILE_MODE
+        mode = narrow_remote_mode(client.connection, mode, path, path)
         key = f"{path!r} {source.resolve()} {found.st_size} {found.st_mtime_ns} {mode}"
         partial = os.path.dirname(path) + b"/" + partial_name(key)
         there = client.create(partial, shown=path, mode=partial_mode(mode))
@@ -107,9 +115,11 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
         kinds = {files.FileKind.DIRECTORY: errno.EISDIR, files.FileKind.SYMLINK: errno.ELOOP}
         number = kinds.get(there.kind, errno.ENOTSUP)
         raise os_error(number, path)
-    key = f"{client.endpoint} {there.handle} {there.version} {there.size} {there.mode}"
+    mode = narrow_mode(there.mode, os.fsencode(target))
+    key = f"{client.endpoint} {there.handle} {there.version} {there.size} {mode}"
     partial = target.with_name(os.fsdecode(partial_name(key)))
     try:
+        os.close(os.open(partial, os.O_WRONLY | os.O_CREAT, partial_mode(mode)))
         _fill(client, path, there, partial, on_progress)
         os.utime(partial, ns=(there.modified_ns, there.modified_ns))
         settle_mode(os.fsencode(partial), os.fsencode(target), there.mode)
@@ -124,7 +134,6 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
 
 def _fill(client: FileClient, path: bytes, there: Attributes, partial: Path, on_progress: OnProgress) -> None:
     """Copy what `partial` lacks of a file."""
-    os.close(os.open(partial, os.O_WRONLY | os.O_CREAT, partial_mode(there.mode)))
     with partial.open("r+b") as file:
         start = min(file.seek(0, os.SEEK_END), there.size) // FILE_READ_BYTES_MAX * FILE_READ_BYTES_MAX
         offsets = range(start, there.size, FILE_READ_BYTES_MAX)

@@ -102,7 +102,7 @@ class LocalTree:
                 key = f"{name!r} {len(file.data)} {file.modified_ns} {file.mode}"
                 partial = parent + slash + partial_name(key)
                 try:
-                    write_partial(partial, file)
+                    write_partial(partial, file.path, file)
                     settle_mode(partial, file.path, file.mode)
                     os.replace(partial, file.path)
                 except BaseException as error:
