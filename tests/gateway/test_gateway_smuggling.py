@@ -271,3 +271,13 @@ def test_a_length_has_one_reading(by_hand: tuple[str, str, socket.socket], lengt
         link, _ = server.accept()
         with link:
             assert b"\r\nContent-Length: 2\r\n" in read_head(link)
+
+
+def test_a_long_response_header_is_passed_on(careless: tuple[tuple[str, int], CarelessServer]) -> None:
+    where, server = careless
+    header = b"Content-Security-Policy: " + 12_000 * b"y" + b"\r\n"
+    usual, server.answer = server.answer, OK + header + b"Content-Length: 0\r\n\r\n"
+    try:
+        assert header in say(where, b"GET / HTTP/1.1\r\nHost: a\r\n" + END)
+    finally:
+        server.answer = usual

@@ -389,6 +389,8 @@ GATEWAY_CLASSES_TOLD_MAX = 64
 """Kinds of requests in one message between gateways: those seen last."""
 GATEWAY_NAME_BYTES_MAX = 256
 """The address of a server, or a route."""
+GATEWAY_HEADER_BYTES_MAX = 64 * 1024
+"""One header line of a backend's response. Security policies, cookies and lists of links can exceed the usual 8 kB."""
 
 # Time.
 STOP_NS_MAX = 50 * MS

@@ -28,6 +28,7 @@ from aiohttp.http import RawResponseMessage
 from multidict import CIMultiDict
 from yarl import URL
 
+from zlb.core.limits import GATEWAY_HEADER_BYTES_MAX
 from zlb.gateway.access_log import Log, Served
 from zlb.gateway.forwarding import HOST, Network, Origin, find_origin
 from zlb.gateway.upstream import (
@@ -162,6 +163,7 @@ class Proxy:
             connector=TCPConnector(limit=0),
             auto_decompress=False,
             cookie_jar=DummyCookieJar(),
+            max_field_size=GATEWAY_HEADER_BYTES_MAX,
             timeout=ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=self._idle_timeout_s),
             skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
         )

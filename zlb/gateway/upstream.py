@@ -16,6 +16,7 @@ from aiohttp.client_proto import ResponseHandler
 from aiohttp.http import HttpProcessingError, RawResponseMessage, StreamWriter
 
 from zlb.core import endpoints
+from zlb.core.limits import GATEWAY_HEADER_BYTES_MAX
 
 CONNECT_S = 2.0
 """A server that takes no connection for this long has failed."""
@@ -136,7 +137,10 @@ class Upstream:
 
         try:
             link.set_response_params(
-                skip_payload=request.method == "HEAD", read_until_eof=True, auto_decompress=False
+                skip_payload=request.method == "HEAD",
+                read_until_eof=True,
+                auto_decompress=False,
+                max_field_size=GATEWAY_HEADER_BYTES_MAX,
             )
             assert link.transport is not None
             link.transport.write(request.head)
