@@ -508,3 +508,7 @@ def test_the_last_refusal_is_kept(data: Path, opened: Open) -> None:
     store.save([FoundingRefused((), "earlier"), refused])
     store.close()
     assert opened(data).load() == Saved(refused=refused)
+
+
+def test_other_accounts_cannot_read_a_new_data_directory(filled: Path) -> None:
+    assert filled.stat().st_mode & 0o077 == 0

@@ -268,8 +268,8 @@ def _line(error: Exception) -> str:
 
 
 def _make_directory(path: Path) -> None:
-    """Create a directory and its parents durably."""
+    """Create a directory and its parents durably. It is private: other accounts may not read a grid's jobs."""
     missing = [level for level in (path, *path.parents) if not level.exists()]
-    path.mkdir(parents=True, exist_ok=True)
+    path.mkdir(0o700, parents=True, exist_ok=True)
     for level in missing:
         sync_folder(level.parent)
