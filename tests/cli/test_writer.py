@@ -12,11 +12,13 @@ from typing import TextIO
 
 import pytest
 
+from zlb.cli.commands.tracker import TrackerJournal
 from zlb.cli.output import screen
 from zlb.cli.output.event_log import Journal
 from zlb.cli.output.screen import Screen
 from zlb.cli.output.writer import Writer
-from zlb.core.errors import ZlbError
+from zlb.core.errors import ErrorCode, ZlbError
+from zlb.core.events import NeighbourRefused, Notice, RoleChanged
 from zlb.core.limits import OUTPUT_LINES_MAX
 
 LINES = [f"{number} {'x' * 80}" for number in range(3000)]
@@ -219,3 +221,11 @@ def test_after_a_second_interrupt_nobody_waits_for_a_stopped_terminal(use: Use) 
         search()
     termios.tcflow(stream, termios.TCOON)
     reader.start()
+
+
+def test_a_quiet_tracker_still_warns_and_repeats_no_refusal(capfd: pytest.CaptureFixture[str]) -> None:
+    refusal = NeighbourRefused("b", ErrorCode.DENIED, "no")
+    with TrackerJournal(as_json=False, quiet=True, verbose=False) as journal:
+        for event in (RoleChanged("leader", 1, None), Notice("two clusters"), refusal, refusal):
+            journal.on_event(event)
+    assert capfd.readouterr() == ("", "two clusters\nb refused: no\n")

@@ -235,3 +235,27 @@ def test_a_grid_survives_a_new_address_of_the_owner_through_another_member(own_g
     assert owner.zlb("top", "--once", "--peer", shown(read_record(owner).addresses[0])).code == 0
     assert owner.zlb("grid", "revoke", "laptop").code == 0
     wait_until(lambda: read_record(public).revocation)
+
+
+def test_a_worker_is_told_once_what_services_deny_it(own_grid: Grid) -> None:
+    owner, _, worker = own_grid.machines
+    invitation = re.search("zlb1:[^']*", owner.zlb("grid", "invite").out)[0]
+    assert worker.zlb("grid", "join", invitation).code == 0
+    host = parse(find_grid(worker.home / ".local/state/zlb").peers[0]).host
+    owner.start(
+        "tracker", "--bootstrap", "--data", str(owner.home / "log"), "--listen", "tcp://*:7101"
+    ).wait_for("leads")
+    denied = worker.zlb("submit", "--difficulty", "9", "--tracker", f"{host}:7101")
+    assert denied.code == 5 and "a worker may not" in denied.err
+    assert "zlb cancel" not in denied.err
+
+    serve = "feed", "serve", "clock", "--command", "date"
+    owner.start(*serve, "--listen", "tcp://*:7301").wait_for("is served")
+    worker.start(*serve, "--peer", f"{host}:7301").wait_for("refused: a worker may not publish")
+
+    gateway = owner.start("gateway", "--accept-agents", "--gossip", "tcp://*:7501")
+    gateway.wait_for("other gateways join")
+    agent = worker.start("agent", "-v", "127.0.0.1:9001", "--peer", f"{host}:7501")
+    agent.wait_for("refuses: a worker may not")
+    for _ in range(2):  # a line of load each second, and ten reports
+        assert "refuses" not in agent.next()

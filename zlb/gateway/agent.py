@@ -15,6 +15,7 @@ import zmq
 from zlb.core.effects import Effect
 from zlb.core.events import EndpointSilent, Event, NeighbourLost, NeighbourRefused, NeighbourUp
 from zlb.core.ids import Endpoint
+from zlb.core.refusals import RefusalFilter
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.system.activity import total_cpu_ticks
@@ -62,8 +63,11 @@ def run_agent(
 
     `say` gets a line about each gateway that comes or goes, `on_load` all that gateways are told.
     """
+    refusals = RefusalFilter()
 
     def on_event(event: Event) -> None:
+        if refusals.is_repeated(event):
+            return
         match event:
             case NeighbourUp(node):
                 say(f"reporting the load of {address} to {node}")

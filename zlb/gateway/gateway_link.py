@@ -21,6 +21,7 @@ from zlb.core.events import (
     NeighbourUp,
 )
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.refusals import RefusalFilter
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
@@ -49,6 +50,7 @@ class GatewayLink:
         self._router, self._loop, self._say = router, asyncio.get_running_loop(), say
         self._accept_agents = accept_agents
         self._refused: set[NodeId] = set()
+        self._refusals = RefusalFilter()
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         bus = open_bus(
             draw_node_id("g"), state_dir, peers, gossip, context=self._context, offers=Operation.GOSSIP
@@ -74,6 +76,8 @@ class GatewayLink:
         self._context.term()
 
     def _on_event(self, event: Event) -> None:
+        if self._refusals.is_repeated(event):
+            return
         match event:
             case GatewayHeard():
                 with suppress(RuntimeError):  # the event loop has ended

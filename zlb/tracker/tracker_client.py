@@ -22,7 +22,9 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.connections import open_bus
+from zlb.membership.grid_membership import find_grid
 from zlb.nodes.client import Client
+from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.client import SILENCE
 from zlb.protocols.tracker.commands import CANCELLING, Denied, Status, Steer
@@ -82,6 +84,8 @@ class Trackers:
         """Nodes that answered but are not trackers, or run an incompatible release."""
         self.linked = False
         """Whether any has ever answered."""
+        self._was_denied = False
+        """Whether a tracker has denied the current request because of our role."""
         self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
         bus = open_bus(draw_node_id("u"), self.state_dir, endpoints, insecure=True)
         self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
@@ -100,6 +104,12 @@ class Trackers:
     def close(self) -> None:
         """Leave."""
         self._thread.join()
+
+    @property
+    def is_denied(self) -> bool:
+        """Whether the last request was denied for good. Our role decides: a restarted tracker may not know it yet."""
+        grid = find_grid(self.state_dir) if self._was_denied else None
+        return grid is not None and not permits(grid.role, Operation.WATCH)
 
     def tell(self, command: commands.Command, once: bool = False) -> object:
         """Put a command into the log, and return its value. `once`: it would do harm if it took effect twice."""
@@ -164,6 +174,7 @@ class Trackers:
         by = time.monotonic_ns() + self.patience_ns
         delayed_at = time.monotonic_ns() + DELAY_NS
         numbers: SimpleQueue[int] = SimpleQueue()
+        self._was_denied = False
 
         def step(now: int) -> list[Effect]:
             tracker_client = self._client.tracker_client
@@ -193,7 +204,7 @@ class Trackers:
 
     def _pointless(self, now: int) -> bool:
         """Return whether no answer will come, or the caller wants none any more."""
-        if self.unwanted() or self._thread.failure is not None:
+        if self.unwanted() or self._thread.failure is not None or self.is_denied:
             return True
         all_strange = len(self._strangers) >= len(self.endpoints)
         return not self.linked and (all_strange or now >= self._connect_by)
@@ -224,6 +235,7 @@ class Trackers:
                 self._why = ""
             case NeighbourRefused(where, code, detail):
                 self._why = f"{where} refused: {detail}"
+                self._was_denied |= code == ErrorCode.DENIED
                 if code == ErrorCode.VERSION:
                     self._strangers[where] = None
 

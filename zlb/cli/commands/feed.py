@@ -17,11 +17,13 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.writer import never_blocking
+from zlb.core import endpoints
 from zlb.core.complaint import Complaint
 from zlb.core.config import FeedConfig, Polling, PushConfig, TableMode
-from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, FeedMissing, FeedUpdated, Notice
+from zlb.core.errors import ErrorCode, ExitCode, ZlbError
+from zlb.core.events import Event, FeedMissing, FeedUpdated, NeighbourRefused, Notice
 from zlb.core.limits import FEED_CHILDREN_MAX, FEED_PERIOD_NS_MIN
+from zlb.core.refusals import RefusalFilter
 
 if TYPE_CHECKING:
     from zlb.core.ids import Endpoint
@@ -390,10 +392,17 @@ def _make_options(given: dict[str, Any], config: FeedConfig, **more: Any) -> Fee
 
 
 def _tell_notices(verbose: bool) -> Callable[[Event], None]:
+    """Return a handler of events that reports what this machine may not do, and if `verbose` all notices."""
     write = click.get_current_context().with_resource(never_blocking(to_stderr=True))
+    refusals = RefusalFilter()
 
     def tell(event: Event) -> None:
-        if verbose and isinstance(event, Notice):
-            write(f"zlb feed: {event.text}")
+        if refusals.is_repeated(event):
+            return
+        match event:
+            case NeighbourRefused(where, ErrorCode.DENIED, why):
+                write(f"zlb feed: {endpoints.shown(where)} refused: {why}")
+            case Notice(text) if verbose:
+                write(f"zlb feed: {text}")
 
     return tell

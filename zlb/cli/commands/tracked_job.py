@@ -90,7 +90,8 @@ def _submit(search: TrackedSearch) -> None:
         ):
             raise
         cancel = suggest("cancel", search.request.job.id)
-        hint = f"; if the job arrived there, {cancel} ends it" if search.trackers.linked else ""
+        may_have_arrived = search.trackers.linked and not search.trackers.is_denied
+        hint = f"; if the job arrived there, {cancel} ends it" if may_have_arrived else ""
         raise ZlbError(f"{error}{hint}", _EXIT_CODES.get(search.left, error.exit_code)) from None
 
 

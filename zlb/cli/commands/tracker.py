@@ -17,7 +17,7 @@ from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.output.event_log import Journal
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, NeighbourLost, NeighbourUp, RoleChanged
+from zlb.core.events import Event, NeighbourLost, NeighbourUp, Notice, RoleChanged
 from zlb.core.ids import Endpoint, NodeId
 
 if TYPE_CHECKING:
@@ -212,6 +212,8 @@ class TrackerJournal(Journal):
                 self.write("listening", line, node=node, endpoint=endpoint, cluster=cluster)
             case RoleChanged(role, term, leader):
                 self._on_role(role, term, leader)
+            case Notice(text):  # about its cluster or its log: not to be missed
+                self.warn("notice", text, text=text)
             case NeighbourUp() | NeighbourLost() if not (self.verbose or self.as_json):
                 pass
             case _:

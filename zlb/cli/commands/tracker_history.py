@@ -23,7 +23,7 @@ from zlb.drivers.input_files import read_chunks
 @shared.keys_option("Where")
 @option(
     "--clients",
-    heading="What to do",
+    heading="Workload",
     type=types.CountType(),
     metavar="N",
     default=4,
@@ -31,7 +31,7 @@ from zlb.drivers.input_files import read_chunks
 )
 @option(
     "--duration",
-    heading="What to do",
+    heading="Workload",
     type=types.DurationType(),
     metavar="DUR",
     default="10s",

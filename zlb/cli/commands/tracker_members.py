@@ -68,7 +68,7 @@ def add(**given: Any) -> None:
     from zlb.protocols.tracker import admin
 
     if len(given["member"]) > 1:
-        raise click.UsageError("members must be added one at a time")
+        raise click.UsageError(f"add members one at a time, not {' and '.join(given['member'])} together")
     ((node, endpoint),) = given["member"].items()
     with _open_trackers(given) as trackers:
         say = _Steps(node, given["json"])

@@ -13,6 +13,7 @@ from zlb.cli.output.writer import Writer, retry
 from zlb.core import humanize
 from zlb.core.events import Event, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, NoTracker
 from zlb.core.limits import OUTPUT_LAST_NS
+from zlb.core.refusals import RefusalFilter
 
 
 class Journal:
@@ -23,7 +24,7 @@ class Journal:
 
     def __init__(self, as_json: bool, quiet: bool, verbose: bool) -> None:
         self.as_json, self.quiet, self.verbose = as_json, quiet, verbose
-        self._refusals: dict[str, str] = {}
+        self._refusals = RefusalFilter()
         self._writer = Writer(retry)
         self._dropped = 0
 
@@ -37,18 +38,15 @@ class Journal:
 
     def on_event(self, event: Event | Any) -> None:
         """Write what people or programs may want to know."""
+        if self._refusals.is_repeated(event):
+            return
         match event:
             case NeighbourUp(node):
-                self._refusals.pop(node, None)
                 self.write("joined", f"{node} joined", node=node)
             case NeighbourLost(node, reason):
                 self.write("left", f"{node} left: {reason}", node=node, reason=reason)
             case NeighbourRefused(where, code, detail):
-                if self._refusals.get(where) != detail:  # it is tried again and again: once is enough
-                    self._refusals[where] = detail
-                    self.write(
-                        "refused", f"{where} refused: {detail}", where=where, code=int(code), detail=detail
-                    )
+                self.warn("refused", f"{where} refused: {detail}", where=where, code=int(code), detail=detail)
             case NoTracker(text) | Notice(text):
                 self.write("notice", text, text=text)
 
@@ -71,6 +69,13 @@ class Journal:
         else:
             line = self._timestamp(humanize.shorten(line))
         self._writer.out.write(line + "\n")
+
+    def warn(self, event: str, line: str, **fields: int | str) -> None:
+        """Like `write`, but with `--quiet` the line goes to stderr."""
+        if not self.quiet:
+            self.write(event, line, **fields)
+        elif not self._writer.is_stalled:
+            self.say(humanize.shorten(line))
 
     def say(self, line: str) -> None:
         """Write a line to stderr."""
