@@ -15,11 +15,20 @@ import zmq
 from zlb.core.errors import ZlbError
 from zlb.core.files import Content
 from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
-from zlb.core.limits import FLOOD_BURST, FLOOD_REST_NS_MAX, RECEIVE_QUEUE_MAX, SECOND, SEND_QUEUE_MAX
+from zlb.core.limits import (
+    BULK_BYTES_MIN,
+    FLOOD_BURST,
+    FLOOD_REST_NS_MAX,
+    RECEIVE_QUEUE_MAX,
+    SECOND,
+    SEND_QUEUE_MAX,
+)
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.drivers.bus import Bus
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.file_messages import FileReply
+from zlb.wire.function_messages import DataPiece
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, LoadUpdate, TaskAck, Welcome
 
 WITHIN_S = 20
@@ -241,6 +250,28 @@ def test_a_slow_machine_is_deaf_for_a_short_time_only_after_many_messages(
             for readable, _ in listener.poller.poll(20):
                 list(listener.receive(readable))
         assert 0 < listener.deadline() - (next(clock) - SECOND) <= FLOOD_REST_NS_MAX
+
+
+def test_pieces_of_data_are_no_flood_however_long_they_take(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(make(L, ANY)) as listener, closing(make(A)) as busy, closing(make(B)) as other:
+        connection = connect(busy, listener)
+        connect(other, listener)
+        listener.send(connection, Welcome(L, 1, listener.listen, "", "", (), software=CURRENT))
+        wait_for(busy, Welcome)  # which announces the bulk lane
+        listener.yields = True
+        monkeypatch.setattr("zlb.core.limits.FLOOD_NS", 0)
+        monkeypatch.setattr("zlb.core.limits.DRAIN_BYTES_MAX", 400)  # each fragment is judged by itself
+        busy.send(L, DataPiece(bytes(32), 7, bytes(BULK_BYTES_MIN + 500)))  # within the first window
+        pieces, by = [], time.monotonic() + WITHIN_S
+        while not pieces and time.monotonic() < by:
+            for bus in (listener, busy):
+                bus.resume(time.monotonic_ns())
+                arrivals = [arrival for socket, _ in bus.poller.poll(5) for arrival in bus.receive(socket)]
+                pieces += [message.piece for _, message in arrivals if isinstance(message, DataPiece)]
+        assert pieces == [7]
+        assert not any(name.startswith("flood") for name in listener.counts)
 
 
 def test_who_listens_on_all_addresses_is_known_by_the_one_it_called_from(make: Make) -> None:

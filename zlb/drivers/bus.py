@@ -44,6 +44,7 @@ from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
 from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK, Capability
+from zlb.wire.function_messages import DataPiece
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 from zlb.wire.transport_messages import (
@@ -420,25 +421,28 @@ class Bus:
             result = self._lanes.note_progress(now, route, codec.topic(CircuitData)[-1])
         if isinstance(result, Reassembled):
             size -= len(result.frame)
-            yield from self._on_reassembled(route, part, result)
+            size += yield from self._on_reassembled(route, part, result)
         elif result is not None:
             yield src, result
         return size
 
-    def _on_reassembled(self, route: Route, part: zmq.Frame, frames: Reassembled) -> Iterator[Arrival]:
-        """Put a message from the bulk lane through the same checks as any other."""
+    def _on_reassembled(
+        self, route: Route, part: zmq.Frame, frames: Reassembled
+    ) -> Generator[Arrival, None, int]:
+        """Put a message from the bulk lane through the same checks as any other. Return its frame's data bytes."""
         try:
             src, message = self._admit(route, part, *frames)
             if type(message) in ABOUT_LANES:
                 raise RemoteProtocolError(ErrorCode.MALFORMED, "fragments cannot be nested")
         except RemoteProtocolError as error:
             self._refuse(route, frames.frame, error)
-            return
+            return 0
         if type(message) in NOT_FOR_NODES:
             yield from self._on_own(route, part, src, message)
         else:
             self.received += 1
             yield src, message
+        return len(message.content) if type(message) is DataPiece else 0
 
     def deadline(self) -> int:
         """Return the time in ns at which to call `resume`."""
