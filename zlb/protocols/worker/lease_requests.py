@@ -58,7 +58,8 @@ class LeaseRequester(Core):
         """Yield the jobs to ask for leases, and for how many: as many as there is room for."""
         jobs = list(jobs)
         slots = self.config.slots + sum(self._present_slots_below(job) for job in jobs)
-        room = (1 + self._ahead) * slots - sum(job.unfinished for job in jobs)
+        unfinished = {job.id: job.unfinished for job in jobs}  # each takes a pass over the leases
+        room = (1 + self._ahead) * slots - sum(unfinished.values())
         for job in jobs:  # a coordinator that had to be asked twice does not keep us from asking others
             if job.request is not None and not job.request.is_repeated:
                 room -= job.request.message.want
@@ -70,17 +71,17 @@ class LeaseRequester(Core):
         ]
         first = max((job.priority for job in wanted), default=0)
         wanted = [job for job in wanted if job.priority == first]
-        wanted.sort(key=lambda job: job.unfinished)  # stable: of equal ones, the oldest comes first
-        begun = sum(job.unfinished > 0 or job.request is not None for job in jobs)
+        wanted.sort(key=lambda job: unfinished[job.id])  # stable: of equal ones, the oldest comes first
+        begun = sum(unfinished[job.id] > 0 or job.request is not None for job in jobs)
         for left, job in zip(range(len(wanted), 0, -1), wanted, strict=True):
-            want = -(-room // left)
-            if want <= 0 and not job.unfinished and begun < AT_ONCE:
+            want, held = -(-room // left), unfinished[job.id]
+            if want <= 0 and not held and begun < AT_ONCE:
                 want = min(self.config.slots, LEASES_PER_MESSAGE_MAX)
             if want <= 0:
                 return
-            if room < self.count_batch(job) and job.unfinished > self.config.slots:
+            if room < self.count_batch(job) and held > self.config.slots:
                 continue
-            begun += not job.unfinished
+            begun += not held
             room -= want
             yield job, want
 

@@ -48,8 +48,8 @@ from zlb.wire.messages import (
 
 BATCH_NS = 20 * MS
 """How long a finished lease without hits waits for others to share its report, while there is more to hash."""
-HUB_BATCH_NS = 60 * MS
-"""The same for a hub (`Subleasing.is_hub`), whose reports and requests take a pass over many leases."""
+HUB_BATCH_NS = 100 * MS
+"""A hub (`Subleasing.is_hub`) reports and asks at multiples of this time, as each takes a pass over many leases."""
 ORPHAN_NS = 10 * SECOND
 """How long a job is kept whose parent in the tree is gone, until somebody else passes it on."""
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
@@ -303,14 +303,14 @@ class Worker(Core):
         job = self.subleasing.on_message(now, src, message)
         if job is None:
             return None
-        is_hub = self.subleasing.is_hub(job.id)
+        is_hub, batch_at = self.subleasing.is_hub(job.id), now + HUB_BATCH_NS - now % HUB_BATCH_NS
         if isinstance(message, TaskReport):
             is_urgent = not is_hub or any(part.hits for part in message.parts)
-            self._reporter.schedule(now + (BATCH_NS if is_urgent else HUB_BATCH_NS), job)
+            self._reporter.schedule(now + BATCH_NS if is_urgent else batch_at, job)
             if not self._queue.is_full:
                 self._start_runs()
         elif job.unleased and job.request is None:  # else the transfer makes us ask again
-            self._ask_at = min(self._ask_at, now + HUB_BATCH_NS if is_hub else now)
+            self._ask_at = min(self._ask_at, batch_at if is_hub else now)
         self._collect_effects()
         return self.flush()
 
