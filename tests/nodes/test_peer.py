@@ -12,6 +12,8 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import Failed, Measure, Measured, Rate, Searched
 from zlb.nodes.peer import Peer
+from zlb.protocols.membership.load_gossip import AWAKE_NS
+from zlb.wire.balancing_messages import TasksMove
 from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, RunSetup, derive_token
 from zlb.wire.messages import (
     ErrorReply,
@@ -19,6 +21,7 @@ from zlb.wire.messages import (
     Hello,
     JobAdvert,
     JobSpec,
+    KeepAlive,
     LeaseGrant,
     LoadUpdate,
     TaskAck,
@@ -237,3 +240,14 @@ def test_a_report_of_a_restarted_neighbour_makes_the_peer_dial_it() -> None:
     node.on_message(0, S, LoadUpdate("s", 1, 1, 0, 0.0, 0, 1))
     node.on_message(0, S, LoadUpdate("s", 2, 1, 0, 0.0, 0, 1))
     assert node.deadline() <= 100 * MS
+
+
+def test_a_peer_that_gets_tasks_reports_its_load_in_every_period() -> None:
+    node, period_ns = peer(), PeerConfig().gossip.period_ns
+    node.on_start(0)
+    for now in range(0, 2 * AWAKE_NS, period_ns):
+        node.on_message(now, S, KeepAlive())
+        node.on_tick(now)
+    node.on_message(now, S, TasksMove(()))
+    for periods in (1, 2):
+        assert any(isinstance(effect, Publish) for effect in node.on_tick(now + periods * period_ns))

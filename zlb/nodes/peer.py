@@ -387,6 +387,7 @@ class Peer(MonitoredNode):
             case DataRequest() | DataPiece() | DataAsk() | DataHeld():
                 self._absorb(now, self.data.on_message(now, src, message) or [])
             case TasksMove(tasks):
+                self.gossip.wake(now)  # the sender suspects a peer that reports rarely
                 self._absorb(now, self.inputs.on_tasks(now, src, tasks))
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():

@@ -12,6 +12,7 @@ from zlb.core.events import TaskEnded
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import LOAD_NS_MAX, MS, SECOND, TASK_HOPS_MAX
 from zlb.core.message import Message
+from zlb.core.timers import NEVER
 from zlb.core.work import Called, Failed, Hit, Searched, SearchRange, Task
 from zlb.protocols.balancing.outbox import RETRY_NS_MAX
 from zlb.protocols.balancing.policy import Policy
@@ -451,3 +452,17 @@ def test_only_a_node_that_had_a_task_supplies_its_result_and_a_pickle_only_while
     node.on_message(1, A, TasksMoved((), ("t1",), 0))
     effects = node.on_message(2, src, TasksDone((TaskResult("t1", (), 1, "", src),), 0))
     assert ended(effects) == ["t1"] * counts
+
+
+def test_an_idle_peer_is_not_suspected_for_its_slow_heartbeat() -> None:
+    config = BalancingConfig()
+    me = TaskQueue(ME, 0, find_policy("random"), config, itertools.count(1), random.Random(2))
+    me.on_load(0, A, 0)
+    assert me.deadline() == NEVER
+    me.on_tick(2 * config.suspect_ns)
+    at = 3 * config.suspect_ns
+    assert [to for to, _ in sent(me.submit(at, tasks(1)), TasksMove)] == [A]
+    me.on_message(at, A, TasksMoved(("t1",), (), 0))
+    me.on_load(at + SECOND, B, 0)
+    assert B not in dict(sent(me.on_tick(at + config.suspect_ns - 1), TasksMove))
+    assert B in dict(sent(me.on_tick(at + config.suspect_ns), TasksMove))

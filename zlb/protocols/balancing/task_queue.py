@@ -94,6 +94,8 @@ class TaskQueue(Core):
         self._view = LoadView(me if slots else None, self.estimate_wait_ns)
         self._tasks = TaskTable(self, self._view, has_slots=slots > 0)
         self._detector: FailureDetector[NodeId] = FailureDetector(config.suspect_ns, limits.PAUSE_NS)
+        self._is_watching = False
+        """Whether there are tasks here or at a neighbour. Otherwise load reports are too rare for `_detector`."""
         """Watches candidates. A silent one may only be slow: others get its tasks, and we keep those that it gave to
         us."""
         self._offer = 0
@@ -133,7 +135,7 @@ class TaskQueue(Core):
     def deadline(self) -> int:
         """Return the time in ns at which something has to be repeated, or waiting tasks may move."""
         repeat_at = min(self._tasks.deadline(), self._results.retry_at, self._cancels.retry_at)
-        return min(self._move_at, self._detector.deadline(), repeat_at)
+        return min(self._move_at, self._detector.deadline() if self._is_watching else NEVER, repeat_at)
 
     # -- events
 
@@ -156,7 +158,7 @@ class TaskQueue(Core):
         self._detector.hear(now, node)
         self._view.add(node)
         self._view.note_load(now, node, load_ns)
-        self._schedule_move(now)
+        self._schedule_timers(now)
         return self.flush()
 
     def on_hearsay(self, node: NodeId, hearsay: Sequence[Hearsay]) -> None:
@@ -212,10 +214,11 @@ class TaskQueue(Core):
 
     def on_tick(self, now: int) -> list[Effect]:
         """Repeat what was not answered, and see whether waiting tasks should move."""
-        if self._detector.is_late(now):  # we were stopped, and others have got what we had
-            self._give_back(now)
-        for node in self._detector.find_silent(now):
-            self._replace(now, node)
+        if self._is_watching:
+            if self._detector.is_late(now):  # we were stopped, and others have got what we had
+                self._give_back(now)
+            for node in self._detector.find_silent(now):
+                self._replace(now, node)
         self._tasks.repeat_late(now)
         if now >= self._move_at:
             self._move_at = NEVER
@@ -492,11 +495,17 @@ class TaskQueue(Core):
             self._send(to, TasksDone(tuple(results), self.estimate_wait_ns(now)))
         for to, cancelled in self._cancels.take_due(now):
             self._send(to, TasksCancel(tuple(cancelled)))
-        self._schedule_move(now)
+        self._schedule_timers(now)
         return self.flush()
 
-    def _schedule_move(self, now: int) -> None:
-        """Schedule the next `_move_waiting` if waiting tasks may have to move."""
+    def _schedule_timers(self, now: int) -> None:
+        """Watch neighbours while there are tasks, and schedule the next `_move_waiting` if some may have to move."""
+        was_watching, self._is_watching = (
+            self._is_watching,
+            bool(self._tasks.held) or self._view.has_busy_others,
+        )
+        if self._is_watching and not was_watching:
+            self._detector.excuse(now)
         may_move = self._tasks.waiting or (
             self.slots and self.policy.move is not None and self._view.has_busy_others
         )

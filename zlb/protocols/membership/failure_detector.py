@@ -26,6 +26,7 @@ class FailureDetector(Generic[Key]):
         self.silence_ns, self.pause_ns = silence_ns, pause_ns
         self._heard_at: OrderedDict[Key, int] = OrderedDict()
         """Sorted by time: the member that is silent longest comes first."""
+        self._excused_until = 0
 
     def __contains__(self, member: Key) -> bool:
         return member in self._heard_at
@@ -39,10 +40,14 @@ class FailureDetector(Generic[Key]):
         """Stop watching `member`, if it was watched."""
         self._heard_at.pop(member, None)
 
+    def excuse(self, now: int) -> None:
+        """Give all members the full `silence_ns` from now on: until now they had no reason to speak so often."""
+        self._excused_until = now + self.silence_ns
+
     def deadline(self) -> int:
         """Return the time in ns at which the next member will have been silent too long."""
         for heard_at in self._heard_at.values():
-            return heard_at + self.silence_ns
+            return max(heard_at + self.silence_ns, self._excused_until)
         return NEVER
 
     def is_late(self, now: int) -> bool:
@@ -51,6 +56,8 @@ class FailureDetector(Generic[Key]):
 
     def find_silent(self, now: int) -> list[Key]:
         """Return members that have been silent too long, the longest first."""
+        if now < self._excused_until:
+            return []
         if self.is_late(now):
             self._reset_silence(now - self.silence_ns + self.silence_ns // 2)
         silent = []
