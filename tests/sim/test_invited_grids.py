@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.worker import lease_requests
-from zlb.sim.engine.protocol_thread import RECEIVE_NS, SEND_NS, STEP_NS, ProtocolThread
+from zlb.sim.engine.protocol_thread import COLD_NS_MAX, RECEIVE_NS, SEND_NS, STEP_NS, ProtocolThread
 from zlb.sim.engine.world import WorldObserver
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 from zlb.wire.messages import TaskTransfer
@@ -37,8 +37,16 @@ def test_messages_wait_for_the_thread_of_their_node():
     assert thread.enqueue(0) == 0
     thread.add_step(0, sent=2, measured_ns=None)
     assert thread.enqueue(1) == RECEIVE_NS + STEP_NS + 2 * SEND_NS
-    thread.add_step(MS, sent=0, measured_ns=5 * MS)
-    assert thread.enqueue(MS) == 6 * MS and thread.enqueue(SECOND) == SECOND
+    at = thread.free_at
+    thread.add_step(at, sent=0, measured_ns=5 * MS)
+    assert thread.enqueue(at) == at + 5 * MS and thread.enqueue(SECOND) == SECOND
+
+
+@pytest.mark.parametrize(("pause_ns", "extra_ns"), [(0, 0), (MS, MS // 10), (SECOND, COLD_NS_MAX)])
+def test_a_step_after_a_pause_takes_longer(pause_ns, extra_ns):
+    thread = ProtocolThread()
+    thread.add_step(pause_ns, sent=0, measured_ns=None)
+    assert thread.busy_ns == STEP_NS + extra_ns
 
 
 @pytest.mark.slow

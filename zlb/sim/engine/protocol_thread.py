@@ -14,9 +14,11 @@ RECEIVE_NS = 100_000
 SEND_NS = 40_000
 """The driver's CPU time to encode, encrypt and send a message to one receiver."""
 STEP_NS = 80_000
-"""The CPU time of the protocol code for one message, tick or finished run.
+"""The CPU time of the protocol code for one message, tick or finished run."""
+COLD_SHARE, COLD_NS_MAX = 10, 500_000
+"""Work after a pause finds the CPU's caches cold: it takes longer by a tenth of the pause, up to this time.
 
-`bench/scale.py` prints a real hub's CPU time beside the one that these three constants give.
+`bench/scale.py` prints a real hub's CPU time beside the one that these constants give.
 """
 
 
@@ -40,5 +42,6 @@ class ProtocolThread:
         self._occupy(now, (STEP_NS if measured_ns is None else measured_ns) + sent * SEND_NS)
 
     def _occupy(self, now: int, cost_ns: int) -> None:
+        cost_ns += min(max(0, now - self.free_at) // COLD_SHARE, COLD_NS_MAX)
         self.busy_ns += cost_ns
         self.free_at = max(now, self.free_at) + cost_ns
