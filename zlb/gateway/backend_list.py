@@ -72,9 +72,8 @@ class BackendsFile:
 
     def __init__(self, path: Path) -> None:
         self._name, self._watched = str(path), WatchedFile(path, BACKEND_FILE_BYTES_MAX)
-        self._first = read_backends(
-            path
-        )  # a gateway cannot start without a list, so this one is not held back
+        self._first = read_backends(path)
+        """A gateway cannot start without a list, so this one is not held back."""
         self._content: bytes | None = None
 
     def look(self, now: int) -> None:
