@@ -10,8 +10,9 @@ from zlb.core.events import Notice, Stopped
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.core.work import Failed, Measure, Measured, Rate, Searched
+from zlb.core.work import Failed, Measure, Measured, Rate, Searched, SearchRange, Task
 from zlb.nodes.peer import Peer
+from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.wire.balancing_messages import TasksMove
 from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, RunSetup, derive_token
@@ -251,3 +252,23 @@ def test_a_peer_that_gets_tasks_reports_its_load_in_every_period() -> None:
     node.on_message(now, S, TasksMove(()))
     for periods in (1, 2):
         assert any(isinstance(effect, Publish) for effect in node.on_tick(now + periods * period_ns))
+
+
+def test_a_peer_soon_dials_a_listening_neighbour_that_has_left() -> None:
+    node, listen = peer(linked=False), "tcp://127.0.0.1:2"
+    node.on_message(0, S, Hello("s", 1, "", listen, ""))
+    node.on_tick(0)
+    assert node.view.deadline() > 5 * SECOND
+    node.on_message(SECOND, S, Goodbye("done"))
+    assert node.view.deadline() < 3 * SECOND
+
+
+def test_tasks_leave_a_neighbour_as_soon_as_it_reports_that_it_rests() -> None:
+    node, other = peer(), NodeId("t")
+    node.tasks.policy = find_policy("random")
+    node.on_message(0, S, LoadUpdate("s", 1, 1, 0, 0.0, 0, 1))
+    node.tasks.submit(0, [Task(f"t{n}", SearchRange("sleep", b"", 0, 5, 4), MS) for n in range(20)])
+    node.on_message(0, other, Hello("t", 1, "", "", ""))
+    node.on_message(0, other, LoadUpdate("t", 1, 1, 0, 0.0, 0, 1))
+    effects = node.on_message(0, S, LoadUpdate("s", 1, 2, 0, 0.0, 0, 0))
+    assert [effect.to for effect in effects if isinstance(effect, Send)] == [other]

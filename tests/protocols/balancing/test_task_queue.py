@@ -466,3 +466,10 @@ def test_an_idle_peer_is_not_suspected_for_its_slow_heartbeat() -> None:
     me.on_load(at + SECOND, B, 0)
     assert B not in dict(sent(me.on_tick(at + config.suspect_ns - 1), TasksMove))
     assert B in dict(sent(me.on_tick(at + config.suspect_ns), TasksMove))
+
+
+def test_a_busy_peer_is_watched_even_without_tasks_of_ours() -> None:
+    config = BalancingConfig()
+    me = TaskQueue(ME, 1, Policy(), config, itertools.count(1), random.Random(2))
+    me.on_load(0, A, SECOND)
+    assert me.deadline() == config.suspect_ns

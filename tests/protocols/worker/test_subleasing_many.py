@@ -129,3 +129,24 @@ def test_a_request_takes_no_pass_over_many_leases(monkeypatch):
     ask(hub, "first", 8)
     monkeypatch.setattr(HeldJob, "left", property(lambda job: pytest.fail("the leases were counted")))
     assert all(ask(hub, f"n{number}", 8) for number in range(10))
+
+
+@pytest.mark.parametrize(("hits", "is_prompt"), [((), False), ((1010,), True)])
+def test_a_hub_holds_results_back_for_its_next_batch_unless_they_have_a_hit(hits, is_prompt):
+    hub = Bench()
+    hub.hold(LeaseGrant(0, 200, 1), LeaseGrant(1000, 10**6, 2))
+    (grant,) = ask(hub, K, HUB_SLOTS)
+    hub.tick(HUB_BATCH_NS)
+    hub.tell(part(grant, *hits))
+    assert any(isinstance(message, TaskReport) for _, message in hub.tick(HUB_BATCH_NS // 2)) is is_prompt
+
+
+def test_what_is_left_of_many_leases_is_counted_again_at_a_tick(monkeypatch):
+    hub = Bench()
+    hub.hold(*(LeaseGrant(number * 10**5, 10**5, number + 1) for number in range(40)))
+    hub.finish(0)
+    (before,) = ask(hub, K, 2_000)
+    monkeypatch.setattr(HeldJob, "left", property(lambda job: 10**12))
+    hub.tick(2_500 * MS)
+    (after,) = ask(hub, K, 2_000, sequence=2)
+    assert after.count > 1.5 * before.count

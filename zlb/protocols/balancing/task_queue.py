@@ -500,12 +500,10 @@ class TaskQueue(Core):
 
     def _schedule_timers(self, now: int) -> None:
         """Watch neighbours while there are tasks, and schedule the next `_move_waiting` if some may have to move."""
-        was_watching, self._is_watching = (
-            self._is_watching,
-            bool(self._tasks.held) or self._view.has_busy_others,
-        )
-        if self._is_watching and not was_watching:
+        has_tasks = bool(self._tasks.held) or self._view.has_busy_others
+        if has_tasks and not self._is_watching:
             self._detector.excuse(now)
+        self._is_watching = has_tasks
         may_move = self._tasks.waiting or (
             self.slots and self.policy.move is not None and self._view.has_busy_others
         )
