@@ -155,6 +155,7 @@ class FakeTrackers(Trackers):
     endpoints: tuple[Endpoint, ...] = ()
     patience_ns: int = 0
     linked: bool = False
+    is_denied: bool = False
     now: int = SECOND
 
     def __call__(
