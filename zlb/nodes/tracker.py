@@ -24,7 +24,7 @@ from zlb.core.events import (
     RoleChanged,
     Stopped,
 )
-from zlb.core.ids import Address, Endpoint, NodeId
+from zlb.core.ids import Address, Endpoint, NodeId, is_endpoint
 from zlb.core.limits import CLUSTERS_TOLD_MAX, SECOND
 from zlb.core.message import Message
 from zlb.core.replica import Configuration, Saved
@@ -329,7 +329,7 @@ class Tracker(LinkedNode):
                     self._out.append(effect)
                 case NeighbourRefused(where, ErrorCode.WRONG_CLUSTER, why):
                     self._admin.on_wrong_cluster(where, why)
-                    shown = where if "://" in where else "a connecting tracker"  # it is only a routing id
+                    shown = where if is_endpoint(where) else "a connecting tracker"  # not its routing id
                     self._emit_once(why, f"{shown} is kept apart: ")
                 case NeighbourLost(node, _):
                     self._founding.on_lost(node)

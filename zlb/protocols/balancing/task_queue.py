@@ -94,10 +94,10 @@ class TaskQueue(Core):
         self._view = LoadView(me if slots else None, self.estimate_wait_ns)
         self._tasks = TaskTable(self, self._view, has_slots=slots > 0)
         self._detector: FailureDetector[NodeId] = FailureDetector(config.suspect_ns, limits.PAUSE_NS)
-        self._is_watching = False
-        """Whether there are tasks here or at a neighbour. Otherwise load reports are too rare for `_detector`."""
         """Watches candidates. A silent one may only be slow: others get its tasks, and we keep those that it gave to
         us."""
+        self._is_watching = False
+        """Whether there are tasks here or at a neighbour. Otherwise load reports are too rare for `_detector`."""
         self._offer = 0
         self._answered_by: NodeId | None = None
         """Whose answer to our last offer was accepted."""

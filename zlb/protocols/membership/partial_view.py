@@ -35,8 +35,8 @@ MIX_NS = 10 * SECOND
 """The time between two links that are tried although there are enough, and between two surplus ones that are dropped.
 Shorter: separate halves of a grid find each other sooner."""
 MIX_SLOWDOWN_MAX = 6
-"""One link joins two halves, so the peers of a large grid can try up to this many times less often. Each handshake
-costs as much as a minute of a link's heartbeats."""
+"""One link joins two halves, so the peers of a large grid can try up to this many times less often. A handshake costs
+far more than a heartbeat."""
 RANKED_DIALS = 2
 """Members that a referred peer without a link dials at a time, so that a dead one does not hold it up."""
 FAILURES_MAX = 10

@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from zlb.core.files import Mutation
 from zlb.core.message import Message
-from zlb.core.work import TASK_FAMILY
+from zlb.core.work import is_named_task
 from zlb.wire import balancing_messages as balancing
 from zlb.wire import call_messages as calls
 from zlb.wire import feed_messages as feeds
@@ -225,7 +225,7 @@ def find_kernel_operation(kernel: str) -> Operation:
     """Return what it takes to have others run a job or a task of that kernel."""
     if kernel == functions.KERNEL:
         return _Op.CALL_FUNCTIONS
-    return _Op.SUBMIT_TASKS if kernel.startswith(f"{TASK_FAMILY}:") else _Op.SUBMIT
+    return _Op.SUBMIT_TASKS if is_named_task(kernel) else _Op.SUBMIT
 
 
 _BY_CONTENT: dict[type[Message], Callable[[Any], list[Operation]]] = {

@@ -18,7 +18,7 @@ from zlb.core.events import Notice
 from zlb.core.ids import JobId, RunId, Span
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PIECES_UNREPORTED_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.work import TASK_FAMILY, Failed, Outcome, Searched, SearchRange
+from zlb.core.work import Failed, Outcome, Searched, SearchRange, is_named_task
 from zlb.protocols.scheduling.chunk_size import SMOOTHING, update_rate
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease, Piece, RunPart, StartedRun
 
@@ -249,4 +249,4 @@ class RunQueue(Core):
 
 def _find_needs(job: HeldJob) -> Needs:
     assert job.spec is not None, "leases come with a spec"
-    return Needs(level=job.spec.depth, is_brief=not job.spec.kernel.startswith(f"{TASK_FAMILY}:"))
+    return Needs(level=job.spec.depth, is_brief=not is_named_task(job.spec.kernel))
