@@ -1,0 +1,28 @@
+"""Module names that checkpoints hold, or that other releases import, are a stored format and must not move."""
+
+import importlib
+
+import pytest
+
+PINNED = [
+    # In the digests of checkpoints, in stored results, and in the pickles of functions that mention them.
+    "zlb.api.grid:Grid",
+    "zlb.calls.future:Future",
+    "zlb.calls.input_files:File",
+    "zlb.calls.named_tasks:NamedTask",
+    "zlb.calls.named_tasks:task",
+    "zlb.calls.shared:Shared",
+    # In the digests of the checkpoints of `zlb run`, and in what submitters and peers of 0.3.0 exchange.
+    "zlb.calls.commands.execution:_load",
+    "zlb.calls.commands.execution:CommandFailed",
+    "zlb.calls.commands.execution:CommandNotFound",
+    # Called on a cluster's workers by whichever release connects.
+    "zlb.calls.engine_connection:_require_version",
+]
+
+
+@pytest.mark.parametrize("pinned", PINNED)
+def test_pickled_name_keeps_its_module(pinned):
+    module, name = pinned.split(":")
+    found = getattr(importlib.import_module(module), name)
+    assert (found.__module__, found.__qualname__) == (module, name)
