@@ -23,8 +23,8 @@ import common
 from remote_calls import burn, noop, start_peer
 
 import zlb
-from zlb.calls.call_queue import CallQueue
-from zlb.calls.tally import CallTally
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.tally import CallTally
 from zlb.protocols.calls.progress import ProgressSender
 
 Workload = Callable[[zlb.Grid, int, bool], object]

@@ -69,6 +69,6 @@ def __dir__() -> list[str]:
 
 
 if getattr(sys, "frozen", False):
-    from zlb.calls.packaged_program import become_child
+    from zlb.calls.pool.packaged_program import become_child
 
     become_child()

@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 import zlb
-from zlb.calls import pickled_calls
+from zlb.calls.packing import pickled_calls
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import pytest
 
 import zlb
 from tests.support.wheels import configure_uv, make_wheel
-from zlb.calls.function_owners import PYTHON
+from zlb.calls.host.function_owners import PYTHON
 from zlb.drivers.system.memory import memory_here
 
 pytestmark = pytest.mark.slow
@@ -114,11 +114,11 @@ def test_a_peer_runs_calls_in_the_submitters_version_of_python(start_peer, tmp_p
     endpoint = start_peer("--slots", "1").endpoint
 
     # This process claims the other version. Functions that are pickled by name are the same in both.
-    monkeypatch.setattr("zlb.calls.peer_runner.PYTHON", "3.12")
+    monkeypatch.setattr("zlb.calls.runners.peer_runner.PYTHON", "3.12")
     with zlb.Grid(endpoint, requirements=["apple"]) as grid:
         code = "__import__('sys').version_info[1], __import__('apple').VERSION, __import__('cloudpickle').__name__"
         assert grid.submit(eval, code).result(DEADLINE_S) == (12, "1", "cloudpickle")
 
-    monkeypatch.setattr("zlb.calls.peer_runner.PYTHON", "3.99")
+    monkeypatch.setattr("zlb.calls.runners.peer_runner.PYTHON", "3.99")
     with pytest.raises(zlb.Refused, match=r"come from Python 3.99 \(cannot install Python 3.99: "):
         zlb.Grid(endpoint).submit(abs, 1)

@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
-from zlb.calls.answers import PeerAnswer, agree, contradict, is_same, read_answer
-from zlb.calls.blobs import concatenate
+from zlb.calls.client.answer_comparison import PeerAnswer, agree, contradict, is_same, read_answer
 from zlb.calls.commands.execution import CommandFailed, CommandNotFound
-from zlb.calls.data_results import DataResults, InvalidData, decode_results
+from zlb.calls.packing.blobs import concatenate
+from zlb.calls.packing.volunteer_results import DataResults, InvalidData, decode_results
 from zlb.calls.worker import plain_data
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
 from zlb.calls.worker.plain_data import Tag, encode_error, encode_results

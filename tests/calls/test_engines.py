@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls import pickled_calls
-from zlb.calls.engine_adapters import DaskEngine, EngineWorkerDied, RayEngine
+from zlb.calls.engines.adapters import DaskEngine, EngineWorkerDied, RayEngine
+from zlb.calls.packing import pickled_calls
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ import pytest
 import zlb
 from tests.support.processes import ENOUGH_S
 from tests.support.wheels import configure_uv, make_wheel
-from zlb.calls.environment_cache import CACHE_NAME, use_environment
-from zlb.calls.environments import InstallFailed, RunEnvironment
+from zlb.calls.pool.environment_cache import CACHE_NAME, use_environment
+from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.core import limits
 
 pytestmark = pytest.mark.slow

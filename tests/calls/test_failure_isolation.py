@@ -68,7 +68,7 @@ def test_a_result_that_cannot_be_allocated_fails_only_its_call(start_peer, monke
     errors, size = [MemoryError(), OSError(errno.ENOMEM, "no memory")], 4 << 20
     with zlb.Grid(start_peer("--slots", "1").endpoint) as grid:
         with monkeypatch.context() as patch:
-            patch.setattr("zlb.calls.peer_runner.allocate", Mock(side_effect=errors))
+            patch.setattr("zlb.calls.runners.peer_runner.allocate", Mock(side_effect=errors))
             with pytest.raises(MemoryError, match="cannot allocate"):
                 grid.submit(bytes, size).result(DEADLINE_S)
             with pytest.raises(MemoryError, match="cannot allocate"):
@@ -78,8 +78,10 @@ def test_a_result_that_cannot_be_allocated_fails_only_its_call(start_peer, monke
 
 @pytest.mark.slow
 def test_shutdown_does_not_cancel_a_call_that_has_a_free_slot(monkeypatch):
-    monkeypatch.setattr("zlb.calls.local_runner.LocalRunner.kick", Mock())  # the pool's thread is late
-    monkeypatch.setattr("zlb.calls.worker_pool.DISPATCH_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(
+        "zlb.calls.runners.local_runner.LocalRunner.kick", Mock()
+    )  # the pool's thread is late
+    monkeypatch.setattr("zlb.calls.pool.worker_pool.DISPATCH_WAIT_S", DEADLINE_S)
     grid = zlb.Grid(max_workers=1)
     future = grid.submit(abs, -1)
     grid.shutdown(cancel_futures=True)

@@ -16,8 +16,9 @@ import pytest
 
 import zlb
 from tests.support.nodes import RunningNode
-from zlb.calls import input_files, pickled_calls
-from zlb.calls.output_files import write_outputs
+from zlb.calls import input_files
+from zlb.calls.packing import pickled_calls
+from zlb.calls.packing.output_files import write_outputs
 from zlb.calls.worker import work_directory
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
 from zlb.calls.worker.file_patterns import matches

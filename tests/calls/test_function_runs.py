@@ -9,9 +9,9 @@ import threading
 import msgspec
 import pytest
 
-from zlb.calls import legacy
-from zlb.calls.function_owners import PYTHON, FunctionOwners
-from zlb.calls.function_runs import FunctionRuns
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.calls.host.function_runs import FunctionRuns
+from zlb.calls.packing import legacy
 from zlb.core.ids import RunId
 from zlb.core.work import CallFunctions, Failed
 from zlb.drivers.kernel_threads import Workers

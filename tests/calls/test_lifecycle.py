@@ -12,11 +12,11 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls import mapping
-from zlb.calls.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
-from zlb.calls.call_queue import CallQueue, Options
-from zlb.calls.map_calls import MapCalls
-from zlb.calls.single_call import SingleCall
+from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.single_call import SingleCall
+from zlb.calls.map import map_buffer
+from zlb.calls.map.map_calls import MapCalls
+from zlb.calls.packing.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
 
@@ -255,7 +255,7 @@ def test_a_call_can_start_before_the_next_item_is_read(runner):
 
 
 def test_the_read_ahead_is_bounded_in_bytes(runner, monkeypatch):
-    monkeypatch.setattr(mapping, "MAP_INPUT_BYTES_MAX", 250_000)
+    monkeypatch.setattr(map_buffer, "MAP_INPUT_BYTES_MAX", 250_000)
     numbers = itertools.count()
     runner.map(bytes([number]) * 100_000 for number in numbers)
     assert next(numbers) == 3
@@ -273,7 +273,7 @@ def test_a_wrong_length_loses_no_items(runner):
 
 
 def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(runner, monkeypatch):
-    monkeypatch.setattr(mapping, "memory_here", lambda: 800)
+    monkeypatch.setattr(map_buffer, "memory_here", lambda: 800)
     results = runner.map(["x" * 200] * 2)
     answer(runner.take())
     assert runner.take() is None
@@ -282,7 +282,7 @@ def test_no_calls_begin_while_results_that_nobody_takes_fill_the_memory(runner, 
 
 
 def test_calls_that_were_put_back_start_although_later_results_fill_the_memory(runner, monkeypatch):
-    monkeypatch.setattr(mapping, "memory_here", lambda: 800)
+    monkeypatch.setattr(map_buffer, "memory_here", lambda: 800)
     runner.map(["x" * 200] * 4, chunksize=2)
     first, second = runner.take(), runner.take()
     answer(second)
@@ -306,8 +306,8 @@ def test_a_chain_frees_each_result_once_the_next_call_has_it(runner):
 
 @pytest.mark.slow
 def test_a_long_list_runs_while_nobody_takes_its_results(monkeypatch, tmp_path):
-    monkeypatch.setattr(mapping, "MAP_INPUT_BYTES_MAX", 1)
-    monkeypatch.setattr("zlb.calls.map_input.CHUNK_BYTES", 1)
+    monkeypatch.setattr(map_buffer, "MAP_INPUT_BYTES_MAX", 1)
+    monkeypatch.setattr("zlb.calls.map.input_reader.CHUNK_BYTES", 1)
     with zlb.Grid(1) as grid:
         results = grid.map(type(tmp_path).touch, [tmp_path / str(n) for n in range(5)])
         deadline = time.monotonic() + DEADLINE_S
@@ -319,7 +319,7 @@ def test_a_long_list_runs_while_nobody_takes_its_results(monkeypatch, tmp_path):
 
 @pytest.mark.slow
 def test_costs_work_beyond_the_read_ahead(monkeypatch):
-    monkeypatch.setattr(mapping, "MAP_READ_AHEAD", 4)
+    monkeypatch.setattr(map_buffer, "MAP_READ_AHEAD", 4)
     with zlb.Grid(1) as grid:
         assert list(grid.map(abs, range(20), costs=range(20), timeout=DEADLINE_S)) == list(range(20))
 

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 import zlb
-from zlb.calls import pickled_calls
-from zlb.calls.object_graph import ObjectGraph
+from zlb.calls.packing import pickled_calls
+from zlb.calls.program.object_graph import ObjectGraph
 
 
 @dataclasses.dataclass

@@ -1,6 +1,6 @@
 """Which modules of a program travel to peers with its functions."""
 
-from zlb.calls.own_modules import pack_own_modules
+from zlb.calls.packing.own_modules import pack_own_modules
 
 
 def test_modules_travel_that_others_import_and_not_those_that_they_mention(tmp_path, monkeypatch):

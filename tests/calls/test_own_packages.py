@@ -14,7 +14,7 @@ import pytest
 
 import zlb
 from tests.support.separate_peers import start_separate_peers
-from zlb.calls import package_files, pickled_calls
+from zlb.calls.packing import package_files, pickled_calls
 
 pytestmark = pytest.mark.slow
 

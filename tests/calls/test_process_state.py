@@ -12,7 +12,7 @@ import pytest
 
 import zlb
 from tests.support.processes import ENOUGH_S
-from zlb.calls import pickled_calls
+from zlb.calls.packing import pickled_calls
 from zlb.calls.worker.numeric_settings import capture_settings
 
 LIBRARY = """

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 import zlb
-from zlb.calls import pickled_calls
+from zlb.calls.packing import pickled_calls
 from zlb.drivers.extras import describe_missing
 
 pytestmark = pytest.mark.slow

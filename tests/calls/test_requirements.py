@@ -8,7 +8,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.support.wheels import make_wheel
-from zlb.calls.requirements import read_requirements
+from zlb.calls.packing.requirements import read_requirements
 
 
 def test_a_list_is_normalised_and_never_includes_zlb():
@@ -52,7 +52,7 @@ def test_other_arguments_are_explained(given):
 
 SCRIPT = """
 import apple
-from zlb.calls.requirements import read_requirements
+from zlb.calls.packing.requirements import read_requirements
 
 def work():
     import helper, absent

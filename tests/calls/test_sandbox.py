@@ -285,7 +285,7 @@ def test_a_submitter_cannot_claim_to_be_on_the_workers_machine(peer, monkeypatch
     monkeypatch.chdir("/usr")
     with zlb.Grid(peer.endpoint) as grid:
         machine = grid.submit(identify_machine).result(DEADLINE_S)
-        monkeypatch.setattr("zlb.calls.program.identify_machine", lambda: machine)
+        monkeypatch.setattr("zlb.calls.program.program_tracker.identify_machine", lambda: machine)
         monkeypatch.chdir("/usr/lib")
         assert grid.submit(lambda: (identify_machine(), os.getcwd())).result() == (machine, "/tmp/zlb/work")
 

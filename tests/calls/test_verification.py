@@ -5,10 +5,10 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls.answers import PeerAnswer
-from zlb.calls.call_batch import Returned
-from zlb.calls.data_results import DataResults
-from zlb.calls.verification import Check, Referee
+from zlb.calls.client.answer_comparison import PeerAnswer
+from zlb.calls.client.verification import Check, Referee
+from zlb.calls.packing.call_batch import Returned
+from zlb.calls.packing.volunteer_results import DataResults
 from zlb.calls.worker.plain_data import encode_results
 from zlb.drivers.state_dir import State
 from zlb.protocols.verification.trust import PROBATION

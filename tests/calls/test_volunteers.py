@@ -16,7 +16,7 @@ from tests.support.grid_machines import GridMachines
 from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
 from zlb.calls.commands.execution import ShellCommand
-from zlb.calls.map_results import CallOutcome
+from zlb.calls.map.result_iterator import CallOutcome
 from zlb.cli.output.run_report import _read_ending
 from zlb.core.endpoints import shown, with_key
 from zlb.drivers.curve import own_curve_key

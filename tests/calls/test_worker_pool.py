@@ -13,10 +13,10 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from zlb.calls.call_batch import NO_PROGRAM, Batch
-from zlb.calls.pickled_calls import PackedArguments, pack_function, unpack_results
-from zlb.calls.worker_group import WorkerGroup
-from zlb.calls.worker_pool import WorkerPool
+from zlb.calls.packing.call_batch import NO_PROGRAM, Batch
+from zlb.calls.packing.pickled_calls import PackedArguments, pack_function, unpack_results
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.drivers.lending import LendingPolicy
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
@@ -60,7 +60,7 @@ def pool():
 )
 def test_a_batch_that_cannot_reach_a_worker_ends_and_the_pool_goes_on(pool, monkeypatch, method, error):
     with monkeypatch.context() as patch:
-        patch.setattr(f"zlb.calls.worker_pool.WorkerHandle.{method}", Mock(side_effect=error))
+        patch.setattr(f"zlb.calls.pool.worker_pool.WorkerHandle.{method}", Mock(side_effect=error))
         pool.submit(group := WorkerGroup(), [call := Call(len, "word")])
         assert isinstance(call.wait(), NotRun)
     assert run(pool, group, len, "word") == 4
@@ -184,7 +184,7 @@ def test_a_direct_group_gets_output_before_results(pool):
 def test_replies_gather_only_behind_a_long_queue_with_small_results(
     pool, monkeypatch, queued, result_bytes, gathers
 ):
-    monkeypatch.setattr("zlb.calls.worker_handle.OVERDUE_NS", DEADLINE_S * 10**9)
+    monkeypatch.setattr("zlb.calls.pool.worker_handle.OVERDUE_NS", DEADLINE_S * 10**9)
     pool.submit(group := WorkerGroup(is_direct=True), [first := Call(bytes, result_bytes)])
     collect_until_ended(pool, first)
     pool.submit(group, [Call(time.sleep, DEADLINE_S, cost_ns=1) for _ in range(queued)])

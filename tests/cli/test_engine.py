@@ -12,9 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from zlb import Grid
-from zlb.calls import engine_connection, engine_runs
-from zlb.calls.engine_adapters import Cluster
-from zlb.calls.engine_address import parse_engine
+from zlb.calls.engines import connection, engine_runner
+from zlb.calls.engines.adapters import Cluster
+from zlb.calls.engines.address import parse_engine
 from zlb.cli.main import zlb
 
 ADDRESS = "dask:tcp://127.0.0.1:8786"
@@ -51,9 +51,9 @@ def cluster(monkeypatch, tmp_path, state_dir):
         monkeypatch.setitem(
             sys.modules, "distributed", SimpleNamespace(Client=Future, get_worker=lambda: int(""))
         )
-        monkeypatch.setitem(engine_connection._OPENERS, "dask", lambda *_: (cluster, lambda: None))
-        monkeypatch.setattr(engine_connection, "_connections", {})
-        monkeypatch.setattr(engine_runs, "RECOUNT_S", 0.01)
+        monkeypatch.setitem(connection._OPENERS, "dask", lambda *_: (cluster, lambda: None))
+        monkeypatch.setattr(connection, "_connections", {})
+        monkeypatch.setattr(engine_runner, "RECOUNT_S", 0.01)
         monkeypatch.setenv("ZLB_STATE_DIR", str(state_dir))
         monkeypatch.setenv("RAY_DISABLE_FAILURE_SIGNAL_HANDLER", "1")
         monkeypatch.chdir(tmp_path)
@@ -168,7 +168,7 @@ def test_workers_without_this_release_are_named(cluster, words, module, text):
 
 
 def test_workers_compare_versions(cluster, monkeypatch):
-    cluster.on_submit = lambda: monkeypatch.setattr(engine_connection, "__version__", object.__name__)
+    cluster.on_submit = lambda: monkeypatch.setattr("zlb.calls.engine_connection.__version__", "object")
     cluster.slots = 1
     result = call("run", *ENGINE, "echo", ":::", "a")
     assert result.exit_code == 6

@@ -10,7 +10,7 @@ from contextlib import suppress
 import click
 import pytest
 
-from zlb.calls.printed_output import show_output
+from zlb.calls.client.printed_output import show_output
 from zlb.cli.output.console import SafeConsole
 from zlb.cli.output.terminal import filtered, highlight
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulated.calls import Call, CallsScenario
 from tests.support.programs import list_jobs, make_status
-from zlb.calls.tally import ProgramTallies
+from zlb.calls.client.tally import ProgramTallies
 from zlb.core.limits import PROGRESS_PEERS_MAX, SECOND, STATUS_PROGRAMS_MAX
 from zlb.nodes.dashboard import DashboardNode, ReportedNode
 from zlb.protocols.calls.progress import ProgressStore

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from zlb.api.grid import Grid
 from zlb.calls.input_files import File
-from zlb.calls.resources import cores_here
+from zlb.calls.packing.resources import cores_here
 from zlb.membership.grid_target import GridTarget, find_target
 
 

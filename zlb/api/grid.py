@@ -16,20 +16,20 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, get_args, overload
 
-from zlb.calls.call_batch import NextBatch, OnOutput
-from zlb.calls.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
-from zlb.calls.dask_tasks import is_disk_shuffle, run_shuffle_here
+from zlb.calls.client.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
+from zlb.calls.client.single_call import SingleCall
+from zlb.calls.engines.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
 from zlb.calls.input_files import CommonFiles, read_patterns
-from zlb.calls.local_runner import LocalRunner
-from zlb.calls.map_calls import MapCalls
-from zlb.calls.map_input import order_by_cost
-from zlb.calls.map_results import Results
-from zlb.calls.pickled_calls import name_of, warn_once
-from zlb.calls.program import ProgramTracker
-from zlb.calls.resources import call_depth, cores_here
+from zlb.calls.map.input_reader import order_by_cost
+from zlb.calls.map.map_calls import MapCalls
+from zlb.calls.map.result_iterator import Results
+from zlb.calls.packing.call_batch import NextBatch, OnOutput
+from zlb.calls.packing.pickled_calls import name_of, warn_once
+from zlb.calls.packing.resources import call_depth, cores_here
+from zlb.calls.program.program_tracker import ProgramTracker
+from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
-from zlb.calls.single_call import SingleCall
 from zlb.core.ids import JobId
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
@@ -37,7 +37,7 @@ from zlb.tasks.named_calls import find_name, start_task
 from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
-    from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
@@ -109,7 +109,7 @@ class Grid(Executor):
                 raise ValueError(
                     "an engine starts its own workers: set initializer, max_tasks_per_child and requirements there"
                 )
-            from zlb.calls.engine_connection import open_engine
+            from zlb.calls.engines.connection import open_engine
 
             directory = Path(state_dir or default_state_dir())
             self._target = GridTarget(directory, max_workers or 0, engine=open_engine(engine))
@@ -246,7 +246,7 @@ class Grid(Executor):
         if path is None:
             yield None
             return
-        from zlb.calls.checkpoint.map_checkpoint import MapCheckpoint, list_code
+        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
 
         self._calls.check_open()
         checkpoint = MapCheckpoint(path, if_changed, list_code(function, self._options, self._calls.program))
@@ -293,7 +293,7 @@ class Grid(Executor):
         """
         from joblib import parallel_config
 
-        from zlb.calls.joblib_backend import GridBackend
+        from zlb.calls.client.joblib_backend import GridBackend
 
         config: AbstractContextManager[object] = parallel_config(
             backend=GridBackend(self, self.count_slots), n_jobs=-1
@@ -427,11 +427,11 @@ class Grid(Executor):
         """Start what runs calls: peers, if there are some that let us, else processes of this machine."""
         target = self._find_target()
         if target.engine is not None:
-            from zlb.calls.engine_runs import EngineRunner
+            from zlb.calls.engines.engine_runner import EngineRunner
 
             return EngineRunner(target.engine, self._worker_limit, feed, self._runs_commands)
         if target.endpoints:
-            from zlb.calls.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
+            from zlb.calls.runners.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
             from zlb.core.grid_errors import Refused, Unreachable
 
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
@@ -465,7 +465,7 @@ class Grid(Executor):
 
     def _add_check(self) -> Options:
         """Return the options with what `verify` means for a function. Raise `ValueError`."""
-        from zlb.calls.verification import Check
+        from zlb.calls.client.verification import Check
         from zlb.search.request import parse_call_verification
 
         copies, share = parse_call_verification(self._options.verify or "")
@@ -535,7 +535,7 @@ def _track_program(
         raise ValueError(f"max_tasks_per_child must be >= 1, not {max_tasks_per_child}")
     packages = ""
     if requirements is not None:
-        from zlb.calls.requirements import read_requirements
+        from zlb.calls.packing.requirements import read_requirements
 
         packages = "\n".join(read_requirements(requirements))
     setup = RunSetup(

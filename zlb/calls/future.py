@@ -9,7 +9,7 @@ from concurrent import futures
 from functools import partial
 from typing import Any, TypeVar
 
-from zlb.calls.pickled_calls import ResultSnapshot
+from zlb.calls.packing.pickled_calls import ResultSnapshot
 from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
 
 T = TypeVar("T")

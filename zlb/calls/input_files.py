@@ -21,8 +21,8 @@ from pathlib import Path, PurePath
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
-from zlb.calls.blobs import Blob, intern
-from zlb.calls.file_blobs import FileBlob, open_file_blob, spool_bundle
+from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.file_blobs import FileBlob, open_file_blob, spool_bundle
 from zlb.calls.worker.work_directory import RECENT_NS, FileEntry
 from zlb.core.limits import CALL_FILE_BLOBS_MAX, READ_FILE_BYTES_MAX, SHARED_FILE_BYTES_MIN
 

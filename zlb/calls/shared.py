@@ -9,11 +9,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from zlb.calls.blobs import concatenate
 from zlb.calls.input_files import collect_files
-from zlb.calls.own_modules import find_own_modules
-from zlb.calls.pickled_calls import Reducers, pack_value, unpickle_own
-from zlb.calls.process_state import CallOnLoad
+from zlb.calls.packing.blobs import concatenate
+from zlb.calls.packing.own_modules import find_own_modules
+from zlb.calls.packing.pickled_calls import Reducers, pack_value, unpickle_own
+from zlb.calls.packing.process_state import CallOnLoad
 from zlb.calls.worker.buffers import SHARED_MARK, join_parts, locate_parts
 
 T = TypeVar("T")

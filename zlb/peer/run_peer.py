@@ -43,7 +43,7 @@ from zlb.protocols.verification.trust import read_standing
 from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
-    from zlb.calls.function_owners import FunctionOwners
+    from zlb.calls.host.function_owners import FunctionOwners
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 
 
@@ -94,9 +94,9 @@ def make_peer_reactor(
     The peer is called `bus.me`. It dials `endpoints`, and `hints` if no tracker answers. It runs Python functions of
     `owners`. Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
     """
-    from zlb.calls.function_owners import FunctionOwners
-    from zlb.calls.function_runs import FunctionRuns
-    from zlb.calls.hosted_runs import HostedRuns
+    from zlb.calls.host.function_owners import FunctionOwners
+    from zlb.calls.host.function_runs import FunctionRuns
+    from zlb.calls.host.hosted_runs import HostedRuns
     from zlb.drivers.kernel_threads import Workers
     from zlb.peer.usage_meter import UsageMeter
 
@@ -261,8 +261,8 @@ def open_sandbox(options: PeerOptions, state_dir: Path) -> Sandbox | None:
 
 def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None) -> FunctionOwners:
     """Say whose Python functions run here."""
-    from zlb.calls.confinement import Confinement
-    from zlb.calls.function_owners import FunctionOwners
+    from zlb.calls.host.function_owners import FunctionOwners
+    from zlb.calls.pool.confinement import Confinement
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
@@ -310,7 +310,7 @@ def _rest_when_due(
     """Meanwhile the peer of that reactor rests in quiet hours, and while its owner uses the machine."""
     if not (lending.idle_only or lending.quiet):
         return nullcontext()
-    from zlb.calls.function_runs import FunctionRuns
+    from zlb.calls.host.function_runs import FunctionRuns
 
     peer, workers = reactor.node, reactor.workers
     assert isinstance(peer, Peer) and isinstance(workers, FunctionRuns)

@@ -11,8 +11,7 @@ from concurrent.futures import CancelledError
 from functools import partial
 from typing import Any, NamedTuple
 
-from zlb.calls import notebook_bar
-from zlb.calls.call_queue import was_interrupted
+from zlb.calls.client.call_queue import was_interrupted
 from zlb.core.call_progress import CallProgress, CallsState
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits
@@ -22,6 +21,7 @@ from zlb.core.limits import SECOND
 from zlb.core.work import Hit
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.signals import wait_interruptibly
+from zlb.progress import notebook_bar
 
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
 """Sees a job to its end, and calls back with its events; None if it was left before."""
@@ -258,7 +258,7 @@ class TaskJob(Job):
 
     def show_progress(self, name: str) -> None:
         """Draw a bar until the job has ended."""
-        from zlb.calls.progress_bar import ProgressBar
+        from zlb.progress.map_bar import ProgressBar
 
         def read() -> CallProgress:
             state: CallsState = "complete" if self.outcome == "complete" else "cancelled"

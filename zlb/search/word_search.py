@@ -14,7 +14,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
-from zlb.calls.map_results import Results
+from zlb.calls.map.result_iterator import Results
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import NodeId

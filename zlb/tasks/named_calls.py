@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.call_queue import DEFAULT_OPTIONS, Options
+from zlb.calls.client.call_queue import DEFAULT_OPTIONS, Options
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.simulated.calls import SLOTS, Call, CallsScenario, Data, run
-from zlb.calls.function_owners import PYTHON, FunctionOwners
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.core.capacity import Capacity
 from zlb.core.effects import Emit
 from zlb.core.events import FunctionsAnswered

@@ -8,7 +8,7 @@ from typing import Any
 
 from zlb.calls.commands.items import CommandPlan
 from zlb.calls.commands.template import Item
-from zlb.calls.map_results import CallOutcome, list_outcomes
+from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
 
 
 def run_commands(

@@ -1,4 +1,4 @@
-"""Gives the program's own modules the variables that the submitter has changed. See `calls/module_state.py`."""
+"""Gives the program's own modules the variables that the submitter has changed. See `calls/program/module_state.py`."""
 
 from __future__ import annotations
 

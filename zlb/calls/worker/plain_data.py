@@ -1,4 +1,6 @@
-"""Encodes results as data, for a submitter that does not unpickle them. `calls/data_results.py` is the decoder.
+"""Encodes results as data, for a submitter that does not unpickle them.
+
+`calls/packing/volunteer_results.py` is the decoder.
 
 The format is MessagePack. It is written here with the standard library only, because a worker's environment need not
 have any package. A type that MessagePack lacks is an array whose first element is a `Tag`, as an extension value, so

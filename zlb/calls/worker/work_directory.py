@@ -59,7 +59,7 @@ class Outputs(NamedTuple):
     """JSON: the name, mode and time of each."""
 
     def write(self, target: BinaryIO, results: Sequence[bytes | memoryview]) -> None:
-        """Write a container with the results, the files and the manifest, for `calls/output_files.py`."""
+        """Write a container with the results, the files and the manifest, for `calls/packing/output_files.py`."""
         parts: list[bytes | memoryview | OutputFile] = [*results, *self.files, self.manifest]
         for part in join_parts(parts, OUTPUTS_MARK):
             if isinstance(part, OutputFile):

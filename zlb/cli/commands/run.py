@@ -155,7 +155,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
     if flags["dry_run"]:
         report.show_commands(items)
         return
-    from zlb.calls.checkpoint.map_checkpoint import CodeChanged
+    from zlb.calls.map.checkpoint.map_checkpoint import CodeChanged
 
     try:
         with _interrupt_on_signals():

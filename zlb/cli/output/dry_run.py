@@ -21,7 +21,7 @@ from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 if TYPE_CHECKING:
-    from zlb.calls.engine_connection import ClusterConnection
+    from zlb.calls.engines.connection import ClusterConnection
 
 PEERS_SHOWN_MAX = 16
 """A plan is to fit a screen."""

@@ -17,7 +17,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 
 if TYPE_CHECKING:
-    from zlb.calls.map_results import CallOutcome
+    from zlb.calls.map.result_iterator import CallOutcome
 
 
 class _Ending(NamedTuple):

@@ -1,0 +1,136 @@
+"""One machine's answer to a batch, read as data, and whether two answers are the same.
+
+Equal values need not have equal encodings, since the order of a set or dict may differ between processes. And `==` is
+too lax, since it takes 1, 1.0 and True for the same, and too strict, since a NaN differs from itself.
+"""
+
+from __future__ import annotations
+
+import cmath
+from collections import Counter
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+from zlb.calls.commands.execution import CommandFailed
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.output_files import digest_outputs, has_outputs
+from zlb.calls.packing.pickled_calls import ADVICE, warn_once
+from zlb.calls.packing.volunteer_results import NOTICES_MAX, DataResults, decode_results
+from zlb.core.grid_errors import JobFailed
+
+ROUNDING = 1e-5
+"""Floats that differ by less than this, relatively or absolutely, may both be honest."""
+
+_notice_counts: Counter[str] = Counter()
+"""By peer, so that none can flood the log."""
+
+
+class PeerAnswer(NamedTuple):
+    where: str
+    """The peer; empty for a process of this machine."""
+    values: list[Any]
+    """Of the first calls of the batch. A worker returns early if they take longer than expected."""
+    errors: dict[int, BaseException]
+    size: int = 0
+    busy_ns: int = 0
+    files: Mapping[str, bytes] = MappingProxyType({})
+    """The digest of each output file. They are still in `container`."""
+    container: bytes | Blob = b""
+
+    def cut(self, count: int) -> PeerAnswer:
+        errors = {index: error for index, error in self.errors.items() if index < count}
+        return self._replace(values=self.values[:count], errors=errors)
+
+
+def make_failure(where: str, calls: int, error: BaseException) -> PeerAnswer:
+    return PeerAnswer(where, [None] * calls, dict.fromkeys(range(calls), error))
+
+
+def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, takes_files: bool) -> PeerAnswer:
+    """Results that are not valid data fail all `calls`."""
+    packed = results.packed
+    files: dict[str, bytes] = {}
+    try:
+        if takes_files and has_outputs(packed):
+            rest, files = digest_outputs(packed)
+            results = DataResults(rest)
+        values, errors, notices = decode_results(results, calls)
+    except (OSError, ValueError, MemoryError) as error:
+        return make_failure(where, calls, JobFailed(f"the result from {where} is not valid data: {error}"))
+    for text in notices:
+        if _notice_counts[where] < NOTICES_MAX:
+            _notice_counts[where] += 1
+            warn_once(text, f"{where}: {text}" if where else text)
+    for raised in set(errors.values()) if where else ():
+        raised.add_note(f"raised on {where}{ADVICE.get(type(raised), '')}")
+    size = len(packed) if isinstance(packed, bytes) else packed.size
+    answer = PeerAnswer(where, values, errors, size, busy_ns)
+    return answer._replace(files=files, container=packed) if files and not errors else answer
+
+
+def agree(first: PeerAnswer, second: PeerAnswer) -> bool:
+    """Return whether two answers are the same in the calls that both have."""
+    for index, (one, other) in enumerate(zip(first.values, second.values, strict=False)):
+        if index in first.errors or index in second.errors:
+            if _identify_error(first.errors.get(index)) != _identify_error(second.errors.get(index)):
+                return False
+        elif not is_same(one, other):
+            return False
+    return first.files == second.files
+
+
+def contradict(first: PeerAnswer, second: PeerAnswer) -> bool:
+    """Return whether two answers differ by more than rounding, or an error that one machine may have had, explains."""
+    failed = first.errors.keys() | second.errors.keys()
+    return (not failed and first.files != second.files) or any(
+        index not in failed and not is_same(one, other, ROUNDING)
+        for index, (one, other) in enumerate(zip(first.values, second.values, strict=False))
+    )
+
+
+def _identify_error(error: BaseException | None) -> object:
+    """The texts of exceptions have paths and addresses, which differ between honest machines."""
+    return error.args[1:3] if isinstance(error, CommandFailed) else type(error)
+
+
+def is_same(one: Any, other: Any, tolerance: float = 0) -> bool:
+    """Return whether two decoded values have the same types and contents throughout."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind is list or kind is tuple:
+        return len(one) == len(other) and all(map(is_same, one, other, [tolerance] * len(one)))
+    if kind is dict:
+        ours, theirs = ({_identify_key(key): value for key, value in side.items()} for side in (one, other))
+        return ours.keys() == theirs.keys() and all(
+            is_same(ours[key], theirs[key], tolerance) for key in ours
+        )
+    if kind is set or kind is frozenset:
+        return len(one) == len(other) and set(map(_identify_key, one)) == set(map(_identify_key, other))
+    if kind is float or kind is complex:
+        is_close = cmath.isclose(one, other, rel_tol=tolerance, abs_tol=tolerance)
+        return is_close or (cmath.isnan(one) and cmath.isnan(other))
+    return _is_same_array(one, other, tolerance) if kind.__module__ == "numpy" else bool(one == other)
+
+
+def _identify_key(key: Any) -> object:
+    kind = type(key)
+    if kind is tuple or kind is frozenset:
+        return kind, kind(map(_identify_key, key))
+    if kind.__module__ == "numpy":  # some have no `repr`
+        return kind, key.dtype.str, key.tobytes()
+    return kind, key if kind in (int, str, bytes) else repr(key)
+
+
+def _is_same_array(one: Any, other: Any, tolerance: float) -> bool:
+    import numpy as np
+
+    if one.dtype != other.dtype or one.shape != other.shape:
+        return False
+    if names := one.dtype.names:  # the padding between fields may hold anything
+        return all(_is_same_array(np.asarray(one)[n], np.asarray(other)[n], tolerance) for n in names)
+    if one.dtype.kind not in "fc":
+        return bool(one.tobytes() == other.tobytes())
+    with np.errstate(all="ignore"):
+        return bool(np.allclose(one, other, tolerance, tolerance, equal_nan=True))

@@ -1,0 +1,300 @@
+"""The queue of a program's calls: which batch runs next, and who waits for the end.
+
+Runners pull. Pushing calls to them would fix the order and the size of batches too early: a call of higher priority
+could not overtake, and a `map` could not size its batches by how long its calls take. So the queue holds sources, a
+`SingleCall` for each `submit` and a `MapCalls` for each `map`, and a `Runner` asks for a batch when it has room. It
+starts each batch at most once; `lifecycle.py` decides what follows.
+
+The program's threads add sources and `kick` the runner. The runner's thread takes batches and ends them, so the
+callbacks of futures run there. The queues are deques, which need no lock for that.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from zlb.calls.client.printed_output import show_output
+from zlb.calls.client.tally import ProgramTallies
+from zlb.calls.packing.blobs import RecentBlobs
+from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput, Program
+from zlb.calls.packing.output_files import OutputWriter
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.program.function_cache import FunctionCache
+from zlb.calls.program.program_tracker import ProgramTracker
+from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
+from zlb.drivers.system.signals import limit_wait
+
+if TYPE_CHECKING:
+    from zlb.calls.client.verification import Check, Referee
+
+_live: dict[CallQueue, None] = {}
+"""Those that have processes."""
+_ended = threading.Event()
+"""Set when the interpreter is about to end."""
+
+
+def was_interrupted() -> bool:
+    """Return whether a Ctrl-C has ended the program."""
+    return isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1")
+
+
+def _finish_all() -> None:
+    """Before the interpreter ends, finish all calls, or after a Ctrl-C cancel them."""
+    _ended.set()
+    interrupted = was_interrupted()
+    for tasks in list(_live):
+        tasks.shutdown(wait=True, cancel_waiting=interrupted, cancel_running=interrupted)
+
+
+threading._register_atexit(_finish_all)  # type: ignore[attr-defined]  # atexit is too late: threads are gone then
+
+
+class Options(NamedTuple):
+    """How calls are run: seconds each may take, tries after the first, 0 to 9 for what runs first, bytes of memory."""
+
+    timeout: float | None = None
+    retries: int = 2
+    priority: int = PRIORITY_DEFAULT
+    memory: int = 0
+    verify: str | None = None
+    cores: int = 0
+    outputs: tuple[str, ...] = ()
+    tries: int = 1
+    """How often a call runs that raises or times out, for `zlb run`. These do not use up its `retries`."""
+    check: Check | None = None
+    """What `verify` means for a function on this grid."""
+
+    def change(self, **given: Any) -> Options:
+        """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
+        changed = {name: value for name, value in given.items() if value is not None}
+        for name in changed.keys() & RULES.keys():
+            kind, least, most, what = RULES[name]
+            try:
+                fits = least <= changed[name] <= most
+            except TypeError:  # text, for instance
+                fits = False
+            if not fits:
+                raise ValueError(f"{name} must be {what}, not {changed[name]!r}")
+            changed[name] = kind(changed[name])
+        return self._replace(**changed)
+
+    @property
+    def timeout_ns(self) -> int:
+        """The timeout in ns, 0 if there is none."""
+        return 0 if self.timeout is None else max(1, int(self.timeout * SECOND))
+
+
+DEFAULT_OPTIONS = Options()
+RULES: dict[str, tuple[type, float, float, str]] = {
+    "timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
+    "retries": (int, 0, sys.maxsize, "a number of at least 0"),
+    "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),
+    "memory": (int, 1, 1 << 50, "a number of bytes above 0"),
+    "cores": (int, 1, SLOTS_MAX, f"a number from 1 to {SLOTS_MAX}"),
+}
+"""What options may be: type, least, most, and in words."""
+
+
+class Runner(Protocol):
+    """Something that runs batches: child processes of this one, or peers."""
+
+    is_remote: bool
+    """Whether its workers need copies of the program's modules."""
+
+    @property
+    def slots(self) -> int:
+        """How many batches run at once."""
+
+    def discover(self) -> None:
+        """Wait until `slots` includes the peers that are about to answer."""
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        """Return why a call with these options can never run; empty if it can, or if that is not known yet."""
+
+    def kick(self) -> None:
+        """Take from the feed what there is room for."""
+
+    def fill_slots(self) -> None:
+        """Start the calls that have a free local slot, before a shutdown cancels the waiting ones."""
+
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        """End a batch early; one that has started only if `running`. `Batch.end` is called in any case."""
+
+    def close(self) -> None:
+        """Cut off what still runs, and release all processes and connections."""
+
+
+class BatchSource(Protocol):
+    """Something that gives batches to a runner."""
+
+    options: Options
+
+    def can_wait(self, ahead_ns: int) -> bool:
+        """Return False if it needs a free slot. Nothing behind it is prefetched then."""
+
+    def take(self) -> Batch | None:
+        """Return a batch, if it has one. It has left the queue, and must call `enqueue` if it has more."""
+
+    def finish_input(self, wait: bool) -> None:
+        """Called at shutdown, unless it is cancelled. It may block only with `wait`."""
+
+    def cancel(self, running: bool) -> None:
+        """Run no more of it; what runs goes on unless `running`."""
+
+
+class CallQueue:
+    """Gives calls to a runner, urgent ones first, else in turns. `start` makes the runner when there is work."""
+
+    def __init__(self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker) -> None:
+        self.program, self.tallies = program, ProgramTallies()
+        self.functions, self.recent = FunctionCache(), RecentBlobs()
+        self.durations_ns: dict[str, int] = {}
+        """How long recent calls took, by the name of the function."""
+        self._start, self._pid = start, os.getpid()
+        self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
+        self.state_lock = threading.RLock()
+        """Guards the state of each `Call`. Nothing is called while it is held."""
+        self._open: dict[BatchSource, None] = {}
+        self._shut = False
+        self._runner: Runner | None = None
+        self._output_writer: OutputWriter | None = None
+
+    @property
+    def is_remote(self) -> bool:
+        return self._runner is not None and self._runner.is_remote
+
+    def check_open(self) -> None:
+        """Raise `RuntimeError` if no more calls are taken."""
+        if self._shut:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        if _ended.is_set():
+            raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+
+    def count_slots(self) -> int:
+        """Return how many batches run at once."""
+        return max(1, (self._runner or self._start_runner()).slots)
+
+    def discover_slots(self) -> int:
+        """Like `count_slots`, for callers that ask only once. It may block for some round trips."""
+        (self._runner or self._start_runner()).discover()
+        return self.count_slots()
+
+    def find_referee(self) -> Referee | None:
+        """Return None unless calls run on peers."""
+        referee: Referee | None = getattr(self._runner or self._start_runner(), "referee", None)
+        return referee
+
+    def explain_misfit(self, options: Options) -> str:
+        assert self._runner is not None
+        return self._runner.explain_misfit(options.cores, options.memory)
+
+    def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
+        """Return the state of the program for new calls."""
+        with self._lock:
+            self.check_open()
+            program = self.program.capture(
+                (self._runner or self._start_runner()).is_remote, function, arguments
+            )
+        self.recent.keep(function.blobs + arguments.head + arguments.buffers if arguments else function.blobs)
+        return program
+
+    def begin(self, work: BatchSource) -> None:
+        """Register new work, which must call `end` later."""
+        with self._lock:
+            self.check_open()
+            self._open[work] = None
+
+    def open_output_writer(self) -> OutputWriter:
+        """Called at `submit`, because no thread can be started while the interpreter exits."""
+        with self._lock:
+            self._output_writer = self._output_writer or OutputWriter()
+            return self._output_writer
+
+    def enqueue(self, work: BatchSource) -> None:
+        self._queues[work.options.priority].append(work)
+
+    def offer(self, work: BatchSource, first: bool = False) -> None:
+        """Put work into its queue, and give out what there is room for."""
+        queue = self._queues[work.options.priority]
+        if first:
+            queue.appendleft(work)
+        else:
+            queue.append(work)
+        assert self._runner is not None
+        self._runner.kick()
+
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        assert self._runner is not None
+        self._runner.stop(batch, running)
+
+    def end(self, work: BatchSource) -> None:
+        """Nothing of this work is left to run."""
+        with self._lock:
+            self._open.pop(work, None)
+            is_last = self._shut and not self._open
+            if is_last:
+                self._changed.notify_all()
+        if is_last:
+            self._close()
+
+    def shutdown(self, wait: bool, cancel_waiting: bool, cancel_running: bool = False) -> None:
+        """Take no more calls; end the processes when the last call has ended. In a fork, which has none, do nothing."""
+        if os.getpid() != self._pid:
+            return
+        if wait and cancel_waiting and not cancel_running and self._open and self._runner is not None:
+            self._runner.fill_slots()
+        with self._lock:
+            self._shut = True
+            left = list(self._open)
+        if not left:
+            self._close()
+        try:
+            for work in reversed(left):  # else cancelling one call would start the next
+                if cancel_waiting or cancel_running:
+                    work.cancel(cancel_running)
+                else:
+                    work.finish_input(wait=False)
+            for work in left if wait else ():
+                work.finish_input(wait=True)
+            with self._lock:
+                while wait and self._open:
+                    self._changed.wait(limit_wait())
+        except KeyboardInterrupt:
+            self._close()
+            raise
+        if wait:
+            self._close()
+
+    def _close(self) -> None:
+        if self._runner is not None:
+            self._runner.close()
+        if self._output_writer is not None:
+            self._output_writer.close()
+        self.functions, self.recent = FunctionCache(), RecentBlobs()
+        _live.pop(self, None)
+
+    def _start_runner(self) -> Runner:
+        """Return the runner, which is started when it is first needed."""
+        with self._lock:
+            if self._runner is None:
+                self._runner = self._start(self._feed, show_output)
+            _live[self] = None
+            return self._runner
+
+    def _feed(self, ahead_ns: int) -> Batch | None:
+        """See `NextBatch`. Called by one thread at a time."""
+        for queue in filter(None, reversed(self._queues)):
+            while queue:
+                if ahead_ns and not queue[0].can_wait(ahead_ns):
+                    return None
+                if (batch := queue.popleft().take()) is not None:
+                    batch.backlog += len(queue)
+                    return batch
+        return None

@@ -1,0 +1,487 @@
+"""The life of a call in the submitter, from its pickled arguments to its result, for `submit` and `map` alike.
+
+A call can be cancelled by one thread while a second sends it and a third reports that its process has died. Flags for
+each of these would have to agree in every order of events, so a call has one state instead:
+
+```
+                       ┌───────── died, and has retries left ─────────┐
+                       ▼                                              │
+ WAITING ──────────► QUEUED ────────────► SENT ───────────────────────┴─────► ENDED
+    │  its futures     │   a runner takes   ├─ shutdown ──► WITHDRAWN ───────►  ▲
+    │  are done        │   its batch        └─ cancel ────► INTERRUPTED ─────►  │
+    └──────────────────┴──────────────── cancel, shutdown ──────────────────────┘
+```
+
+Results that are data, those of volunteers and verified ones, pass through two more states:
+
+```
+ SENT ──► UNCONFIRMED ──► SENT, to another machine ──► ... ──► ACCEPTED ──► ENDED
+   └───────────────────────────────────────────────────────────►  └─ its machine was banned meanwhile ──► UNCONFIRMED
+```
+
+This is also the only place that counts attempts. Runners start a batch at most once, and never retry by themselves.
+The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
+and errors concern single calls. Calls with a timeout, a memory limit or cores never share a batch.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import CancelledError, Future
+from enum import Enum, auto
+from functools import partial
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
+
+from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.map_delivery import MapDelivery
+from zlb.calls.input_files import CallFiles
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
+from zlb.calls.packing.file_blobs import FileBlob
+from zlb.calls.packing.output_files import has_outputs, write_outputs
+from zlb.calls.packing.pickled_calls import (
+    PackedArguments,
+    PackedFunction,
+    ResultSnapshot,
+    insert_results,
+    name_of,
+)
+from zlb.calls.packing.volunteer_setup import ask_for_data
+from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.wire.call_messages import Died, NotRun, Recalled
+
+if TYPE_CHECKING:  # most programs need none of what these import
+    from zlb.calls.client.answer_comparison import PeerAnswer
+    from zlb.calls.client.verification import Poll
+
+GIB = 1 << 30
+LAST_LINES = 5
+"""Lines of a lost process's output that its error shows."""
+OVERHEAD_NS = 30_000
+"""What a batch costs besides its calls."""
+NO_ARGUMENTS = PackedArguments((), b"", ())
+
+Deaths = tuple[tuple[str, Died], ...]
+"""On which peer, and how, each earlier attempt has ended."""
+NO_SNAPSHOTS: Mapping[int, ResultSnapshot] = MappingProxyType({})
+
+
+class CallState(Enum):
+    WAITING = auto()
+    """For the futures among its arguments. It takes no slot."""
+    QUEUED = auto()
+    SENT = auto()
+    """A runner has its batch. Only the runner knows for sure whether that has started."""
+    WITHDRAWN = auto()
+    """The runner was asked to return the batch. If it has started, it finishes and its result counts."""
+    INTERRUPTED = auto()
+    """The runner was asked to stop the batch. Whatever it reports is ignored."""
+    UNCONFIRMED = auto()
+    """Queued again, because the answers so far do not satisfy `verify`."""
+    ACCEPTED = auto()
+    """An answer counts. It waits for a spot check of its machine, or its files are being written."""
+    ENDED = auto()
+
+
+# Looking up a member of an Enum takes as long as a function call, and these are needed several times per call.
+WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, UNCONFIRMED, ACCEPTED, ENDED = CallState
+
+
+class CallSpec(NamedTuple):
+    """What all calls of one `map`, or the one call of a `submit`, have in common."""
+
+    name: str
+    function: PackedFunction
+    program: Program
+    options: Options
+    files: CallFiles | None
+    """The files that the function holds, and the outputs of `options`."""
+
+
+def pack_spec(
+    queue: CallQueue, options: Options, function: Callable[..., Any], arguments: PackedArguments | None = None
+) -> CallSpec:
+    """Take a snapshot of the function and the program."""
+    packed, files = queue.functions.pack(function)
+    if options.outputs:
+        files = CallFiles(outputs=options.outputs).merge(files)
+    return CallSpec(name_of(function), packed, queue.capture(packed, arguments), options, files)
+
+
+def may_prefetch(options: Options) -> bool:
+    """Return whether calls may share a batch, and wait behind others on a peer.
+
+    If that peer is lost they may all have started, so they need a retry to spare. Limits apply to a whole batch.
+    """
+    return (
+        options.retries > 0
+        and options.timeout is None
+        and not (options.memory or options.cores or options.tries > 1)
+    )
+
+
+class Call(ABC):
+    """Subclasses say where a call queues and where its result goes. Their methods are called without a lock."""
+
+    state = QUEUED
+    deaths: Deaths = ()
+    count = 1
+    """How many calls of a `map` travel together."""
+    where = ""
+    """The peer of its latest attempt."""
+    outputs: Sequence[str] = ()
+    """The names of the files that it has delivered."""
+    _tried = 0
+    """How many of the `deaths` are exceptions or timeouts."""
+    _batch: Batch | None = None
+    _files: tuple[Blob, ...] = ()
+    _patterns: tuple[str, ...] = ()
+    _poll: Poll | None = None
+    _snapshots: Mapping[int, ResultSnapshot] = NO_SNAPSHOTS
+    """For `_inputs`. A `map` takes none, as it reads its input only when it needs it."""
+
+    def __init__(
+        self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
+    ) -> None:
+        self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+        if spec.options.check:
+            self._poll = spec.options.check.open_poll()
+
+    def add_files(self, files: CallFiles, directory: str) -> None:
+        """Called before `start`. Outputs go to `directory`."""
+        self._files, self._patterns, self._directory = files.pack(directory), files.outputs, directory
+        self._queue.recent.keep_files(self._files)
+        if files.outputs:
+            self._queue.open_output_writer()
+
+    @abstractmethod
+    def _enqueue(self, is_retry: bool) -> None:
+        """Have `take` called when there is a slot."""
+
+    @abstractmethod
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        """Deliver the results. Exactly one of the four `_on` methods, or `_separate`, is called."""
+
+    @abstractmethod
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
+        """Deliver results that were data. `is_unchecked`: a spot check has let them pass without repeating them."""
+
+    @abstractmethod
+    def _on_failed(self, error: BaseException) -> None: ...
+
+    @abstractmethod
+    def _on_cancelled(self) -> None: ...
+
+    @abstractmethod
+    def _describe(self) -> str:
+        """Name the call in an error."""
+
+    def _separate(self) -> None:
+        """Queue each of the calls on its own, with the `deaths` so far. Called only if `count` exceeds 1."""
+        raise AssertionError(self)
+
+    def start(self) -> None:
+        """Queue the call, as soon as the futures among its arguments are done."""
+        options = self._spec.options
+        if (options.cores or options.memory) and (why := self._queue.explain_misfit(options)):
+            if self._move(QUEUED, ENDED):
+                error = JobFailed(f"{self._describe()} was not run: {why}", why)
+                self._release()
+                self._on_failed(error)
+        elif self._inputs:
+            self.state = WAITING
+            _InputWatcher(self._inputs.values(), self)
+        else:
+            self._enqueue(is_retry=False)
+
+    def on_inputs_done(self) -> None:
+        if self._move(WAITING, QUEUED):
+            self._enqueue(is_retry=False)
+
+    def has_started(self) -> bool:
+        batch = self._batch
+        return bool(self.deaths or self.where) or (batch is not None and batch.started)
+
+    def make_batch(self, expected_ns: float) -> Batch | None:
+        """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
+        if self._inputs and not self._insert_inputs():
+            return None
+        _, function, program, options, _ = self._spec
+        deaths = self.deaths
+        cost_ns = (
+            int(expected_ns) + OVERHEAD_NS if expected_ns and not deaths and may_prefetch(options) else 0
+        )
+        batch = Batch(
+            program,
+            function,
+            self._arguments,
+            self._on_end,
+            options.memory,
+            options.timeout_ns,
+            cost_ns,
+            options.retries - len(deaths) + self._tried,
+            "a call with files" if self._files else "" if options.retries else "retries=0",
+        )
+        if deaths or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
+            batch.calls, batch.cores, batch.deaths, batch.files = (
+                self.count,
+                options.cores,
+                deaths,
+                self._files,
+            )
+        if poll := self._poll:
+            batch.program, batch.needs = ask_for_data(program), "verify="
+            batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)
+        with self._queue.state_lock:
+            if self.state is not QUEUED and self.state is not UNCONFIRMED:
+                return None
+            self.state, self._batch = SENT, batch
+        return batch
+
+    def cancel(self, running: bool) -> None:
+        """End the call if it has not started, and never retry it. With `running`, interrupt it otherwise."""
+        with self._queue.state_lock:
+            state, batch = self.state, self._batch
+            if state is ENDED or state is INTERRUPTED or (state in (WITHDRAWN, ACCEPTED) and not running):
+                return
+            self.state = ENDED if batch is None else INTERRUPTED if running else WITHDRAWN
+        if batch is None:
+            self._release()
+            self._on_cancelled()
+        elif running or not batch.started:
+            self._queue.stop(batch, running)
+
+    def _move(self, old: CallState, new: CallState) -> bool:
+        with self._queue.state_lock:
+            if is_moved := self.state is old:
+                self.state = new
+        return is_moved
+
+    def _insert_inputs(self) -> bool:
+        """Replace the futures by their results. If one has none, end the call in the same way."""
+        try:
+            self._arguments, modules = insert_results(self._arguments, self._inputs, self._snapshots)
+            self._inputs, self._snapshots = {}, NO_SNAPSHOTS
+            if modules:
+                program = self._queue.program.extend(self._spec.program, modules=modules)
+                self._spec = self._spec._replace(program=program)
+        except CancelledError:
+            self.cancel(running=False)
+        except BaseException as error:  # noqa: BLE001 - the call fails like its argument
+            if self._move(QUEUED, ENDED):
+                self._release()
+                self._on_failed(error)
+        return self.state is QUEUED
+
+    def _on_end(self, batch: Batch, end: BatchEnd) -> None:
+        if (self._files or batch.program.setup.files) and (path := _find_damaged(batch)):
+            text = f"{path} has changed since {self._describe()} was submitted, and before it was read"
+            self._conclude(
+                batch, end, OSError(f"{text}: keep a large file unchanged until its calls have ended")
+            )
+        elif (batch.data or self._poll) and _has_results(end, batch):
+            if isinstance(batch.data.packed if batch.data else end.results, Blob):
+                self._queue.open_output_writer().submit(partial(self._read_data, batch, end))
+            else:
+                self._read_data(batch, end)
+        elif self._patterns and _has_results(end, batch) and has_outputs(end.results):
+            self._queue.open_output_writer().submit(partial(self._write_outputs, batch, end))
+        else:
+            self._conclude(batch, end)
+
+    def _write_outputs(self, batch: Batch, end: Returned) -> None:
+        """The call stays `SENT` meanwhile, so its future completes only after this, and it can still be cancelled."""
+        try:
+            results, self.outputs = write_outputs(
+                end.results, self._directory, self._patterns, lambda: self.state is not INTERRUPTED
+            )
+        except Exception as error:  # noqa: BLE001 - the call fails
+            text = f"the output files of {self._describe()} cannot be stored: {error}"
+            self._conclude(batch, end, JobFailed(text))
+        else:
+            self._conclude(batch, end._replace(results=results))
+
+    def _read_answer(self, batch: Batch, end: Returned) -> PeerAnswer:
+        from zlb.calls.client.answer_comparison import read_answer
+        from zlb.calls.packing.volunteer_results import DataResults
+
+        data = batch.data or DataResults(end.results)
+        return read_answer(batch.where, data, self.count, end.busy_ns, bool(self._patterns))
+
+    def _read_data(self, batch: Batch, end: Returned) -> None:
+        answer = self._read_answer(batch, end)
+        self._conclude(batch, end._replace(results=b"", failed=len(answer.errors)), answer=answer)
+
+    def _conclude(
+        self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
+    ) -> None:
+        returned = end if _has_results(end, batch) else None
+        if error:
+            is_repeated = False
+        elif self._tried + 1 < self._spec.options.tries and (batch.expired or _has_raised(end)):
+            self._tried, self.deaths = self._tried + 1, (*self.deaths, (batch.where, Died("an error")))
+            is_repeated = True
+        elif returned:
+            is_repeated = returned.load_failed and self.count > 1  # perhaps for one argument only
+        else:
+            is_repeated = self._should_repeat(batch, end)
+        if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
+            if answer or batch.where:
+                self._weigh(batch, answer or self._make_failure(batch, end))
+                return
+            if self._poll and end == NONE_ELIGIBLE:
+                error = JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
+        with self._queue.state_lock:
+            state, self._batch, self.where = self.state, None, batch.where
+            self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
+        if state is INTERRUPTED or type(end) is Recalled or (is_repeated and state is WITHDRAWN):
+            self._on_cancelled()
+        elif is_repeated and self.count == 1:
+            self._enqueue(is_retry=True)
+            return
+        elif is_repeated:
+            self._separate()
+        elif returned and not error:
+            self._on_returned(batch, returned)
+        else:
+            self._on_failed(error or self._explain(batch, end))
+        self._release()
+
+    def _explain(self, batch: Batch, end: BatchEnd) -> BaseException:
+        error = _explain_failure(self._describe(), self._spec.options, batch, end)
+        if batch.expired and type(end) is Returned and end.interrupted:
+            # What the interrupt has raised shows where the call was stuck, or has a command's output.
+            if batch.data or (self._poll and end.results):
+                error.__cause__ = self._read_answer(batch, end).errors.get(0)
+            elif end.results:
+                error.__cause__ = MapDelivery(1, end.results, batch.where).unpack().errors.get(0)
+        return error
+
+    def _make_failure(self, batch: Batch, end: BatchEnd) -> PeerAnswer:
+        from zlb.calls.client.answer_comparison import make_failure
+
+        return make_failure(batch.where, self.count, self._explain(batch, end))
+
+    def _weigh(self, batch: Batch, answer: PeerAnswer) -> None:
+        """Accept an answer that is data, or queue the call for another machine."""
+        poll = self._poll
+        verdict = poll.add(answer) if poll and self.state is not INTERRUPTED else answer
+        with self._queue.state_lock:
+            state, self._batch, self.where = self.state, None, batch.where
+            is_cancelled = state is INTERRUPTED or (state is WITHDRAWN and verdict is None)
+            self.state = ENDED if is_cancelled else UNCONFIRMED if verdict is None else ACCEPTED
+        if is_cancelled:
+            self._on_cancelled()
+            self._release()
+        elif verdict is None:
+            self._enqueue(is_retry=True)
+        elif not (poll and poll.hold(verdict, partial(self._accept, verdict))):
+            self._accept(verdict)
+
+    def _accept(self, answer: PeerAnswer) -> None:
+        if answer.files:
+            self._queue.open_output_writer().submit(partial(self._deliver, answer))
+        else:
+            self._deliver(answer)
+
+    def _deliver(self, answer: PeerAnswer) -> None:
+        check, error = self._spec.options.check, None
+        is_unchecked = bool(self._poll and self._poll.is_unchecked)
+        if check and is_unchecked and check.referee.is_banned(answer.where):
+            if self._move(ACCEPTED, UNCONFIRMED):
+                self._enqueue(is_retry=True)
+            return
+        try:
+            if answer.files:
+                _, self.outputs = write_outputs(
+                    answer.container, self._directory, self._patterns, lambda: self.state is ACCEPTED
+                )
+        except Exception as raised:  # noqa: BLE001 - the call fails
+            error = JobFailed(f"the output files of {self._describe()} cannot be stored: {raised}")
+        if self._move(ACCEPTED, ENDED):
+            if error:
+                self._on_failed(error)
+            else:
+                self._on_answered(answer, is_unchecked)
+            self._release()
+
+    def _should_repeat(self, batch: Batch, end: BatchEnd) -> bool:
+        if isinstance(end, Died) and batch.retries_left > 0 and not batch.expired:
+            self.deaths += ((batch.where, end),)
+            return True
+        # A call that has not started loses no attempt. Perhaps its data did not fit beside that of earlier calls.
+        if not isinstance(end, NotRun):
+            return False
+        if end == NONE_ELIGIBLE:  # machines may disagree on one call only
+            return self.count > 1
+        needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers, *batch.files}
+        return self._queue.recent.shrink(needed) or self.count > 1
+
+    def _release(self) -> None:
+        """Free the arguments, although a queue or a future among them may still refer to this call."""
+        self._snapshots = NO_SNAPSHOTS
+        self._arguments, self._inputs, self._files = NO_ARGUMENTS, {}, ()
+        if self._poll:
+            self._poll.close()
+
+
+class _InputWatcher:
+    """Tells a call when all futures are done.
+
+    A future never forgets its callbacks. So this lets go of the call, which would keep a whole chain of results alive.
+    """
+
+    def __init__(self, futures: Iterable[Future[Any]], call: Call) -> None:
+        self._left, self._calls = list(futures), [call]
+        self._wait_for_next()
+
+    def _wait_for_next(self, _done: object = None) -> None:
+        while self._left:
+            if not (future := self._left.pop()).done():
+                future.add_done_callback(self._wait_for_next)
+                return
+        self._calls.pop().on_inputs_done()
+
+
+def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
+    return type(end) is Returned and not (end.interrupted or batch.expired)
+
+
+def _has_raised(end: BatchEnd) -> bool:
+    return type(end) is Returned and end.failed > 0 and not (end.interrupted or end.load_failed)
+
+
+def _find_damaged(batch: Batch) -> str:
+    blobs = (*batch.files, *batch.program.blobs.values())
+    return next((blob.original for blob in blobs if isinstance(blob, FileBlob) and blob.is_damaged), "")
+
+
+def _explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) -> BaseException:
+    """Return the exception for a call that has no result and is not retried."""
+    if batch.expired:
+        return TimeoutError(f"{call} took longer than {options.timeout:g} s")
+    if batch.dropped_bytes:
+        return MemoryError(
+            f"{call} returned {batch.dropped_bytes:,} bytes, which this program cannot allocate or store in TMPDIR"
+        )
+    if isinstance(end, NotRun):
+        return JobFailed(f"{call} was not run: {end.why}", end.why)
+    if isinstance(end, Died):
+        times = f"{options.retries + 1} times, the last time " if options.retries else ""
+        return WorkerLost(f"{call} ended its process {times}{_describe_death(end, batch)}")
+    return CancelledError(f"{call} was interrupted by SIGINT")
+
+
+def _describe_death(died: Died, batch: Batch) -> str:
+    """Return how a process ended and what may have been the reason, in a line or a few."""
+    if not died.memory_bytes:  # it was lost with its machine
+        return f"by {died.how}"
+    peak, memory = died.peak_bytes / GIB, died.memory_bytes / GIB
+    on = f" on {batch.where}" if batch.where else ""
+    text = f"by {died.how}{on} with {peak:.1f} of {memory:.1f} GiB in use"
+    if died.how == "SIGKILL" and peak > memory / 2:
+        text += ": out of memory?"
+    printed = batch.output.decode(errors="replace").strip().splitlines()[-LAST_LINES:]
+    return "\n  ".join([text, *printed])

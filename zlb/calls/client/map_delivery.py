@@ -1,0 +1,54 @@
+"""What has come of some consecutive calls of a `map`, on its way from the runner to the consumer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.pickled_calls import unpack_results
+
+
+class Unpacked(NamedTuple):
+    """A value for each call, and the exceptions of those that have failed, by index."""
+
+    values: list[Any]
+    errors: dict[int, BaseException]
+    size: int = 0
+
+
+class MapDelivery(NamedTuple):
+    """`results` stay packed for as long as possible. An exception applies to all the calls."""
+
+    calls: int
+    results: bytes | Blob | BaseException | Unpacked
+    where: str = ""
+    """The peer that ran them; empty for this machine."""
+    is_resumed: bool = False
+    """Whether they come from a checkpoint."""
+    failed: int = 0
+    last_error: str = ""
+    """These two repeat what is in packed results, for the tally."""
+    unchecked_rows: Sequence[Any] = ()
+    """Their arguments, if the calls must be redone in case a spot check catches the peer."""
+
+    @property
+    def size(self) -> int:
+        if isinstance(self.results, Blob | Unpacked):
+            return self.results.size
+        return len(self.results) if isinstance(self.results, bytes) else 0
+
+    def unpack(self) -> Unpacked:
+        if isinstance(self.results, Unpacked):
+            return self.results
+        if isinstance(self.results, BaseException):
+            error = self.results
+        else:
+            try:
+                values, errors = unpack_results(self.results, self.where)
+            except (Exception, SystemExit) as raised:  # noqa: BLE001 - unpickling imports modules
+                errors = {-1: raised}
+            if -1 not in errors:
+                return Unpacked(values, errors, self.size)
+            error = errors[-1]
+        return Unpacked([None] * self.calls, dict.fromkeys(range(self.calls), error))

@@ -1,0 +1,115 @@
+"""One `submit`: a call that is its own entry in the queue, and whose result goes to a future."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.lifecycle import Call, may_prefetch, pack_spec
+from zlb.calls.client.tally import CallTally, format_error
+from zlb.calls.future import Future, snapshot_result
+from zlb.calls.input_files import collect_files
+from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
+from zlb.calls.packing.pickled_calls import describe_call, name_of, pack_calls, unpack_results
+from zlb.calls.worker.results import SCALARS
+
+if TYPE_CHECKING:
+    from zlb.calls.client.answer_comparison import PeerAnswer
+
+
+class SingleCall(Call):
+    """Submits itself to `queue`. It is also a `BatchSource`."""
+
+    _tally: CallTally | None = None
+    """None for local calls, whose tally nobody could see."""
+
+    def __init__(
+        self,
+        queue: CallQueue,
+        options: Options,
+        function: Callable[..., Any],
+        row: tuple[Any, ...],
+        keywords: dict[str, Any],
+    ) -> None:
+        self.options = options
+        if not keywords and SCALARS.issuperset(map(type, row)):  # they hold no file
+            (arguments, inputs), files = pack_calls([row], keywords, ""), None
+        else:
+            (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
+        super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
+        if files := spec.files.merge(files) if spec.files else files:
+            self.add_files(files, os.getcwd())
+        if inputs:
+            self._snapshots = {index: snapshot_result(future) for index, future in inputs.items()}
+        self.future: Future[Any] = Future(self._interrupt, self.has_started)
+        queue.begin(self)
+        if queue.is_remote:
+            self._tally = queue.tallies.add_call(spec.name)
+        self.start()
+
+    def can_wait(self, ahead_ns: int) -> bool:
+        expected_ns = self._queue.durations_ns.get(self._spec.name, 0)
+        return 0 < expected_ns <= ahead_ns and not self.deaths and may_prefetch(self.options)
+
+    def take(self) -> Batch | None:
+        return self.make_batch(self._queue.durations_ns.get(self._spec.name, 0))
+
+    def finish_input(self, wait: bool) -> None:
+        pass
+
+    def _interrupt(self, future: Future[Any]) -> None:
+        self.cancel(running=True)
+
+    def cancel(self, running: bool) -> None:
+        if running:
+            self.future.cancel()  # at once, without waiting for the runner
+        super().cancel(running)
+
+    def _enqueue(self, is_retry: bool) -> None:
+        self._queue.offer(self, first=is_retry)
+
+    def _describe(self) -> str:
+        return describe_call(self._spec.name, self._arguments)
+
+    def _on_end(self, batch: Batch, end: BatchEnd) -> None:
+        self.future.output, self.future.where = batch.output.decode(errors="replace"), batch.where
+        super()._on_end(batch, end)
+
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        if type(returned.results) is not bytes:
+            self.future.remote_result = getattr(returned.results, "remote", None)
+        try:
+            values, errors = unpack_results(returned.results, batch.where)
+        except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
+            values, errors = [], {0: error}
+        self._finish(values, errors, returned.busy_ns, returned.last_error)
+
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
+        self.future.where = answer.where
+        self._finish(answer.values, answer.errors, answer.busy_ns, "")
+
+    def _finish(self, values: list[Any], errors: dict[int, BaseException], busy_ns: int, trace: str) -> None:
+        durations, name = self._queue.durations_ns, self._spec.name
+        durations[name] = (durations.get(name, busy_ns) + busy_ns) // 2
+        failure = errors.popitem()[1] if errors else None
+        if self._tally:
+            trace = "" if failure is None else trace or format_error(failure)
+            self._tally.add(1, self.where, failure is not None, trace)
+        self.future.finish(values[0] if failure is None else None, failure)
+        self._queue.end(self)
+
+    def _on_failed(self, error: BaseException) -> None:
+        if self._tally:
+            self._tally.add(1, self.where, 1, format_error(error))
+        self.future.finish(None, error)
+        self._queue.end(self)
+
+    def _on_cancelled(self) -> None:
+        if self._tally:
+            self._tally.expect(-1)
+        try:
+            self.future.cancel()
+        finally:  # a callback may exit
+            self._queue.end(self)

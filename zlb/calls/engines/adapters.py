@@ -1,0 +1,167 @@
+"""Gives Dask and Ray the behaviour that `engine_runner` expects of an executor.
+
+Both rerun a task when its worker dies. zlb counts attempts itself, and promises at most one with `retries=0`, so here
+such a task fails with `EngineWorkerDied` instead.
+"""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import threading
+import uuid
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import cloudpickle
+
+from zlb.calls.packing.process_state import CallOnLoad
+
+
+class EngineWorkerDied(Exception):
+    """The engine lost the process that had a task, which may have started."""
+
+
+class Cluster(ABC):
+    """An engine whose size changes."""
+
+    @abstractmethod
+    def count_slots(self) -> int:
+        """Ask the cluster. This blocks, so it must not be called from the callback of a task."""
+
+    @abstractmethod
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]: ...
+
+
+def adapt_engine(engine: object) -> Any:
+    """Return an object with `submit`, or raise `TypeError`."""
+    if (distributed := sys.modules.get("distributed")) and isinstance(engine, distributed.Client):
+        return DaskEngine(engine)
+    if callable(getattr(engine, "submit", None)):
+        return engine
+    is_ray_context = type(engine).__name__ in ("RayContext", "ClientContext")
+    if (ray := sys.modules.get("ray")) and (engine is ray or is_ray_context):
+        return RayEngine(ray)
+    others = "be the result of ray.init(), or be an address such as 'dask:tcp://HOST:8786'"
+    raise TypeError(f"engine must have a submit method, {others}, not {engine!r}")
+
+
+def is_task_cancelled() -> bool:
+    """Return whether the Dask task of this thread was cancelled, or its client has gone. Ray interrupts its tasks."""
+    if not (distributed := sys.modules.get("distributed")):
+        return False
+    try:
+        worker = distributed.get_worker()
+    except ValueError:  # not in a Dask worker
+        return False
+    task = worker.state.tasks.get(worker.get_current_task())
+    return task is None or task.state == "cancelled"
+
+
+class DaskEngine(Cluster):
+    """Dask cannot turn reruns off per task. Each task therefore marks its start at the scheduler, and checks that."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    def count_slots(self) -> int:
+        return sum(self._client.nthreads().values())
+
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+        key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
+        # Packed, so that the scheduler imports nothing of ours.
+        packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
+        task = self._client.submit(pickle.loads, packed, key=key)
+        future = make_future(task.release)  # `cancel` would wait for the scheduler
+        _call_when_done(task, partial(self._on_done, future))
+        return future
+
+    def _on_done(self, future: Future[Any], task: Any) -> None:
+        from distributed import Event, KilledWorker
+
+        _copy_outcome(future, (KilledWorker,), task)
+        with suppress(OSError, RuntimeError, AttributeError):  # the client has been closed
+            task.release()  # or Dask would keep the result, and compute it again if its worker dies
+            Event(task.key, self._client).clear()
+
+
+def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -> object:
+    """Run in a Dask worker."""
+    from distributed import Event
+
+    started = Event(key.decode())
+    if started.is_set():
+        raise EngineWorkerDied("the Dask worker died")
+    started.set()
+    return function(*arguments)
+
+
+class RayEngine(Cluster):
+    def __init__(self, ray: Any) -> None:
+        self._ray = ray
+        self._check_connection()
+        # A lambda travels by value, so a worker can load it without zlb.
+        self._call = ray.remote(max_retries=0)(lambda function, *arguments: function(*arguments))
+        errors = ray.exceptions
+        self._deaths = (
+            errors.WorkerCrashedError,
+            errors.NodeDiedError,
+            errors.LocalRayletDiedError,
+            errors.ObjectLostError,
+            errors.OutOfMemoryError,
+        )
+        self._has_lost_node = False
+        """Ray submits through the node that this process has joined, so no task can run once that has died."""
+
+    def count_slots(self) -> int:
+        if self._has_lost_node:
+            raise ConnectionError("the Ray node on this machine has died")
+        return int(self._ray.cluster_resources().get("CPU", 0))
+
+    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+        self._check_connection()
+        reference = self._call.remote(function, *arguments)
+        future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
+        _call_when_done(reference.future(), partial(self._on_done, future))
+        return future
+
+    def _on_done(self, future: Future[Any], task: Future[Any]) -> None:
+        if not task.cancelled() and isinstance(task.exception(), self._ray.exceptions.LocalRayletDiedError):
+            self._has_lost_node = True
+        _copy_outcome(future, self._deaths, task)
+
+    def _check_connection(self) -> None:
+        if not self._ray.is_initialized():  # Ray would start a local cluster unasked
+            raise RuntimeError("Ray is not connected: call ray.init() first")
+
+
+def make_future(cancel_task: Callable[[], object]) -> Future[Any]:
+    future: Future[Any] = Future()
+    future.add_done_callback(lambda done: done.cancelled() and cancel_task())
+    return future
+
+
+def _call_when_done(task: Any, callback: Callable[[Any], None]) -> None:
+    """Call it with the finished task, in a thread of its own, because it may wait for the cluster.
+
+    Ray's client runs callbacks in the thread that receives answers, so submitting the next task there would deadlock.
+    Python waits at exit for Dask's callback thread, which would wait for a scheduler that is silent.
+    """
+    thread = threading.Thread(target=callback, args=(task,), name="zlb-engine-result", daemon=True)
+    task.add_done_callback(lambda _: thread.start())
+
+
+def _copy_outcome(future: Future[Any], deaths: tuple[type[Exception], ...], task: Any) -> None:
+    with suppress(InvalidStateError):  # the future has been cancelled
+        try:
+            result = task.result()
+        except deaths as error:
+            future.set_exception(EngineWorkerDied(str(error)))
+        except Exception as error:  # noqa: BLE001 - the future passes it on
+            future.set_exception(error)
+        else:
+            future.set_result(result)

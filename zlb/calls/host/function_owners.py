@@ -1,0 +1,67 @@
+"""Decides whose Python functions a peer runs, and which of them in its sandbox."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from zlb.calls.pool.confinement import Confinement
+from zlb.calls.pool.other_pythons import OtherPythons
+from zlb.membership.signing_key import fingerprint, is_signed, known_key
+from zlb.wire.call_messages import RunOpen
+
+PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+"""Pickled functions run on the same minor version only."""
+
+
+class FunctionOwners:
+    """Whose functions run here: signed with this user's own keys, or with keys of these `fingerprints`.
+
+    Our user's keys are in `state_dirs`. With a `refusal`, which says why, nobody's do. With a `confinement`, those
+    of all other keys run there.
+    """
+
+    def __init__(
+        self,
+        state_dirs: Sequence[Path] = (),
+        fingerprints: Sequence[str] = (),
+        refusal: str = "",
+        confinement: Confinement | None = None,
+    ) -> None:
+        self.confinement = confinement
+        self._state_dirs, self._refusal = state_dirs, refusal
+        self._known = set(fingerprints)
+        self._other_pythons = OtherPythons()
+
+    def find_confinement(self, key: bytes) -> Confinement | None:
+        """Return where an accepted run of that key is confined; None if it has the rights of our user."""
+        return None if self.confinement is None or self._is_trusted(key) else self.confinement
+
+    def explain_refusal(self, key: bytes, python: str = PYTHON) -> str:
+        """Return why functions signed with `key` do not run here unconfined, as those of release 0.1.0 would."""
+        if self._refusal:
+            return self._refusal
+        if not self._is_trusted(key):
+            scope = "from this key" if self.confinement is None else "of zlb 0.1 into its sandbox"
+            return f"it takes no functions {scope} (zlb-peer --functions-from {fingerprint(key)})"
+        return _explain_mismatch(python)
+
+    def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
+        """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
+        if (self._refusal or self.confinement is None) and (why := self.explain_refusal(request.key)):
+            return why
+        if not is_signed(request.key, request.signature, signed):
+            return "the signature is wrong"
+        mismatch = _explain_mismatch(request.python)
+        return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
+
+    def _is_trusted(self, key: bytes) -> bool:
+        name = fingerprint(key)
+        if name not in self._known:
+            self._known.update(own.fingerprint for own in map(known_key, self._state_dirs) if own is not None)
+        return name in self._known
+
+
+def _explain_mismatch(python: str) -> str:
+    return "" if python == PYTHON else f"it has Python {PYTHON}, and the functions come from Python {python}"

@@ -1,0 +1,123 @@
+"""Performs a node's `Run` effects: named tasks and legacy calls in the worker pool, kernels in threads."""
+
+from __future__ import annotations
+
+import pickle
+from functools import partial
+
+import msgspec
+
+from zlb.calls.host.function_owners import FunctionOwners
+from zlb.calls.named_tasks import read_found, search_in_child
+from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Returned
+from zlb.calls.packing.pickled_calls import PackedArguments, pack_function
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import WorkerPool
+from zlb.core.ids import RunId
+from zlb.core.limits import WORKER_IDLE_NS
+from zlb.core.work import TASK_FAMILY, CallFunctions, Failed, Outcome, Searched, SearchRange, Work
+from zlb.drivers.kernel_threads import Workers
+from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.drivers.run_executor import RunExecutor
+from zlb.wire.call_messages import NotRun, Recalled
+
+
+class FunctionRuns(RunExecutor):
+    """Performs the runs of a node: Python functions in up to `slots` child processes, everything else by `kernels`."""
+
+    def __init__(
+        self, kernels: Workers, slots: int, owners: FunctionOwners, lending: LendingPolicy = DEFAULT_LENDING
+    ) -> None:
+        super().__init__()
+        self.kernels = kernels
+        kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
+        self._slots, self._owners, self._lending = slots, owners, lending
+        self._batches: dict[RunId, tuple[WorkerGroup, Batch]] = {}
+        self._named_tasks = WorkerGroup(confinement=owners.confinement)
+        """Tasks are not signed, so a peer with a sandbox confines all of them."""
+        self._legacy_groups: dict[object, WorkerGroup] = {}
+        self._pool: WorkerPool | None = None
+
+    def get_pool(self) -> WorkerPool:
+        """Return the pool, which is started on first use."""
+        if self._pool is None:
+            self._pool = WorkerPool(self._slots, self._lending, WORKER_IDLE_NS)
+        return self._pool
+
+    def run(self, run_id: RunId, work: Work) -> None:
+        if isinstance(work, SearchRange) and work.kernel.startswith(f"{TASK_FAMILY}:"):
+            arguments = PackedArguments((), pickle.dumps(([work[:5]], {})), ())
+            on_end = partial(self._on_searched, run_id, work)
+            self._begin(
+                run_id,
+                self._named_tasks,
+                Batch(NO_PROGRAM, pack_function(search_in_child), arguments, on_end),
+            )
+        elif isinstance(work, CallFunctions):
+            self._run_legacy(run_id, work)
+        else:
+            self.kernels.run(run_id, work)
+
+    def stop(self, run_id: RunId) -> None:
+        if running := self._batches.get(run_id):
+            self.get_pool().stop(running[0], running[1:])
+        else:
+            self.kernels.stop(run_id)
+
+    def take(self) -> tuple[RunId, Outcome] | None:
+        """Return a finished run and its outcome; None if there is none yet."""
+        return super().take() or self.kernels.take()
+
+    def children(self) -> list[int]:
+        """The ids of all child processes."""
+        return self.kernels.children() + ([] if self._pool is None else self._pool.pids())
+
+    def close(self) -> None:
+        """Stop all runs, and wait for their end."""
+        if self._pool is not None:
+            self._pool.close()
+        self.kernels.close()
+
+    def _begin(self, run_id: RunId, group: WorkerGroup, batch: Batch) -> None:
+        self._batches[run_id] = group, batch
+        self.get_pool().submit(group, [batch])
+
+    def _run_legacy(self, run_id: RunId, work: CallFunctions) -> None:
+        from zlb.calls.packing import legacy
+
+        def on_end(batch: Batch, end: BatchEnd) -> None:
+            del self._batches[run_id]
+            self._end(run_id, legacy.write_end(batch, end))
+
+        task = legacy.read_task(work, self._owners.explain_refusal, on_end)
+        if isinstance(task, Failed):
+            self._end(run_id, task)
+            return
+        busy = {group for group, _ in list(self._batches.values())}
+        for program, group in list(self._legacy_groups.items()):
+            if not (group.workers or group in busy):
+                self.get_pool().close_group(self._legacy_groups.pop(program))
+        batch, program = task
+        self._begin(run_id, self._legacy_groups.setdefault(program, WorkerGroup()), batch)
+
+    def _on_searched(self, run_id: RunId, work: SearchRange, batch: Batch, end: BatchEnd) -> None:
+        """Take the results of a named task. Called from the pool's thread."""
+        self._batches.pop(run_id, None)
+        if batch.stopped or isinstance(end, Recalled) or (isinstance(end, Returned) and end.interrupted):
+            self._end(run_id, Searched(work.start, (), 0))
+        elif isinstance(end, NotRun):
+            self._end(run_id, Failed(end.why))
+        elif isinstance(end, Returned):
+            assert isinstance(end.results, bytes)
+            try:
+                found = read_found(end.results) if end.results else "its process could not call it"
+            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                found = f"its process sent a malformed result: {error}"
+            if isinstance(found, str):
+                self._end(run_id, Failed(found))
+            else:
+                self._end(run_id, Searched(*found, end.busy_ns))
+        else:
+            last = batch.output.decode(errors="replace").strip().rpartition("\n")[2]
+            said = f" ({last})" if last else ""
+            self._end(run_id, Failed(f"{work.kernel} ended its process by {end.how}{said}"))

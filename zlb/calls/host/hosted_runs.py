@@ -1,0 +1,189 @@
+"""The driver of a peer's `CallHost`: it stores blobs in files, and runs batches in the worker pool."""
+
+from __future__ import annotations
+
+import shutil
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.calls.packing.blobs import Blob, create_file_blob, link_file_blob
+from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
+from zlb.calls.packing.scratch import find_scratch_parent
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import GATHER_NS, WorkerPool
+from zlb.core.effects import Effect
+from zlb.core.limits import KEPT_RESULTS_BYTES_MAX
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.this_process import expect_large_messages
+from zlb.drivers.system.workers.child import identify_machine
+from zlb.nodes.peer import Peer
+from zlb.protocols.calls.peer import (
+    BlobChange,
+    DiscardRun,
+    HostEvent,
+    Report,
+    Reported,
+    StartBatches,
+    StopBatches,
+    ThrottleRun,
+    UpdateBlobs,
+)
+from zlb.wire.call_messages import (
+    BatchEnded,
+    BlobNearby,
+    BlobPiece,
+    BlobStored,
+    BlobWanted,
+    CallBatch,
+    CallOutput,
+    NotRun,
+    ReleaseBlobs,
+    RunSetup,
+    SmallBlob,
+    derive_token,
+)
+
+
+@dataclass
+class _RunResources:
+    group: WorkerGroup
+    program: Program = NO_PROGRAM
+    blobs: dict[int, Blob] = field(default_factory=dict)
+    batches: dict[int, Batch] = field(default_factory=dict)
+    storage_error: str = ""
+
+
+class HostedRuns:
+    """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
+
+    def __init__(
+        self, peer: Peer, get_pool: Callable[[], WorkerPool], reactor: Reactor, owners: FunctionOwners
+    ) -> None:
+        self._find_confinement = owners.find_confinement
+        peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
+        self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
+        machine = f"{identify_machine()} {find_scratch_parent()}"
+        peer.calls.machine = derive_token(machine.encode(errors="replace"))
+        peer.calls.has_disk_room = _has_disk_room
+        self._runs: dict[int, _RunResources] = {}
+        self._reports: deque[Report] = deque()
+        self._is_due = False
+
+    def handle(self, event: HostEvent) -> None:
+        pool, number = self._get_pool(), event.run
+        if (run := self._runs.get(number)) is None:
+            expect_large_messages()
+            group = WorkerGroup(
+                partial(self._on_output, number), partial(self._report, number), is_direct=True
+            )
+            group.confinement = self._find_confinement(self._peer.calls.find_key(number))
+            if pool.collect_descriptor is not None:
+                self._reactor.watch(pool.collect_descriptor, partial(self._collect, pool.collect_descriptor))
+            run = self._runs[number] = _RunResources(group)
+        match event:
+            case StartBatches():
+                run.group.python_version = "" if event.python == PYTHON else event.python
+                batches = [self._make_batch(number, run, *pair) for pair in event.batches]
+                pool.submit(run.group, filter(None, batches))
+            case UpdateBlobs(_, change):
+                _update_blobs(run, change)
+                if isinstance(change, BlobNearby) or (isinstance(change, BlobPiece) and change.is_last):
+                    blob = None if run.group.confinement else run.blobs.get(change.blob)
+                    self._report(number, BlobStored(change.blob, blob.location if blob else ""))
+            case StopBatches(_, recall):
+                pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
+            case ThrottleRun():
+                pool.suspend(run.group, event.is_suspended)
+                pool.mute(run.group, event.is_congested)
+            case DiscardRun():
+                pool.close_group(self._runs.pop(number).group)
+
+    def _make_batch(self, number: int, run: _RunResources, setup: RunSetup, sent: CallBatch) -> Batch | None:
+        find = run.blobs.__getitem__
+        try:
+            if setup is not run.program.setup:
+                run.program = Program(setup, {blob: find(blob) for blob in setup.blobs})
+            function = PackedFunction(sent.function_key, tuple(map(find, sent.function)))
+            head = tuple(map(find, sent.head)) if sent.head else ()
+            buffers = tuple(map(find, sent.buffers)) if sent.buffers else ()
+            files = tuple(map(find, sent.files)) if sent.files else ()
+        except KeyError:
+            why = f"its data could not be stored in the temporary directory: {run.storage_error}"
+            self._report(number, BatchEnded(sent.number, NotRun(why)))
+            # Only after a batch has failed, so that a disk that stays full cannot cause endless transfers.
+            for blob in sent.blobs + setup.blobs:
+                if blob not in run.blobs:
+                    self._report(number, BlobWanted(blob))
+            return None
+        on_end = partial(self._on_end, number, run.batches)
+        arguments = PackedArguments(head, sent.tail, buffers)
+        batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
+        batch.number, batch.cores, batch.files = sent.number, sent.cores, files
+        run.batches[sent.number] = batch
+        return batch
+
+    def _on_output(self, run: int, batch: Batch | None, stream: int, data: bytes) -> None:
+        self._report(run, CallOutput(batch.number if batch else 0, stream, data))
+
+    def _on_end(self, run: int, batches: dict[int, Batch], batch: Batch, end: BatchEnd) -> None:
+        batches.pop(batch.number, None)
+        if isinstance(end, Returned):
+            blob = None if isinstance(end.results, bytes) else end.results
+            self._report(run, BatchEnded(batch.number, end.to_message(), batch.expired), blob)
+        else:
+            self._report(run, BatchEnded(batch.number, end, batch.expired))
+
+    def _report(self, run: int, report: Reported, blob: Blob | None = None) -> None:
+        self._reports.append((run, report, blob))
+        if not self._is_due:
+            self._is_due = True
+            self._reactor.call(self._deliver)
+
+    def _collect(self, descriptor: int, now: int) -> list[Effect]:
+        self._is_due = True  # the reports need no wake-up
+        if self._get_pool().collect():  # then more results share a wake-up and a message
+            self._reactor.pause(descriptor, now + GATHER_NS)
+        return self._deliver(now)
+
+    def _deliver(self, now: int) -> list[Effect]:
+        self._is_due = False
+        return self._peer.on_call_reports(now, [self._reports.popleft() for _ in range(len(self._reports))])
+
+
+def _has_disk_room() -> bool:
+    """Kept results must not fill a small temporary directory, which later calls need."""
+    try:
+        return shutil.disk_usage(find_scratch_parent()).free >= KEPT_RESULTS_BYTES_MAX
+    except OSError:
+        return False
+
+
+def _update_blobs(run: _RunResources, change: BlobChange) -> None:
+    if isinstance(change, SmallBlob):
+        run.blobs[change.blob] = Blob(change.data)
+    elif isinstance(change, ReleaseBlobs):
+        for blob in change.blobs:
+            run.blobs.pop(blob, None)
+    else:
+        confinement = run.group.confinement
+        try:
+            if isinstance(change, BlobNearby):
+                if confinement:  # the location could be that of another program's data
+                    raise PermissionError("a sandboxed run cannot take blobs from other processes")
+                run.blobs[change.blob] = link_file_blob(change.location)
+                return
+            if not change.offset:
+                run.blobs[change.blob] = (confinement.create_blob if confinement else create_file_blob)(
+                    change.size
+                )
+            if target := run.blobs.get(change.blob):
+                if change.offset + len(change.data) > target.size:
+                    raise OSError("a piece lies beyond the end of its blob")
+                target.write(change.offset, change.data)
+        except OSError as error:
+            run.blobs.pop(change.blob, None)
+            run.storage_error = str(error)

@@ -1,0 +1,193 @@
+"""Reads the input of a `map`, and takes a snapshot of each item.
+
+A generator may yield the same buffer again and again with new contents, and a call may change its argument. So a row
+of arguments is pickled as soon as it is read, on its own, unless it is immutable. That also tells its size, by which
+the read-ahead is bounded. Rows that share a batch are pickles within the batch's pickle.
+"""
+
+from __future__ import annotations
+
+import io
+import operator
+import pickle
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from concurrent.futures import Future
+from functools import partial
+from itertools import chain, islice, repeat
+from typing import Any, NamedTuple
+
+from zlb.calls.input_files import CallFiles, collect_files
+from zlb.calls.packing.pickled_calls import PackedArguments, pack_calls
+from zlb.calls.packing.process_state import CallOnLoad
+from zlb.calls.shared import Shared
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
+from zlb.calls.worker.results import SCALARS
+
+SHORT_TEXT = 1024
+"""Strings and bytes up to this length, and tuples of up to `SHORT_TUPLE` items, count as having no size."""
+SHORT_TUPLE = 8
+CHUNK_ROWS, CHUNK_BYTES = 1024, 1 << 20
+"""A collection is pickled, or looked up, in steps of at most this size."""
+LOOKUP_S = 0.02
+_COLLECTIONS = (range, list, tuple, str, bytes, repeat)
+
+PlainRow = tuple[Any, ...]
+"""Arguments that are small and immutable."""
+
+
+class PackedRow:
+    """The arguments of one call, or the error that says why they cannot be sent."""
+
+    __slots__ = ("arguments", "error", "files", "inputs", "is_alone", "size")
+
+    def __init__(self, row: Sequence[object], name: str) -> None:
+        self.error: Exception | None = None
+        self.inputs: dict[int, Future[Any]] = {}
+        self.files: CallFiles | None = None
+        try:
+            (self.arguments, self.inputs), self.files = collect_files(pack_calls, [row], {}, name)
+        except Exception as error:  # noqa: BLE001 - raised in place of the result
+            self.arguments, self.error = PackedArguments((), b"", ()), error
+        head, tail, buffers = self.arguments[:3]
+        own = [blob.size for blob in head + buffers if not blob.is_lent]
+        self.size = max(1, len(tail) + sum(own) + (self.files.size if self.files else 0))
+        self.is_alone = bool(own or self.inputs or self.files or self.error)
+        """Whether it needs a batch of its own: it has large data, futures, files or an error."""
+
+    def __iter__(self) -> Iterator[PackedRow]:
+        """To `pack_calls` it is a row, and not one of scalars."""
+        yield self
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Only names of the standard library, so that peers of every release can load it.
+        buffers = [pickle.PickleBuffer(blob.lend()) for blob in self.arguments.buffers]
+        call = CallOnLoad(
+            partial(pickle.loads, buffers=buffers) if buffers else pickle.loads, self.arguments.tail
+        )
+        return operator.getitem, (CallOnLoad(operator.getitem, call, 0), 0)
+
+
+Row = PlainRow | PackedRow
+
+
+class StoredResult(NamedTuple):
+    """Takes the place of a row whose result is in the checkpoint."""
+
+    value: Any
+    size: int
+
+
+FindStored = Callable[[int, Sequence[PlainRow]], Sequence[StoredResult | None]]
+"""Looks up consecutive rows, given the number of the first."""
+
+
+class MapInput:
+    """The rows of `zip(*iterables)`. One thread at a time may read."""
+
+    def __init__(
+        self, iterables: tuple[Iterable[Any], ...], name: str, find_stored: FindStored | None
+    ) -> None:
+        sizes = [_measure(iterable) for iterable in iterables]
+        self.size = None if None in sizes else min((size for size in sizes if size is not None), default=0)
+        self.is_collection = all(map(_is_collection, iterables))
+        """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
+        self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
+        self.has_only_scalars = True
+        """Whether that holds for all rows so far."""
+        self._rows, self._name = zip(*iterables, strict=False), name
+        self._chunk: deque[PlainRow] = deque()
+        self._find_stored, self._looked_up = find_stored, 0
+        self._step = 1 if find_stored else sys.maxsize
+
+    def read(self, count_max: int) -> tuple[list[Row], int]:
+        """Return the next rows, or `StoredResult`s, and the bytes of the rows; nothing at the end.
+
+        From an iterator this is a single row, which can then start while the iterator blocks. Raise what it raises.
+        """
+        if not self._chunk:
+            count = min(count_max, self._step)
+            chunk: list[Any] = list(islice(self._rows, count if self.is_collection else 1))
+            is_plain = self._has_only_ranges or SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
+            if self._find_stored:
+                chunk = self._replace_stored(self._find_stored, chunk)
+            if is_plain:
+                return chunk, 0
+            self.has_only_scalars = False
+            self._chunk.extend(chunk)
+        rows: list[Row] = []
+        size = 0
+        while self._chunk and size < CHUNK_BYTES and len(rows) < min(count_max, CHUNK_ROWS):
+            if type(row := self._chunk.popleft()) is StoredResult or all(map(_is_plain, row)):
+                rows.append(row)
+            else:
+                rows.append(packed := PackedRow(row, self._name))
+                size += packed.size
+        return rows, size
+
+    def _replace_stored(self, find: FindStored, rows: list[PlainRow]) -> list[PlainRow]:
+        """A lookup may hash a large file or load a large result, so steps grow only while they are cheap."""
+        began = time.monotonic()
+        found = find(self._looked_up, rows)
+        self._looked_up += len(rows)
+        is_cheap = time.monotonic() - began < LOOKUP_S and sum(hit.size for hit in found if hit) < CHUNK_BYTES
+        self._step = max(1, min(2 * len(rows), CHUNK_ROWS) if is_cheap else len(rows) // 2)
+        return [hit or row for hit, row in zip(found, rows, strict=True)]
+
+
+def pack_rows(
+    rows: Sequence[Row], name: str, are_scalars: bool
+) -> tuple[PackedArguments, dict[int, Future[Any]]]:
+    """Return the arguments of a batch, and the futures among them. Raise the error of a row that has one."""
+    if are_scalars and len(packed := _pickle_scalars(rows)) < BUFFER_BYTES_MIN:
+        return PackedArguments((), packed, ()), {}
+    if len(rows) == 1 and isinstance(row := rows[0], PackedRow):
+        if row.error:
+            raise row.error
+        return row.arguments, row.inputs
+    return pack_calls(rows, {}, name)  # type: ignore[arg-type]  # see `PackedRow.__iter__`
+
+
+def _pickle_scalars(rows: Sequence[Row]) -> bytes:
+    pickler = pickle.Pickler(file := io.BytesIO(), 5)
+    pickler.fast = True  # no row is shared, and remembering each one would take most of the time
+    pickler.dump((rows, {}))
+    return file.getvalue()
+
+
+def order_by_cost(
+    iterables: tuple[Iterable[Any], ...], costs: Sequence[float]
+) -> tuple[tuple[Iterable[Any], ...], list[int]]:
+    """Return the input with the most expensive calls first, and where each call has gone."""
+    rows = list(zip(*iterables, strict=False))
+    if len(costs) != len(rows):
+        raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls: give one cost per call")
+    long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
+    positions = sorted(range(len(rows)), key=long_first.__getitem__)
+    return tuple(zip(*(rows[number] for number in long_first), strict=True)), positions
+
+
+def _is_plain(value: Any) -> bool:
+    kind = type(value)
+    if kind is str or kind is bytes:
+        return len(value) <= SHORT_TEXT
+    if kind is tuple:
+        return len(value) <= SHORT_TUPLE and all(
+            type(item) is not tuple and _is_plain(item) for item in value
+        )
+    return kind in SCALARS or kind is Shared
+
+
+def _is_collection(iterable: object) -> bool:
+    return type(iterable) in _COLLECTIONS or type(iterable) is getattr(
+        sys.modules.get("numpy"), "ndarray", None
+    )
+
+
+def _measure(iterable: Iterable[Any]) -> int | None:
+    try:
+        return len(iterable) if isinstance(iterable, Sized) else None
+    except OverflowError:  # a range beyond sys.maxsize is read like an endless iterator
+        return None

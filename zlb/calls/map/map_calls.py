@@ -1,0 +1,285 @@
+"""One `map` in the queue: turns its rows into calls, and their ends into results."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import CancelledError
+from typing import TYPE_CHECKING, Any
+
+from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.lifecycle import Call, Deaths, may_prefetch, pack_spec
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.tally import format_error
+from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
+from zlb.calls.map.map_buffer import CallRows, MapBuffer
+from zlb.calls.map.result_iterator import Results
+from zlb.calls.packing.call_batch import Batch, Returned
+from zlb.calls.worker.results import DISCARDED_TOPIC
+from zlb.calls.worker.unpickling import IS_MAP
+from zlb.drivers.system.this_process import DirectoryReader
+
+if TYPE_CHECKING:
+    from zlb.calls.client.answer_comparison import PeerAnswer
+    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+
+
+class MapCalls:
+    """See `BatchSource`."""
+
+    def __init__(
+        self,
+        queue: CallQueue,
+        options: Options,
+        function: Callable[..., Any],
+        iterables: tuple[Iterable[Any], ...],
+        read_ahead: int | None,
+        ordered: bool,
+        checkpoint: MapCheckpoint | None = None,
+    ) -> None:
+        self.options, self.queue = options, queue
+        self.spec, self._checkpoint = pack_spec(queue, options, function), checkpoint
+        packed = self.spec.function
+        self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
+        self.directory = DirectoryReader().read()
+        source = self.source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
+        tally = queue.tallies.add_map(self.spec.name, source.size)
+        self.mapping = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
+        self._is_queued = False
+        self._calls: dict[_MapCall, None] = {}
+        """Those that have left the mapping and have not ended."""
+        self._ready: deque[_MapCall] = deque()
+        """Of these, the ones that wait for a slot. They go before new rows."""
+        self._written: set[str] = set()
+        """The output files so far. Only the thread that writes them uses this."""
+        self._has_shared_outputs = False
+        self._cancels_running: bool | None = None
+        """The argument of `cancel`, once that was called."""
+        self.mapping.is_alone = bool(
+            not may_prefetch(options) or self.spec.files or queue.program.setup.max_tasks_per_child
+        )
+        if options.check and not checkpoint:  # what a checkpoint has stored counts as delivered
+            options.check.referee.watch(self._redo_results)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self._cancels_running is not None
+
+    def start(
+        self,
+        timeout: float | None,
+        chunksize: int,
+        order: list[int] | None,
+        return_exceptions: bool = False,
+        progress: bool | str = False,
+    ) -> Results[Any]:
+        """See `Results` for `order` and `return_exceptions`, and `Grid.map` for the others."""
+        self.mapping.chunksize = chunksize
+        self.mapping.is_alone |= order is not None
+        self.queue.begin(self)
+        if self._checkpoint:
+            self.mapping.is_saving = True
+            self._checkpoint.start(self._deliver_now, self._on_saved)
+        deadline = None if timeout is None else time.monotonic() + timeout
+        results: Results[Any] = Results(self.mapping, deadline, order, return_exceptions)
+        try:
+            if progress:
+                self._show_progress(progress)
+            self.mapping.read(0, deadline)
+        except BaseException:  # a Ctrl-C, or a `SystemExit` of the input
+            results.close()
+            raise
+        if order is not None:  # the result that is wanted next may be that of the last call
+            self.mapping.read_rest(wait=False)
+        return results
+
+    def _show_progress(self, label: bool | str) -> None:
+        from zlb.progress.map_bar import ProgressBar
+
+        tally = self.mapping.tally
+        tally.name = label if isinstance(label, str) else tally.name
+        tally.on_finished = ProgressBar(tally.read).close
+
+    def can_wait(self, ahead_ns: int) -> bool:
+        return may_prefetch(self.options) and not self._ready and self.mapping.may_wait(ahead_ns)
+
+    def take(self) -> Batch | None:
+        self._is_queued = False
+        while True:
+            if self._ready:
+                call = self._ready.popleft()
+                if batch := call.make_batch(self.mapping.call_ns * call.count):
+                    batch.backlog = self.mapping.backlog
+                    if not self._is_queued:
+                        self._is_queued = True
+                        self.queue.enqueue(self)
+                    return batch
+            elif rows := self.mapping.take(self.queue.count_slots()):
+                self._is_queued = True  # so that the new call does not kick the runner, which is here already
+                self.add_call(rows)
+                self._is_queued = False
+            elif not self._ready:  # else a future among some arguments has just finished
+                self._end_if_over()
+                return None
+
+    def finish_input(self, wait: bool) -> None:
+        self.mapping.read_rest(wait)
+
+    def cancel(self, running: bool) -> None:
+        self._cancels_running = running or self._cancels_running or False
+        self.mapping.withdraw()
+        for call in reversed(list(self._calls)):  # else cancelling one would start the next
+            call.cancel(running)
+        if running and self._checkpoint:  # no more results will count
+            self._checkpoint.finish()
+        self._end_if_over()
+
+    # -- for its calls
+
+    def add_call(self, rows: CallRows, deaths: Deaths = ()) -> None:
+        try:
+            call = _MapCall(self, rows, deaths)
+        except Exception as error:  # noqa: BLE001 - raised in place of the result
+            self.deliver(rows.first, MapDelivery(len(rows.rows), error))
+            return
+        self._calls[call] = None
+        call.start()
+        if self._cancels_running is not None:  # `cancel` may have missed it
+            call.cancel(self._cancels_running)
+
+    def deliver(self, first: int, delivery: MapDelivery, outputs: Sequence[str] = ()) -> None:
+        shared = self._find_shared(outputs) if outputs else ()
+        if self._checkpoint:
+            self._checkpoint.add(first, delivery, outputs, shared)
+        else:
+            self.mapping.deliver(first, delivery)
+
+    def _find_shared(self, outputs: Sequence[str]) -> Sequence[str]:
+        """Return the outputs of a call that have replaced those of another."""
+        shared = [name for name in outputs if name in self._written]
+        self._written.update(outputs)
+        if shared and not self._has_shared_outputs:
+            self._has_shared_outputs = True
+            text = "several calls have written %r, and only the last version is kept: give each call its own file"
+            logging.getLogger("zlb").warning(text, shared[0])
+        return shared
+
+    def enqueue(self, call: _MapCall) -> None:
+        self._ready.append(call)
+        self._kick()
+
+    def remove(self, call: _MapCall) -> None:
+        del self._calls[call]
+        self._kick()
+
+    def _kick(self) -> None:
+        if self.mapping.is_over:
+            self._end_if_over()
+        elif not self._is_queued:
+            self._is_queued = True
+            self.queue.offer(self)
+
+    def _redo_results(self, machine: str) -> None:
+        if self.mapping.retract(machine):
+            self._kick()
+
+    def _stop(self) -> None:
+        self.cancel(running=True)
+
+    def _end_if_over(self) -> None:
+        if not self.mapping.is_over:
+            return
+        if self._checkpoint and self.mapping.is_saving:
+            self._checkpoint.finish()
+        else:
+            self.mapping.finish_tally()
+            self.queue.end(self)
+
+    # -- for the checkpoint's thread
+
+    def _deliver_now(self, first: int, delivery: MapDelivery) -> None:
+        self.mapping.deliver(first, delivery)
+        self._end_if_over()
+
+    def _on_saved(self, error: BaseException | None) -> None:
+        self.mapping.end_saving(error)
+        if error:  # further results would be lost
+            self.cancel(running=True)
+        self._end_if_over()
+
+
+class _MapCall(Call):
+    """One call of a map, or several short ones."""
+
+    def __init__(self, owner: MapCalls, rows: CallRows, deaths: Deaths) -> None:
+        arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
+        owner.spec = owner.spec._replace(program=owner.queue.program.extend(owner.spec.program, arguments))
+        super().__init__(owner.queue, owner.spec, arguments, inputs)
+        self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths
+        owner.queue.recent.keep(self._arguments.buffers)
+        files = row.files if isinstance(row := rows.rows[0], PackedRow) else None
+        if files := owner.spec.files.merge(files) if owner.spec.files else files:
+            self.add_files(files, owner.directory)
+
+    def _enqueue(self, is_retry: bool) -> None:
+        self._owner.enqueue(self)
+
+    def _describe(self) -> str:
+        return f"call {self._rows.first} of {self._spec.name}"
+
+    def _separate(self) -> None:
+        for number, row in enumerate(self._rows.rows, self._rows.first):
+            self._owner.add_call(CallRows(number, [row]), self.deaths)
+        self._owner.remove(self)
+
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        mapping, first = self._owner.mapping, self._rows.first
+        count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
+        self._account(count, returned.busy_ns)
+        delivery = MapDelivery(
+            count, returned.results, batch.where, False, returned.failed, returned.last_error
+        )
+        if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
+            unpacked = delivery.unpack()
+            delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
+        if isinstance(returned.results, bytes) and DISCARDED_TOPIC.encode() in returned.results:
+            delivery = delivery._replace(
+                results=delivery.unpack()
+            )  # which warns, also if nobody takes the results
+        self._owner.deliver(first, delivery, self.outputs)
+        self._owner.remove(self)
+
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
+        count, errors = len(answer.values), answer.errors
+        self._account(count, answer.busy_ns)
+        delivery = MapDelivery(
+            count,
+            Unpacked(answer.values, errors, answer.size),
+            answer.where,
+            failed=len(errors),
+            last_error=format_error(errors[max(errors)]) if errors else "",
+            unchecked_rows=self._rows.rows[:count] if is_unchecked else (),
+        )
+        self._owner.deliver(self._rows.first, delivery, self.outputs)
+        self._owner.remove(self)
+
+    def _account(self, count: int, busy_ns: int) -> None:
+        """Note how long the first `count` calls took, and put back the others."""
+        mapping, (first, rows) = self._owner.mapping, self._rows
+        if busy_ns:
+            mapping.measure(busy_ns / count)
+        if count < self.count:
+            mapping.put_back(CallRows(first + count, rows[count:]))
+
+    def _on_failed(self, error: BaseException) -> None:
+        self._owner.deliver(self._rows.first, MapDelivery(self.count, error, self.where))
+        self._owner.remove(self)
+
+    def _on_cancelled(self) -> None:
+        if self._owner.is_cancelled:
+            self._owner.mapping.drop(self.count)
+            self._owner.remove(self)
+        else:  # a future among its arguments was cancelled
+            self._on_failed(CancelledError())

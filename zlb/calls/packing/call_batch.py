@@ -1,0 +1,124 @@
+"""Calls of one Python function that go to a worker process together, and how they ended."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import astuple
+
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, flatten_function
+from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
+
+if TYPE_CHECKING:
+    from zlb.calls.packing.volunteer_results import DataResults
+    from zlb.protocols.calls.session import Eligibility
+
+OUTPUT_KEPT = 64 * 1024
+"""The last bytes of a batch's output are kept with it."""
+
+
+class Program(NamedTuple):
+    """A run's set-up, and the blobs that it names, by id."""
+
+    setup: RunSetup
+    blobs: dict[int, Blob]
+    needs: str = ""
+    """The feature, if any, that peers of release 0.1.0 lack."""
+
+
+class Returned(NamedTuple):
+    """A worker has answered. See `unpack_results`, and `wire.call_messages.Finished` for the flags."""
+
+    results: bytes | Blob
+    busy_ns: int
+    interrupted: bool
+    load_failed: bool = False
+    import_failed: bool = False
+    done: int = 0
+    failed: int = 0
+    last_error: str = ""
+    store_failed: bool = False
+
+    @classmethod
+    def from_message(cls, finished: Finished, results: bytes | Blob) -> Returned:
+        return cls(results, *astuple(finished)[1:])
+
+    def to_message(self) -> Finished:
+        """It only names results that are a blob."""
+        results = self.results
+        return Finished(results if isinstance(results, bytes) else results.id, *self[1:])
+
+
+assert Returned._fields == Finished.__struct_fields__, "the conversions go by position, which is faster"
+
+BatchEnd = Returned | Died | NotRun | Recalled
+INTERRUPTED_END = Returned(b"", 0, interrupted=True)
+NONE_ELIGIBLE = NotRun("no machine is eligible")
+"""The end of a verified batch that no peer may run: see `Eligibility`."""
+NO_PROGRAM = Program(RunSetup(), {})
+
+
+class Batch:
+    """One attempt at some calls. `on_end` is called exactly once, from any thread."""
+
+    started = stopped = expired = False
+    where = ""
+    """The peer that ran it."""
+    output = b""
+    dropped_bytes = 0
+    """The size of its results, if this process had no memory to receive them."""
+    calls = 1
+    files: tuple[Blob, ...] = ()
+    """See `wire.call_messages.CallBatch.files`."""
+    backlog = 0
+    """About how many calls waited behind it when it left the queue."""
+    cores = 0
+    """The slots that its only call has asked for; 0 if it has not."""
+    deaths: tuple[tuple[str, Died], ...] = ()
+    """On which peer, and how, the earlier attempts of its only call have ended."""
+    number = ticket = 0
+    """Its ids between submitter and peer, and between pool and worker."""
+    data: DataResults | None = None
+    """The results of a volunteer. `Returned.results`, which would be unpickled, is empty then."""
+    eligibility: Eligibility | None = None
+    """Set if its results are verified. Then they are data, from any machine."""
+    is_silent = False
+    """Whether an earlier attempt has shown the same output already."""
+
+    def __init__(
+        self,
+        program: Program,
+        function: PackedFunction,
+        arguments: PackedArguments,
+        on_end: Callable[[Batch, BatchEnd], None],
+        memory: int = 0,
+        timeout_ns: int = 0,
+        cost_ns: int = 0,
+        retries_left: int = 0,
+        needs: str = "",
+    ) -> None:
+        self.program, self.function, self.arguments = program, function, arguments
+        self._on_end, self.memory, self.timeout_ns = on_end, memory, timeout_ns
+        self.cost_ns = cost_ns
+        """The expected run time. If 0, it neither waits behind another batch nor has others behind it."""
+        self.retries_left, self.needs = retries_left, needs or program.needs
+
+    def end(self, how: BatchEnd) -> None:
+        self._on_end(self, how)
+
+    def keep_output(self, data: bytes) -> None:
+        self.output = (self.output + data)[-OUTPUT_KEPT:]
+
+    def flatten(self) -> tuple[bytes, bytes, tuple[bytes, ...]]:
+        """Return the pickled function, the pickled arguments and their buffers, for runners without blobs."""
+        buffers = tuple(blob.to_bytes() for blob in self.arguments.buffers)
+        return flatten_function(self.function), self.arguments.join(), buffers
+
+
+NextBatch = Callable[[int], Batch | None]
+"""`next_batch(0)` returns a batch for a free slot. With a time in ns, it returns only one that may wait in a busy
+slot's queue and is expected to take no longer than that."""
+OnOutput = Callable[[int, bytes], None]
+"""Called with what calls print to stream 1 or 2."""

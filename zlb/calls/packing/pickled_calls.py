@@ -1,0 +1,572 @@
+"""Functions, their arguments and results as bytes for other processes.
+
+One cloudpickle of each call would work, but is slow for short calls and sends the same function and data every time.
+So a call is taken apart, and the parts become blobs, which travel to each machine once:
+
+* The function is pickled apart from the arguments, and workers cache it.
+* Large arrays and texts stay outside the pickle, as buffers. A future leaves a place among them for its result.
+* The standard pickler goes first. cloudpickle takes over if that fails, or names a module that workers cannot import.
+
+The script's classes travel by value, and come back in results as copies. Loading those would overwrite the attributes
+of the originals, so `_ResultUnpickler` puts the originals in their place.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+import operator
+import os
+import pickle
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from enum import EnumType
+from functools import cache, cached_property, lru_cache, partial
+from importlib import import_module
+from importlib.machinery import PathFinder
+from itertools import chain
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.own_modules import find_own_modules
+from zlb.calls.packing.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
+from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
+from zlb.calls.worker.results import SCALARS
+from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
+from zlb.core.grid_errors import RemoteTraceback
+from zlb.core.humanize import escape_controls
+from zlb.core.limits import BATCH_BUFFERS_MAX
+
+HEAD_STEP = 128 * 1024
+"""A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
+DEPTH_MAX = 4
+"""Attributes and items of an argument are looked through to this depth for what cannot be pickled."""
+
+NO_FILE = ", where your files are not: pass them as zlb.File(path)"
+ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
+"""What to do about exceptions that calls raise on peers only."""
+NOT_SENT = (
+    "this file exists here, but a call with files or outputs sees only its own: pass it as zlb.File(path)"
+)
+
+Reducers = dict[Any, Callable[[Any], Any]]
+"""Replaces `__reduce__` for exactly these types."""
+
+_by_value = {b"__main__"}
+"""Modules that another process cannot import: what they define travels whole, not by its name."""
+
+_sent: WeakValueDictionary[str, type] = WeakValueDictionary()
+"""Classes that other processes have copies of, by cloudpickle's name for each."""
+if hasattr(os, "register_at_fork"):  # a fork's classes are copies
+    os.register_at_fork(after_in_child=_sent.clear)
+
+_warned: set[str] = set()
+
+
+class PackedFunction(NamedTuple):
+    key: int
+    """Workers cache the function under it."""
+    blobs: tuple[Blob, ...]
+    """The pickle, then its buffers."""
+
+
+class PackedArguments(NamedTuple):
+    """The pickle of `(rows, keywords)` is `head` followed by `tail`."""
+
+    head: tuple[Blob, ...]
+    tail: bytes
+    buffers: tuple[Blob, ...]
+
+    def join(self) -> bytes:
+        return b"".join([*map(Blob.view, self.head), self.tail])
+
+
+class _FutureBuffer(bytearray):
+    """Keeps a place among the buffers. A future has two: for its result's large data, then for a pickle."""
+
+    future: Future[Any] | None = None
+    """Set in the second."""
+
+
+def was_sent(name: str) -> bool:
+    """Return whether this process has pickled the class that cloudpickle knows under this name."""
+    return name in _sent
+
+
+def is_importable(value: Any) -> bool:
+    """Return whether a module, class or function is certainly pickled by its name."""
+    name = value.__name__ if isinstance(value, ModuleType) else value.__module__
+    module = sys.modules.get(name)
+    if module is None or name.encode() in _by_value:
+        return False
+    return module is value or getattr(module, getattr(value, "__qualname__", ""), None) is value
+
+
+@cache
+def _see_whether_importable(module: str) -> None:
+    """Note a module that was loaded from where Python does not look by itself, as notebooks and test runners do."""
+    top = module.partition(".")[0]
+    if module in sys.modules and top not in sys.builtin_module_names and PathFinder.find_spec(top) is None:
+        import cloudpickle
+
+        cloudpickle.register_pickle_by_value(sys.modules[module])
+        _by_value.add(module.encode())
+
+
+class _CacheDecorator:
+    """Does what `lru_cache(maxsize, typed)` does, and becomes that in another process: it has no name to look up."""
+
+    def __init__(self, maxsize: int | None, typed: bool) -> None:
+        self._parameters = maxsize, typed
+
+    def __call__(self, function: Callable[..., object]) -> object:
+        return lru_cache(*self._parameters)(function)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return lru_cache, self._parameters
+
+
+def _reduce_cached(function: Any) -> str | tuple[object, ...]:
+    """Return how to make a function with `functools.cache` anew, or its name if another process can import it.
+
+    Its results stay here: in the other process it begins with an empty cache.
+    """
+    if function.__module__.encode() in _by_value or "<locals>" in function.__qualname__:
+        return _CacheDecorator(**function.cache_parameters()), (function.__wrapped__,)
+    return str(function.__qualname__)
+
+
+@cache
+def _load_pickler() -> type[pickle.Pickler]:
+    """Return cloudpickle's pickler with what it lacks.
+
+    It also takes functions with a cache and generic functions, keeps the names of source files, and leaves classes
+    their slots.
+    """
+    import cloudpickle
+
+    known = cloudpickle.Pickler.dispatch_table
+
+    def reduce_code(code: CodeType) -> tuple[object, ...]:
+        make, parts = known[CodeType](code)
+        return make, tuple(code.co_filename if part == "<dynamic-code>" else part for part in parts)
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+        dispatch_table = known.new_child(
+            {
+                type(_load_pickler): _reduce_cached,
+                CodeType: reduce_code,
+                WeakKeyDictionary: lambda value: (WeakKeyDictionary, (dict(value),)),
+                cached_property: lambda value: (cached_property, (value.func,), {"attrname": value.attrname}),
+            }
+        )
+
+        reducers: Reducers
+        classes: list[type]
+
+        def reducer_override(self, value: object) -> Any:
+            if type(value) in self.reducers:
+                return self.reducers[type(value)](value)
+            if isinstance(value, Future):
+                place = _FutureBuffer(1)
+                place.future = value
+                load = partial(pickle.loads, buffers=[pickle.PickleBuffer(_FutureBuffer(1))])
+                return load, (pickle.PickleBuffer(place),)
+            if isinstance(value, ModuleType) and type(value) is not ModuleType and is_importable(value):
+                return import_module, (value.__name__,)
+            reduced = super().reducer_override(value)
+            if reduced is NotImplemented:
+                return reduce_singleton(value)
+            if isinstance(value, FunctionType):
+                _, (_, namespace, *_), (_, slots), *_ = reduced
+                if value.__globals__ is getattr(sys.modules.get(namespace.get("__name__")), "__dict__", None):
+                    namespace[IS_MODULE] = True
+                refer_to_libraries(value, slots)
+            if isinstance(value, type):
+                # it travels by its name, or a newer cloudpickle does it in another way
+                with suppress(TypeError, ValueError):
+                    _, (_, _, bases, attributes, *_, name, _), (state, _), *_ = reduced
+                    _sent[name] = value
+                    self.classes.append(value)
+                    # The metaclasses of enums and named tuples set the slots themselves.
+                    if "__slots__" in vars(value) and not (
+                        isinstance(value, EnumType) or NamedTuple in bases
+                    ):
+                        attributes["__slots__"] = state.pop("__slots__", vars(value)["__slots__"])
+            return reduced
+
+    return Pickler
+
+
+class _ResultUnpickler(pickle.Unpickler):
+    """Reads what another process has pickled with its copies of our classes, and leaves these as they are here."""
+
+    def __init__(self, packed: bytes | memoryview, buffers: Sequence[memoryview]) -> None:
+        super().__init__(open_pickle(packed), buffers=buffers)
+        self._ours: set[type] = set()
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if name in ("_make_skeleton_class", "_make_skeleton_enum"):
+            return partial(self._make_class, found)
+        return partial(self._set_class_state, found) if name == "_class_setstate" else found
+
+    def _make_class(self, make: Callable[..., type], *given: Any) -> type:
+        if (ours := _sent.get(given[-2])) is None:
+            return make(*given)
+        self._ours.add(ours)
+        return ours
+
+    def _set_class_state(
+        self, set_state: Callable[[type, object], object], kind: type, state: object
+    ) -> None:
+        if kind not in self._ours:
+            set_state(kind, state)
+
+
+def unpickle_own(packed: memoryview, buffers: Sequence[memoryview]) -> Any:
+    """Read a pickle of this process, without changing the classes in it."""
+    return _ResultUnpickler(packed, buffers).load()
+
+
+def _unpack(packed: bytes | Blob) -> Any:
+    """Return what another process has pickled. A blob holds the pickle and its buffers."""
+    if isinstance(packed, bytes):
+        return _ResultUnpickler(packed, ()).load() if b"cloudpickle" in packed else pickle.loads(packed)
+    view = packed.view()
+    first, *buffers = (view[part] for part in locate_parts(view))
+    return _ResultUnpickler(first, buffers).load()
+
+
+def pack(
+    value: object,
+    buffers: list[pickle.PickleBuffer],
+    smallest: int = BUFFER_BYTES_MIN,
+    reducers: Reducers | None = None,
+    classes: list[type] | None = None,
+) -> bytes:
+    """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
+
+    Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
+    Classes that travel by value are added to `classes`.
+    """
+
+    def stays_inside(buffer: pickle.PickleBuffer) -> bool:
+        view = memoryview(buffer)
+        if type(view.obj) is not _FutureBuffer and (
+            view.nbytes < smallest or len(buffers) >= BATCH_BUFFERS_MAX
+        ):
+            return True
+        buffers.append(buffer)
+        return False
+
+    try:
+        buffers.clear()
+        pickler = pickle.Pickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
+        pickler.dispatch_table = list_reducers() | reducers if reducers else list_reducers()
+        pickler.dump(value)
+        packed = plain.getvalue()
+        if not any(map(packed.__contains__, _by_value)):
+            return packed
+    except Exception:  # noqa: BLE001 - cloudpickle can do more
+        pass
+    buffers.clear()
+    packed_by_value = io.BytesIO()
+    by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
+    by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
+    by_value.dump(value)
+    return packed_by_value.getvalue()
+
+
+def pack_value(
+    value: object,
+    buffers: list[pickle.PickleBuffer],
+    smallest: int = BUFFER_BYTES_MIN,
+    reducers: Reducers | None = None,
+    classes: list[type] | None = None,
+) -> bytes:
+    """Like `pack`, but without futures. Raises a `TypeError` that names the part which cannot be pickled."""
+    try:
+        packed = pack(value, buffers, smallest, reducers, classes)
+    except Exception as error:
+        what = _find_unpicklable(value) or str(error)
+        raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
+    if _find_futures(buffers):
+        raise TypeError(
+            f"cannot send {name_of(value)} to another process: pass its futures as arguments of a call"
+        )
+    return packed
+
+
+def _find_futures(buffers: list[pickle.PickleBuffer]) -> dict[int, Future[Any]]:
+    owners = enumerate(memoryview(buffer).obj for buffer in buffers)
+    return {
+        index: owner.future
+        for index, owner in owners
+        if type(owner) is _FutureBuffer and owner.future is not None
+    }
+
+
+def _snapshot(buffers: list[pickle.PickleBuffer]) -> tuple[Blob, ...]:
+    return tuple(intern(buffer.raw()) for buffer in buffers)
+
+
+class _LongArgument:
+    """Stands for a long text or bytes: it is pickled like an array, whose content is kept apart from the rest."""
+
+    def __init__(self, value: str | bytes) -> None:
+        self._value = value
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if isinstance(self._value, bytes):
+            return bytes, (pickle.PickleBuffer(self._value),)
+        return str, (pickle.PickleBuffer(_encode(self._value)), "utf-8", "surrogatepass")
+
+
+@lru_cache(maxsize=1)  # many calls may have the same text: they share its bytes
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogatepass")
+
+
+def _split_texts(rows: Sequence[Sequence[Any]], keywords: Mapping[str, Any]) -> tuple[object, object]:
+    """Replace long texts and bytes, so that they travel to each machine once, and not with each call."""
+    long = {
+        id(value): _LongArgument(value)
+        for row in (*rows, keywords.values())
+        for value in row
+        if type(value) in (bytes, str) and len(value) >= BUFFER_BYTES_MIN
+    }
+    if not long:
+        return rows, keywords
+    rows = [[long.get(id(value), value) for value in row] for row in rows]
+    return rows, {name: long.get(id(value), value) for name, value in keywords.items()}
+
+
+def pack_calls(
+    rows: Sequence[Sequence[object]], keywords: Mapping[str, object], name: str
+) -> tuple[PackedArguments, dict[int, Future[Any]]]:
+    """Pickle the arguments of calls. Also return the futures among them, for `insert_results`.
+
+    Raises `TypeError` that names the argument, and what in it cannot travel.
+    """
+    if not keywords and SCALARS.issuperset(map(type, chain.from_iterable(rows))):
+        packed = pickle.dumps((rows, keywords), 5)
+        if len(packed) < BUFFER_BYTES_MIN:
+            return PackedArguments((), packed, ()), {}
+    buffers: list[pickle.PickleBuffer] = []
+    try:
+        is_single = len(rows) == 1  # else searching all rows first would cost more than pickling twice
+        packed = pack(_split_texts(rows, keywords) if is_single else (rows, keywords), buffers)
+        if len(packed) >= BUFFER_BYTES_MIN and not is_single:
+            packed = pack(_split_texts(rows, keywords), buffers)
+    except Exception as error:
+        for row in rows:
+            for key, value in [*enumerate(row, 1), *keywords.items()]:
+                if what := _find_unpicklable(value):
+                    raise TypeError(
+                        f"cannot send argument {key} of {name} to another process: {what}"
+                    ) from error
+        raise TypeError(f"cannot send the arguments of {name} to another process: {error}") from error
+    head: tuple[Blob, ...] = ()
+    if len(packed) >= BUFFER_BYTES_MIN:
+        cut = (len(packed) - BUFFER_BYTES_MIN) // HEAD_STEP * HEAD_STEP
+        view, packed = memoryview(packed), b""
+        head = tuple(intern(part) for part in (view[:cut], view[cut:]) if part)
+    if not buffers:
+        return PackedArguments(head, packed, ()), {}
+    return PackedArguments(head, packed, _snapshot(buffers)), _find_futures(buffers)
+
+
+class PackedResult(NamedTuple):
+    """The result of a future that is an argument."""
+
+    blobs: tuple[Blob, ...]
+    """They take the future's places among the buffers. The last one is a pickle."""
+    modules: set[str]
+    """The program's own modules that it refers to."""
+
+
+class ResultSnapshot:
+    """The result of a future that is an argument, pickled before the program can change it."""
+
+    packed: PackedResult | None = None
+
+    def take(self, future: Future[Any], value: object) -> None:
+        with suppress(Exception):  # `insert_results` tries again, and the call fails with that error
+            self.packed = _pack_result(future, value)
+
+
+def insert_results(
+    arguments: PackedArguments, futures: dict[int, Future[Any]], snapshots: Mapping[int, ResultSnapshot]
+) -> tuple[PackedArguments, set[str]]:
+    """Replace futures, which are done, by their results. Also return the program's modules that these refer to.
+
+    Raise the exception of the first future that has failed.
+    """
+    buffers, modules = list(arguments.buffers), set()
+    for index, future in futures.items():
+        value = future.result()
+        packed = (index in snapshots and snapshots[index].packed) or _pack_result(future, value)
+        buffers[index + 1 - len(packed.blobs) : index + 1] = packed.blobs
+        modules |= packed.modules
+    return arguments._replace(buffers=tuple(buffers)), modules
+
+
+def _pack_result(future: Future[Any], value: object) -> PackedResult:
+    if remote := getattr(future, "remote_result", None):
+        return _pack_kept_result(value, remote)
+    packed = pack_value(value, [], smallest=sys.maxsize)
+    return PackedResult((intern(packed),), find_own_modules(packed))
+
+
+def _pack_kept_result(value: object, remote: object) -> PackedResult:
+    """Return the large data of a result, and a pickle that makes the value from that buffer.
+
+    The value is pickled and laid out as a worker does it, so the data equals a part of what the worker has returned,
+    unless the program has changed it since.
+    """
+    buffers: list[pickle.PickleBuffer] = []
+    try:
+        packed = pack_value(([value], {}, False), buffers)
+    except TypeError:
+        pack_value(value, [])  # its error names the value
+        raise
+    is_large = len(packed) >= BUFFER_BYTES_MIN
+    large = [memoryview(packed)] * is_large + [buffer.raw() for buffer in buffers]
+    view = CallOnLoad(memoryview, place := pickle.PickleBuffer(bytearray(1)))
+    pieces: list[bytes | memoryview] = []
+    parts, end = [], 0
+    for part in large:
+        start = end + -end % ALIGNMENT
+        pieces += bytes(start - end), part
+        end = start + len(part)
+        parts.append(CallOnLoad(operator.getitem, view, slice(start, end)))
+    # Only names of the standard library, so that peers of every release can load it.
+    results = CallOnLoad(partial(pickle.loads, buffers=parts[is_large:]), parts[0] if is_large else packed)
+    first = CallOnLoad(operator.getitem, CallOnLoad(operator.getitem, results, 0), 0)
+    loader = pickle.dumps(first, 5, buffer_callback=lambda buffer: buffer is not place)
+    data = intern(large[0] if len(large) == 1 else b"".join(pieces), remote)
+    return PackedResult((data, intern(loader)), find_own_modules(packed))
+
+
+def pack_function(function: Callable[..., object]) -> PackedFunction:
+    """Pickle a function; raises `TypeError` that names what it refers to and cannot travel."""
+    _see_whether_importable(
+        getattr(function.func if type(function) is partial else function, "__module__", None) or ""
+    )
+    buffers: list[pickle.PickleBuffer] = []
+    packed = pack_value(function, buffers)
+    blobs = _snapshot(buffers)
+    return PackedFunction(hash((packed, *(blob.id for blob in blobs))) & ~IS_MAP, (intern(packed), *blobs))
+
+
+def flatten_function(function: PackedFunction) -> bytes:
+    """Return one pickle that includes the function's buffers."""
+    packed, *buffers = map(Blob.to_bytes, function.blobs)
+    if not buffers:
+        return packed
+    return pickle.dumps(CallOnLoad(partial(pickle.loads, buffers=list(map(bytearray, buffers))), packed), 5)
+
+
+def name_of(function: object) -> str:
+    """Return what people call a function."""
+    return str(getattr(function, "__qualname__", None) or type(function).__name__)
+
+
+def describe_call(name: str, packed: PackedArguments) -> str:
+    """Return a call as it was written, long arguments cut."""
+    try:
+        (row,), keywords = _ResultUnpickler(packed.join(), list(map(Blob.view, packed.buffers))).load()
+    except Exception:  # noqa: BLE001 - this only decorates another error
+        return f"{name}(...)"
+    arguments = [_shorten(value) for value in row] + [
+        f"{key}={_shorten(value)}" for key, value in keywords.items()
+    ]
+    return f"{name}({', '.join(arguments)})"
+
+
+def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], dict[int, BaseException]]:
+    """Return the values of a batch of calls, and its exceptions by the index of the call; -1: all have failed.
+
+    Exceptions say `where` they were raised, if that is a peer.
+    """
+    values, errors, each, *notices = _unpack(packed)
+    for topic, text in notices:
+        warn_once(topic, f"{where}: {text}" if where else text)
+    if each:
+        values = [value if value is None else _unpack(value) for value in values]
+    return values, errors and {
+        index: _revive(error, trace, where) for index, (error, trace) in errors.items()
+    }
+
+
+def warn_once(topic: str, text: str) -> None:
+    """Log a warning, unless this program has already had one on that topic."""
+    if topic not in _warned:
+        _warned.add(topic)
+        logging.getLogger("zlb").warning("%s", escape_controls(text))
+
+
+def _revive(packed: bytes, trace: str, where: str) -> BaseException:
+    try:
+        error = _unpack(packed)
+    except Exception:  # noqa: BLE001 - its class cannot be had here
+        error = RuntimeError(trace.strip().rpartition("\n")[2])
+    error.__cause__ = RemoteTraceback(trace)
+    if where:
+        error.add_note(f"raised on {where}{ADVICE.get(type(error), '')}")
+    elif (
+        type(error) is FileNotFoundError
+        and isinstance(error.filename, str)
+        and os.path.exists(error.filename)
+    ):
+        error.add_note(NOT_SENT)
+    return error  # type: ignore[no-any-return]
+
+
+def _shorten(value: object) -> str:
+    try:
+        text = repr(value)
+    except Exception:  # noqa: BLE001
+        text = f"<{type(value).__name__}>"
+    return text if len(text) <= 40 else f"{text[:37]}..."
+
+
+def _find_unpicklable(value: object, depth: int = DEPTH_MAX) -> str:
+    """Return the innermost part of a value that cannot be pickled, as `.lock of a Client, a _thread.lock`."""
+    if _can_travel(value):
+        return ""
+    kind = type(value).__name__
+    for name, part in _parts(value) if depth else ():
+        if found := _find_unpicklable(part, depth - 1):
+            return f"{name} of {'an' if kind[0] in 'AEIOUaeiou' else 'a'} {kind}, {found}"
+    return f"{'it' if depth == DEPTH_MAX else 'which'} is a {kind}"
+
+
+def _can_travel(value: object) -> bool:
+    try:
+        pack(value, [])
+    except Exception:  # noqa: BLE001
+        return False
+    return True
+
+
+def _parts(value: object) -> Iterator[tuple[str, object]]:
+    if type(value).__module__.startswith("zlb."):
+        return
+    if isinstance(value, MethodType):
+        yield "variable self", value.__self__
+    if isinstance(value, Mapping):
+        yield from ((f"item {key!r}", part) for key, part in value.items())
+    elif isinstance(value, list | tuple | set | frozenset):
+        yield from ((f"item {index}", part) for index, part in enumerate(value))
+    names = getattr(getattr(value, "__code__", None), "co_freevars", ())
+    for name, cell in zip(names, getattr(value, "__closure__", None) or (), strict=False):
+        yield f"variable {name}", cell.cell_contents
+    used = getattr(getattr(value, "__code__", None), "co_names", ())
+    yield from ((f"variable {name}", value.__globals__[name]) for name in used if name in value.__globals__)  # type: ignore[attr-defined]
+    yield from ((f"attribute {key}", part) for key, part in getattr(value, "__dict__", {}).items())

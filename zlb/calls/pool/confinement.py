@@ -1,0 +1,59 @@
+"""The limits that all confined runs of a peer share: memory and processes, which are polled, and disk space."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from zlb.calls.packing.blobs import Blob, create_file_blob
+from zlb.core import limits
+
+if TYPE_CHECKING:
+    from zlb.calls.pool.confined_worker import ConfinedWorker
+    from zlb.drivers.system.sandbox.bubblewrap import Sandbox
+
+
+class Confinement:
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
+        self._stored: dict[int, int] = {}
+        """The sizes of live blobs, by id. Any thread may change it."""
+        self._workers: list[ConfinedWorker] = []
+        """Guarded by the pool's lock."""
+        self._poll_at = 0
+
+    def start_worker(self, needed: Sequence[str], *arguments: Any) -> ConfinedWorker:
+        from zlb.calls.pool.confined_worker import ConfinedWorker  # most programs have no sandbox
+
+        self._workers.append(ConfinedWorker(self, needed, *arguments))
+        return self._workers[-1]
+
+    def forget(self, worker: ConfinedWorker) -> None:
+        self._workers.remove(worker)
+
+    def create_blob(self, size: int) -> Blob:
+        """Like `create_file_blob`, but raise `OSError` beyond the quota."""
+        quota = self.sandbox.limits.disk
+        if size + sum(self._stored.copy().values()) > quota:
+            raise OSError(f"the data of sandboxed runs would exceed the limit of {quota:,} bytes")
+        blob = create_file_blob(size)
+        self._stored[blob.id] = max(size, limits.SANDBOX_BLOB_BYTES_MIN)
+        weakref.finalize(blob, self._stored.pop, blob.id)
+        return blob
+
+    def enforce(self, now: int) -> int:
+        """Kill workers that exceed a limit; for memory, the largest one. Return when to call again."""
+        if now < self._poll_at:
+            return self._poll_at
+        self._poll_at = now + limits.SANDBOX_POLL_NS
+        bounds, workers = self.sandbox.limits, self._workers
+        for worker in workers:
+            if worker.count_threads() > bounds.processes:  # the kernel's own limit does not apply to root
+                worker.abort(f"exceeding the sandbox's limit of {bounds.processes} processes and threads")
+        if sum(worker.measure_memory(is_exact=False) for worker in workers) > bounds.memory:
+            used = {worker: worker.measure_memory(is_exact=True) for worker in workers}
+            if sum(used.values()) > bounds.memory:
+                largest = max(used, key=used.__getitem__)
+                largest.abort(f"exceeding the sandbox's limit of {bounds.memory:,} bytes of memory")
+        return self._poll_at

@@ -1,0 +1,214 @@
+"""Builds a virtual environment for a run's requirements, or for its version of Python, with uv.
+
+The machine's own packages stay importable behind the required ones, so that adding a requirement never takes a package
+away. They do not suit another version of Python, whose environment has only the requirements and cloudpickle. The
+package index, whether interpreters are downloaded, and all other options come from the owner's uv configuration.
+
+For a sandboxed run, uv takes only wheels from that index, so it runs no code of the packages, and it can write only the
+new environment. Its interpreter is never started outside the sandbox afterwards, because `.pth` files would run.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shutil
+import site
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import threading
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from zlb.calls.pool.environment_cache import use_environment
+from zlb.core import limits
+from zlb.drivers.extras import install_command
+from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.process_trees import ProcessTree
+
+if TYPE_CHECKING:
+    from zlb.drivers.system.sandbox.bubblewrap import Sandbox
+
+
+class InstallFailed(Exception):
+    """The requirements cannot be installed on this machine."""
+
+
+class RunEnvironment:
+    """Prepares an environment in the background, and keeps it in the cache until `close`.
+
+    `version` is a minor version of Python other than this process's, such as "3.12", or empty.
+    """
+
+    def __init__(
+        self, requirements: Sequence[str], version: str = "", sandbox: Sandbox | None = None
+    ) -> None:
+        self.python: Future[str] = Future()
+        """The interpreter's path, empty if this one satisfies the requirements; or `InstallFailed`."""
+        self.paths: list[str] = []
+        """What a sandbox must show for `python`. They are not read from the environment, which a wheel can change."""
+        self._requirements, self._version, self._sandbox = sorted(requirements), version, sandbox
+        self._closed = threading.Event()
+        self._installer: subprocess.Popen[bytes] | None = None
+        self._thread = threading.Thread(target=self._run, name="zlb-environment", daemon=True)
+        self._thread.start()
+
+    def close(self, wait: bool = False) -> None:
+        """Abort the installation if it is still running."""
+        self._closed.set()
+        if self._installer is not None:
+            self._installer.kill()
+        if wait:
+            self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            self._provide()
+        except Exception as error:  # noqa: BLE001 - calls wait for the future
+            if not self.python.done():  # else only the final eviction failed, which the next run repeats
+                wanted = [f"Python {self._version}"] * bool(self._version) + self._requirements
+                names, more = ", ".join(wanted[:3]), len(wanted) - 3
+                names = _shorten(names, 100) + (f" and {more} more" if more > 0 else "")
+                cause = _shorten(str(error), limits.INSTALL_ERROR_CHARACTERS_MAX)
+                self.python.set_exception(InstallFailed(f"cannot install {names}: {cause}"))
+
+    def _provide(self) -> None:
+        from zlb.calls.packing.requirements import read_requirements
+
+        if getattr(sys, "frozen", False):
+            raise InstallFailed("a packaged program cannot add packages")
+        self._requirements = list(read_requirements(self._requirements))  # they may come from the network
+        for requirement in self._requirements if self._sandbox else ():
+            if re.search(r"[@/\\$]", requirement):
+                raise InstallFailed(
+                    "a sandboxed peer installs only wheels from its own index, not URLs or paths"
+                )
+        if self._version:
+            import cloudpickle
+
+            base, versions = self._find_interpreter(), f"{self._version} {cloudpickle.__version__}"
+        elif self._is_satisfied():
+            self.python.set_result("")
+            return
+        else:
+            base, versions = sys.executable, sys.version
+        identity = repr((base, versions, self._requirements)).encode() + b" confined" * bool(self._sandbox)
+        key = hashlib.sha256(identity).hexdigest()[:16]  # Windows paths must stay short
+        with use_environment(cache_directory(), key, partial(self._build, base)) as directory:
+            if self._sandbox:
+                from zlb.drivers.system.sandbox.mounts import list_interpreter_paths
+
+                self.paths = [str(directory), *list_interpreter_paths(base)]
+            self.python.set_result(str(_find_python(directory)))
+            self._closed.wait()
+
+    def _is_satisfied(self) -> bool:
+        try:
+            return "Would make no changes" in self._install(
+                sys.executable, "--dry-run", "--offline", "--no-cache"
+            )
+        except InstallFailed:
+            return False
+
+    def _find_interpreter(self) -> str:
+        request = f"cpython@{self._version}"
+        find = partial(self._run_uv, "python", "find", "--no-project", "--system", request)
+        with suppress(InstallFailed):
+            return find()
+        # Unlike `uv python install`, this downloads only if the owner allows automatic downloads.
+        with tempfile.TemporaryDirectory() as directory:
+            self._run_uv("venv", "--no-project", "--no-cache", f"--python={request}", directory)
+        return find()
+
+    def _build(self, base: str, directory: Path) -> None:
+        self._run_uv("venv", "--no-project", "--no-cache", f"--python={base}", str(directory))
+        downloads = directory / "uv"  # uv's shared cache has no size limit
+        if self._requirements:
+            options = "--quiet", "--link-mode=hardlink", f"--cache-dir={downloads}"
+            prefix = self._sandbox.confine_installer(directory) if self._sandbox else ()
+            self._install(_find_python(directory), *options, prefix=prefix)
+        shutil.rmtree(downloads, ignore_errors=True)
+        packages = _find_path(directory, "purelib", self._version)
+        if self._version:
+            _copy_cloudpickle(packages)
+            return
+        sites = {*site.getsitepackages(), site.getusersitepackages()}
+        lines = [f"import site; site.addsitedir({path!a})\n" for path in sys.path if path in sites]
+        (packages / "zlb-inherited.pth").write_text("".join(lines), "ascii")
+
+    def _install(self, python: str | Path, *options: str, prefix: Sequence[str] = ()) -> str:
+        if self._sandbox:
+            options += "--no-build", "--no-compile-bytecode"  # compiling would start the interpreter
+        return self._run_uv("pip", "install", f"--python={python}", *options, "-r", "-", prefix=prefix)
+
+    def _run_uv(self, *arguments: str, prefix: Sequence[str] = ()) -> str:
+        """Return uv's output. Its input is the requirements."""
+        variables = os.environ | {"UV_NO_WRAP": "1"}
+        if self._sandbox:
+            variables.pop("UV_COMPILE_BYTECODE", None)  # uv rejects it beside the opposite option
+        # Files, not pipes: a build backend may outlive a killed uv, and SIGPIPE may be fatal in the user's program.
+        with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as log:
+            source.write("\n".join(self._requirements).encode())
+            source.seek(0)
+            with (
+                closing(ProcessTree()) as tree,
+                tree.start(
+                    [*prefix, _find_uv(), "--color=never", *arguments],
+                    stdin=source,
+                    stdout=log,
+                    stderr=log,
+                    # uv reads configuration from this directory and its parents, so only the system may own them.
+                    cwd=os.environ.get("SYSTEMROOT", "/"),
+                    env=variables,
+                ) as self._installer,
+            ):
+                try:
+                    code = self._installer.wait(0 if self._closed.is_set() else limits.INSTALL_SECONDS_MAX)
+                except subprocess.TimeoutExpired as error:
+                    self._installer.kill()
+                    raise InstallFailed(f"uv did not finish within {error.timeout:,} s") from None
+            log.seek(0)
+            words = log.read().decode(errors="replace").split()
+        output = " ".join(word for word in words if word.strip("×╰├│─▶") and word != "error:")
+        # The exit code is always 0 in a program that ignores SIGCHLD.
+        if code or "error:" in words or "×" in words or self._closed.is_set():
+            raise InstallFailed(output or f"uv exited with code {code}")
+        return output
+
+
+def _copy_cloudpickle(packages: Path) -> None:
+    """Workers need it. It is pure Python, so ours serves any version, and no package index is needed."""
+    import cloudpickle
+
+    if not (packages / "cloudpickle").exists():
+        shutil.copytree(Path(cloudpickle.__file__).parent, packages / "cloudpickle")
+
+
+def _find_path(directory: Path, name: str, version: str = "") -> Path:
+    versions = {"py_version_short": version, "abi_thread": ""} if version else {}
+    return Path(sysconfig.get_path(name, "venv", {"base": str(directory)} | versions))
+
+
+def _find_python(directory: Path) -> Path:
+    return _find_path(directory, "scripts") / f"python{sysconfig.get_config_var('EXE')}"
+
+
+def _find_uv() -> str:
+    with suppress(ImportError, FileNotFoundError):
+        from uv import find_uv_bin
+
+        return find_uv_bin()
+    if program := shutil.which("uv"):
+        return program
+    raise InstallFailed(f"uv is not installed; run there: {install_command('uv')}")
+
+
+def _shorten(text: str, length: int) -> str:
+    return text if len(text) <= length else f"{text[: length // 2]} ... {text[-length // 2 :]}"

@@ -1,0 +1,45 @@
+"""Finds out whether a peer can run calls from another minor version of Python, without blocking its reactor."""
+
+from __future__ import annotations
+
+import re
+import time
+
+from zlb.calls.pool.environments import RunEnvironment
+from zlb.wire.call_messages import FETCHING_PYTHON
+
+SUPPORTED = re.compile(r"3\.(1[1-9]|[2-9][0-9])")
+"""The versions on which the worker's code runs."""
+SILENT_S = 5.0
+"""Finding an installed interpreter takes less than this. Until then, a request is left unanswered."""
+RECHECK_S = 60.0
+"""After this time a request repeats the search, because the owner may have installed or removed an interpreter."""
+CAUSE_CHARACTERS_MAX = 300
+
+
+class OtherPythons:
+    def __init__(self) -> None:
+        self._searches: dict[str, tuple[RunEnvironment, float]] = {}
+        """By version: the latest search, and when it began."""
+        self._causes: dict[str, str] = {}
+        """Why the last finished search has failed; empty if it has not."""
+
+    def explain_refusal(self, version: str, mismatch: str) -> str | None:
+        """Return `mismatch` with the cause if that version is unavailable, else an empty text; None if unknown yet."""
+        if not SUPPORTED.fullmatch(version):
+            return mismatch
+        search, began = self._searches.get(version) or self._search(version)
+        if search.python.done():
+            self._causes[version] = str(search.python.exception() or "")
+            if time.monotonic() - began > RECHECK_S:
+                self._search(version)
+        if version not in self._causes:
+            return FETCHING_PYTHON if time.monotonic() - began > SILENT_S else None
+        cause = self._causes[version]
+        return cause and f"{mismatch} ({cause[:CAUSE_CHARACTERS_MAX]})"
+
+    def _search(self, version: str) -> tuple[RunEnvironment, float]:
+        search = RunEnvironment((), version)
+        search.python.add_done_callback(lambda _: search.close())
+        self._searches[version] = search, time.monotonic()
+        return self._searches[version]

@@ -1,0 +1,83 @@
+"""The part of a `WorkerPool` that belongs to one run of one program."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from operator import attrgetter
+
+from zlb.calls.packing.call_batch import Batch, NextBatch
+from zlb.calls.pool.confinement import Confinement
+from zlb.calls.pool.environments import RunEnvironment
+from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.core.capacity import ONE_SLOT, Capacity, Needs
+from zlb.core.limits import SECOND
+from zlb.protocols.calls.admission import choose_slots_percent, find_needs
+
+SLOW_START_NS = 5 * SECOND
+_get_batches = attrgetter("batches")
+
+
+@dataclass(eq=False)
+class WorkerGroup:
+    """The workers and waiting batches of one run."""
+
+    on_output: Callable[[Batch | None, int, bytes], None] = lambda batch, stream, data: None
+    on_wait: Callable[[str], None] = lambda reason: None
+    """Told why batches cannot start, and an empty text when they can again."""
+    feed: NextBatch = lambda ahead_ns: None
+    """Asked for batches when `queue` is empty."""
+    capacity: Capacity | None = None
+    """The account of a local grid, from which each busy worker acquires. On a peer, batches arrive with their share."""
+    is_direct: bool = False
+    """The pool's owner reads its replies with `collect`, which saves a thread switch per call. To stay in order, its
+    output and results are passed on under the pool's lock, so their callbacks must not block. A direct
+    group has no `feed`."""
+    confinement: Confinement | None = None
+    """Set if its workers run in a sandbox."""
+    python_version: str = ""
+    """Empty if its workers run on the version of this process."""
+    suspended_at: int = 0
+    """Since when its workers are frozen; 0 if they are not."""
+    is_muted: bool = False
+    is_closed: bool = False
+    queue: deque[Batch] = field(default_factory=deque)
+    workers: list[WorkerHandle] = field(default_factory=list)
+    scratch: str = ""
+    environment: RunEnvironment | None = None
+    wait_reason: str = ""
+    _held: dict[WorkerHandle, Needs] = field(default_factory=dict)
+
+    @property
+    def is_preparing(self) -> bool:
+        return self.environment is not None and not self.environment.python.done()
+
+    def count_busy(self) -> int:
+        return sum(map(bool, map(_get_batches, self.workers)))
+
+    def acquire(self, worker: WorkerHandle, batch: Batch) -> bool:
+        """Return whether an idle worker may start this batch. It holds its share until another needs that."""
+        if (capacity := self.capacity) is None:
+            return True
+        needs = ONE_SLOT
+        if batch.cores or batch.memory or batch.deaths:
+            percent = choose_slots_percent((died for _, died in batch.deaths), not batch.retries_left)
+            needs = find_needs(capacity.slots, batch.cores, percent, batch.memory)
+        elif self._held.get(worker) is ONE_SLOT:  # from its last batch
+            return True
+        for idle in [other for other in self._held if not other.batches]:
+            capacity.release(self, self._held.pop(idle))
+        if is_granted := capacity.acquire(self, needs):
+            self._held[worker] = needs
+        return is_granted
+
+    def explain_wait(self, now: int) -> str:
+        if self.is_preparing:
+            return "it is installing the requirements"
+        if not self.suspended_at and any(
+            worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
+            for worker in self.workers
+        ):
+            return "a worker process is still being set up"
+        return ""

@@ -1,0 +1,241 @@
+"""The pool's view of one worker process: its batches, and the requests and replies of `worker/loop.py`.
+
+A worker answers in order, so `batches` is a queue whose head is running. A request that is already in the pipe cannot
+be unsent. Each therefore has a ticket, which the worker must take before it starts the batch, and which `take_back` can
+take first. So a batch either starts here or moves to another worker, never both.
+
+A handle has no thread and no lock: the pool's lock guards it.
+"""
+
+from __future__ import annotations
+
+import codecs
+import itertools
+import marshal
+import os
+import shutil
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.call_batch import Batch, Program, Returned
+from zlb.calls.packing.resources import make_worker_environment
+from zlb.calls.worker import loop, start
+from zlb.calls.worker.loop import LENGTH, REPLY
+from zlb.core.limits import MS, WORKER_QUEUE_MAX
+from zlb.core.timers import NEVER
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.process_trees import find_descendants
+from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
+from zlb.drivers.system.workers.parent import WorkerProcess
+from zlb.wire.call_messages import RunSetup
+
+MEMORY_SHARE = 0.5
+"""A worker that keeps more than this part of its share of the memory is replaced when memory is short."""
+LEAD_NS = 5 * MS
+"""Work that waits in a busy worker. The pool's thread may have to wait this long for the GIL."""
+OVERDUE_NS = 20 * MS
+SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
+"""A whole queue of such replies fits the pipe."""
+
+_tickets = itertools.count(1)
+
+
+class WorkerHandle(WorkerProcess):
+    """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
+
+    is_confined = False
+
+    def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, cores: int, nice: int) -> None:
+        # Without -u, C libraries buffer their output until exit.
+        command = [python or sys.executable, "-Pu", start.__file__]
+        super().__init__(command, make_worker_environment(slots, cores, setup.depth, python))
+        self.generation, self._cores = setup.generation, cores
+        self.batches: deque[Batch] = deque()
+        """The running one first."""
+        self.since = time.monotonic_ns()
+        """When the running batch began, or the worker became idle."""
+        self.kill_at = NEVER
+        self.answered = 0
+        self.is_ready = False
+        """Whether its set-up, including the initializer, is done."""
+        self.is_frozen = False
+        self.is_retired = False
+        """It gets no more batches, and is killed once it has none."""
+        self._kill_descendants: Callable[[], None] | None = None
+        """Kills the processes that its call had when it was first told to stop."""
+        self._tasks_max = setup.max_tasks_per_child or NEVER
+        self._scratch = scratch
+        self._program: Program | None = None
+        self._unissued: list[int] = []
+        self._received = bytearray()
+        self._last_reply_bytes = 0
+        self._decoders = {
+            stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
+        }
+        path = [] if python else list(map(str, sys.path))
+        memory_kept = int(memory_here() / slots * MEMORY_SHARE)
+        uses_files = bool(setup.settings)  # named tasks and legacy calls need their results as bytes
+        self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice, self.is_confined))
+
+    @property
+    def overdue_at(self) -> int:
+        """When the running batch has turned out to be too slow for others to wait behind it."""
+        return self.since + 2 * self.batches[0].cost_ns + OVERDUE_NS
+
+    def suits(self, batch: Batch) -> bool:
+        """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
+        return batch.program.setup.generation == self.generation and batch.cores == self._cores
+
+    def is_on_time(self, now: int) -> bool:
+        """Return whether it runs a batch that is expected to end soon."""
+        return bool(self.batches) and now < self.overdue_at
+
+    def has_room(self) -> bool:
+        """Return whether another batch may wait behind the running one, if that is on time."""
+        count = len(self.batches)
+        return (
+            0 < count < WORKER_QUEUE_MAX
+            and 0 < self.answered < self._tasks_max - count
+            and (cost_ns := self.batches[-1].cost_ns) > 0
+            and (count - 1) * cost_ns < LEAD_NS
+            and self.kill_at == NEVER
+            and not self.is_retired
+        )
+
+    def has_long_queue(self) -> bool:
+        return len(self.batches) > WORKER_QUEUE_MAX // 4
+
+    def can_work_ahead(self) -> bool:
+        """Return whether it gets through a long queue even if its pipes are not served meanwhile."""
+        return self.has_long_queue() and not self.unsent and self._last_reply_bytes <= SMALL_REPLY_BYTES
+
+    def add(self, batch: Batch) -> None:
+        """Queue a batch for the next `flush`. Raise `OSError` if its data cannot be stored."""
+        update = None
+        if batch.program is not self._program:
+            setup = batch.program.setup
+            sources = {number: self._to_source(blob) for number, blob in batch.program.blobs.items()}
+            lists = (
+                [sources[number] for number in ids] for ids in (setup.modules, setup.initializer, setup.files)
+            )
+            update = sources.get(setup.settings, b""), *lists
+        key, code = batch.function
+        head, tail, buffers = batch.arguments
+        to_sources = self._list_sources
+        data = to_sources(code), head and to_sources(head), tail, buffers and to_sources(buffers)
+        batch.ticket = next(_tickets)
+        self._queue((batch.ticket, update, batch.memory, batch.files and to_sources(batch.files), key, *data))
+        self._program = batch.program
+        self._unissued.append(batch.ticket)
+        if not self.batches:
+            self.since, batch.started = time.monotonic_ns(), True
+        self.batches.append(batch)
+
+    def interrupt(self) -> None:
+        self._kill_descendants = self._kill_descendants or find_descendants(self.pid)
+        super().interrupt()
+
+    def kill(self) -> None:
+        if self.batches and not self._kill_descendants:
+            self._kill_descendants = find_descendants(self.pid)
+        super().kill()
+        if self._kill_descendants:
+            self._kill_descendants()
+
+    def flush(self) -> None:
+        self._issue()
+        super().flush()
+
+    def take_back(self) -> list[Batch]:
+        """Remove and return the batches that have not started, the last one first."""
+        self._issue()
+        batches = [self.batches.pop() for _ in range(self.revoke_tickets())]
+        for batch in batches:
+            batch.started = False
+        return batches
+
+    def read_replies(self, on_end: Callable[[Batch, Returned], None]) -> bool:
+        """Pass all answered batches to `on_end`. Return False if the connection is closed."""
+        while data := self.read(REPLIES):
+            self._received += data
+            if len(data) < READ_BYTES:
+                break
+        self._end_answered(on_end)
+        return data is not None
+
+    def _end_answered(self, on_end: Callable[[Batch, Returned], None]) -> None:
+        received = self._received
+        while len(received) >= REPLY.size:
+            flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
+            start = REPLY.size + error_size
+            end = start + (0 if flags & loop.IN_FILE else size)
+            if len(received) < end:
+                break
+            if flags == loop.READY:
+                del received[:end]
+                self.is_ready, self.since = True, time.monotonic_ns()
+                continue
+            batch, self._last_reply_bytes = self.batches.popleft(), end
+            results: bytes | Blob = bytes(received[start:end])
+            error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
+            del received[:end]
+            if flags & loop.IN_FILE:
+                results = self._take_result(batch, size)
+                results.is_streamed = flags & loop.HAS_OUTPUTS > 0
+            on_end(
+                batch,
+                Returned(
+                    results,
+                    busy_ns,
+                    flags & loop.INTERRUPTED > 0,
+                    flags & loop.LOAD_FAILED > 0,
+                    flags & loop.IMPORT_FAILED > 0,
+                    done,
+                    failed,
+                    error,
+                    flags & loop.STORE_FAILED > 0,
+                ),
+            )
+            self.answered += 1
+            self.is_retired |= flags & (loop.GROWN | loop.INTERRUPTED) > 0 or self.answered >= self._tasks_max
+            self.since, self.kill_at = time.monotonic_ns(), NEVER
+        if self.batches:
+            self.batches[0].started = True
+
+    def _take_result(self, batch: Batch, size: int) -> Blob:
+        return Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+
+    def list_pids(self) -> list[int]:
+        """Return the processes whose CPU time is this worker's."""
+        return [self.pid]
+
+    def read_output(self, stream: int) -> bytes | None:
+        """Like `read`, but never split a UTF-8 character."""
+        data = self.read(stream)
+        return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
+
+    def remove_files(self) -> None:
+        """Delete its working directory, and the result that it may have been writing when it died."""
+        shutil.rmtree(loop.work_path(self._scratch, self.pid), ignore_errors=True)
+        if self.batches:
+            with suppress(OSError):  # usually there is none
+                os.unlink(loop.result_path(self._scratch, self.batches[0].ticket))
+
+    def _issue(self) -> None:
+        if self._unissued:
+            self.issue_tickets(self._unissued)
+            self._unissued = []
+
+    def _queue(self, request: tuple[object, ...]) -> None:
+        packed = marshal.dumps(request)  # type: ignore[arg-type]
+        self.unsent += LENGTH.pack(len(packed)) + packed
+
+    def _to_source(self, blob: Blob) -> bytes | str:
+        return blob.to_source()
+
+    def _list_sources(self, blobs: tuple[Blob, ...]) -> list[bytes | str]:
+        return list(map(self._to_source, blobs))

@@ -1,0 +1,469 @@
+"""Runs batches of calls in worker processes, for a local `Grid` and for a peer alike.
+
+A call may crash, hang, leak or print without end, and most calls take less time than it takes to wake a thread. A
+thread per worker that sends one call and waits would be simple, but a worker would idle for two wake-ups per call, and
+a blocked thread cannot enforce a timeout. So one thread polls all workers, and short batches are queued in busy
+workers ahead of time, from where they can be taken back (see `worker/loop.py`).
+
+```
+ owner's thread                      the pool's thread                    worker processes
+ submit ──────────► group.queue ──┐                                       ┌──────────────────────┐
+ (local) call queue ── group.feed ┴─► _dispatch ── requests, tickets ───► │ running batch        │
+ stop, close_group ─► flags ────────► _check ───── SIGINT, SIGKILL ─────► │ batches sent ahead   │
+ on_end, on_output ◄─ _callbacks ◄─── _read ◄───── output, exit ───────── │                      │
+                                            ◄──┬── replies ────────────── └──────────────────────┘
+ collect ◄─── (direct groups, on a peer) ──────┘
+```
+
+One lock guards all state. `submit` and `collect` dispatch in the caller's thread, which saves a wake-up. Callbacks run
+in the pool's thread without the lock, except those of direct groups. Nothing is unpickled here.
+
+Each run has its own `WorkerGroup`, so no state leaks from one program to the next. A group runs at most `slots` batches
+at once. How groups share the machine is not decided here, but by the `Capacity` of whoever submits.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from operator import attrgetter
+from typing import Any, cast
+
+from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
+from zlb.calls.packing.scratch import scratch_directory
+from zlb.calls.pool.environments import InstallFailed, RunEnvironment
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
+from zlb.core.timers import NEVER
+from zlb.drivers.lending import LendingPolicy
+from zlb.drivers.system.memory import memory_here
+from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
+from zlb.drivers.system.workers.parent import ProcessEvents
+from zlb.wire.call_messages import Died, NotRun, Recalled
+
+KILL_NS = SECOND
+"""A call that goes on for this long after an interrupt is killed with its process."""
+GATHER_NS = 400_000
+"""While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
+OUTDATED_IDLE_NS = 2 * SECOND
+DUTY_NS = 100 * MS
+"""With a CPU share, workers are frozen for the rest of each such period."""
+UNRESTRICTED = LendingPolicy(nice=0)
+CHECK_NS = 20 * MS
+"""The period of checks while a batch is being interrupted. Otherwise it is a second."""
+DISPATCH_WAIT_S = 2.0
+"""Bounds the wait for the pool's thread, which a callback of the program may block."""
+RECOVERY_S = 0.5
+"""The pause after an unexpected error, so that a lasting one does not occupy a core."""
+
+log = logging.getLogger("zlb")
+_get_batches, _get_queue = attrgetter("batches"), attrgetter("queue")
+
+
+class WorkerPool:
+    """Workers keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work."""
+
+    def __init__(self, slots: int, lending: LendingPolicy = UNRESTRICTED, idle_ns: int = NEVER) -> None:
+        self.slots, self._nice, self._share, self._idle_ns = slots, lending.nice, lending.share, idle_ns
+        self._lock = threading.RLock()
+        self._groups: dict[WorkerGroup, None] = {}
+        self._workers: dict[WorkerHandle, WorkerGroup] = {}
+        self._callbacks: deque[tuple[Any, ...]] = deque()
+        """Functions with their arguments, to be called in order and without the lock."""
+        self._check_at = NEVER
+        self._closing = False
+        self._events = ProcessEvents()
+        self.wake = self._events.wake
+        self.collect_descriptor = self._events.diverted_descriptor
+        """Call `collect` when this is readable. If it is None, the pool's thread reads all replies."""
+        self._thread = threading.Thread(target=self._watch, name="zlb-workers", daemon=True)
+        self._thread.start()
+
+    def submit(self, group: WorkerGroup, batches: Iterable[Batch]) -> None:
+        with self._lock:
+            self._groups[group] = None
+            group.queue.extend(batches)
+            self._dispatch()
+        if self._callbacks:
+            self.wake()
+
+    def collect(self) -> bool:
+        """End the batches that workers of direct groups have answered. Return whether to wait `GATHER_NS` now."""
+        should_gather = False
+        try:
+            with self._lock:
+                self._read_direct()
+                if any(map(_get_batches, self._workers)) or any(map(_get_queue, self._groups)):
+                    self._dispatch()
+                    should_gather = self._check_busy(WorkerHandle.can_work_ahead)
+        except Exception:  # noqa: BLE001 - logged there
+            self._restart_workers()
+        if self._callbacks:
+            self.wake()
+        return should_gather
+
+    def wait_for_dispatch(self) -> None:
+        """Wait until the pool's thread has filled the free slots."""
+        done = threading.Event()
+
+        def dispatch() -> None:
+            with self._lock:
+                self._dispatch()
+            done.set()
+
+        if threading.current_thread() is not self._thread and not self._closing:
+            self._callbacks.append((dispatch,))
+            self.wake()
+            done.wait(DISPATCH_WAIT_S)
+
+    def stop(self, group: WorkerGroup, batches: Iterable[Batch], running: bool = True) -> None:
+        """End batches that have not started as `Recalled`. With `running`, interrupt the others."""
+        unwanted = set(batches)
+        with self._lock:
+            for worker in group.workers:
+                if not unwanted.isdisjoint(worker.batches):
+                    group.queue.extendleft(worker.take_back())
+            for batch in [batch for batch in group.queue if batch in unwanted]:
+                group.queue.remove(batch)
+                self._end(batch, Recalled())
+            for batch in unwanted:
+                batch.stopped |= running
+            self._check_at = 0
+        self.wake()
+
+    def mute(self, group: WorkerGroup, is_muted: bool) -> None:
+        """Pause or resume reading a group's output. Meanwhile its calls block when they print."""
+        with self._lock:
+            group.is_muted = is_muted
+            for worker in group.workers:
+                (self._events.ignore if is_muted else self._events.watch)(worker, STDOUT, STDERR)
+        self.wake()
+
+    def suspend(self, group: WorkerGroup, is_suspended: bool) -> None:
+        """Freeze or thaw a group's workers. The time between does not count towards timeouts."""
+        with self._lock:
+            now = time.monotonic_ns()
+            if is_suspended:
+                group.suspended_at = group.suspended_at or now
+            elif group.suspended_at:
+                for worker in group.workers:
+                    worker.since = min(now, worker.since + now - group.suspended_at)
+                group.suspended_at = 0
+            self._check_by(0)
+
+    def close_group(self, group: WorkerGroup) -> None:
+        """Kill its workers and remove its files."""
+        with self._lock:
+            group.is_closed = True
+            for worker in group.workers:
+                self._retire(worker)
+            self._check_at = 0
+        self.wake()
+
+    def pids(self) -> list[int]:
+        with self._lock:
+            return [pid for worker in self._workers for pid in worker.list_pids()]
+
+    def close(self) -> None:
+        """Close all groups and wait for that."""
+        with self._lock:
+            self._closing = True
+            for group in self._groups:
+                self.close_group(group)
+        self.wake()
+        if threading.current_thread() is not self._thread:
+            self._thread.join()
+
+    # -- starting batches
+
+    def _dispatch(self) -> None:
+        for group in list(self._groups):
+            if self._fill_slots(group) and (group.queue or not group.is_direct):
+                self._send_ahead(group)
+        for worker in self._workers:
+            if worker.unsent:
+                worker.flush()
+                self._events.watch(worker, REPLIES)
+                if worker.unsent:
+                    self._check_by(time.monotonic_ns() + MS)
+
+    def _fill_slots(self, group: WorkerGroup) -> bool:
+        """Use the group's free slots. Return False if no further batch can be waiting."""
+        while not group.is_closed and group.count_busy() < self.slots:
+            batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
+            if batch is None:
+                return False
+            if not self._start(group, batch):
+                break
+        return not group.is_closed
+
+    def _start(self, group: WorkerGroup, batch: Batch) -> bool:
+        """Start or fail a batch. Return False if it has gone back to the queue."""
+        try:
+            worker = self._find_worker(group, batch)
+        except InstallFailed as error:
+            error.__traceback__ = None  # it is raised again for each batch
+            self._end(batch, NotRun(str(error)))
+            return True
+        except Exception as error:  # noqa: BLE001 - the batch has left its queue, so it must end or go back
+            if not group.count_busy():
+                why = getattr(error, "strerror", None) or repr(error)
+                self._end(batch, NotRun(f"no process could be started: {why}"))
+                return True
+            worker = None  # until a busy one is free
+        if worker is None or not group.acquire(worker, batch):
+            group.queue.appendleft(batch)
+            self._check_by(time.monotonic_ns() + SECOND)
+            return False
+        self._give(worker, batch)
+        self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND) if self._share == 1 else 0)
+        return True
+
+    def _steal(self, group: WorkerGroup) -> Batch | None:
+        for worker in group.workers:
+            if len(worker.batches) > 1 and worker.batches[0].cost_ns > MS:
+                group.queue.extendleft(worker.take_back())
+                break
+        return group.queue.popleft() if group.queue else None
+
+    def _find_worker(self, group: WorkerGroup, batch: Batch) -> WorkerHandle | None:
+        """Return an idle or new worker; None while the interpreter is being prepared."""
+        setup = batch.program.setup
+        for worker in group.workers:
+            if not (worker.batches or worker.is_retired) and worker.suits(batch):
+                return worker
+        if not group.scratch:
+            group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
+            if setup.requirements or group.python_version:
+                sandbox = group.confinement.sandbox if group.confinement else None
+                group.environment = RunEnvironment(
+                    setup.requirements.splitlines(), group.python_version, sandbox
+                )
+                group.environment.python.add_done_callback(lambda _: self.wake())
+        if group.is_preparing:
+            return None
+        python = "" if group.environment is None else group.environment.python.result()
+        alive = [worker for worker in self._workers if not worker.is_retired]
+        idle = [worker for worker in alive if not worker.batches]
+        if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
+            self._retire(min(idle, key=lambda worker: worker.since))
+        arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
+        if group.confinement is None:
+            worker = WorkerHandle(*arguments)
+        else:
+            worker = group.confinement.start_worker(
+                group.environment.paths if group.environment else (), *arguments
+            )
+        self._workers[worker] = group
+        if worker.is_confined:
+            self._check_by(0)  # its limits are polled from now on
+        group.workers.append(worker)
+        if group.is_direct:
+            self._events.divert(worker)
+        self._events.watch(worker, REPLIES, EXITED)
+        self.mute(group, group.is_muted)
+        return worker
+
+    def _send_ahead(self, group: WorkerGroup) -> None:
+        """Queue short batches in busy workers, which then never wait for this process."""
+        now = time.monotonic_ns()
+        workers = [worker for worker in group.workers if worker.is_on_time(now)]
+        turns = deque(workers)
+        while turns:
+            if not (worker := turns.popleft()).has_room():
+                continue
+            batch = group.queue.popleft() if group.queue else group.feed(PREFETCHED_CALL_NS_MAX)
+            if batch is None:
+                break
+            if not (0 < batch.cost_ns <= PREFETCHED_CALL_NS_MAX and worker.suits(batch)):
+                group.queue.appendleft(batch)
+                break
+            self._give(worker, batch)
+            turns.append(worker)
+        for worker in workers:
+            if len(worker.batches) > 1:
+                self._check_by(worker.overdue_at)
+
+    def _give(self, worker: WorkerHandle, batch: Batch) -> None:
+        if batch.stopped:
+            self._end(batch, Recalled())
+            return
+        try:
+            worker.add(batch)
+        except OSError as error:
+            self._end(batch, NotRun(f"its data could not be stored in the temporary directory: {error}"))
+        except MemoryError:
+            self._end(batch, NotRun("there was no memory to pass its data to a worker"))
+
+    # -- watching workers
+
+    def _watch(self) -> None:
+        while not self._closing or self._groups:
+            try:
+                self._handle_events()
+            except BaseException:  # noqa: BLE001 - logged there
+                self._restart_workers()
+                time.sleep(RECOVERY_S)
+        self._events.close()
+
+    def _restart_workers(self) -> None:
+        log.exception("restarting the worker processes after an unexpected error")
+        with self._lock:
+            for worker in self._workers:
+                self._events.ignore(worker, REPLIES)
+                self._retire(worker)
+            self._check_by(0)
+
+    def _handle_events(self) -> None:
+        wait_ns = max(0, self._check_at - time.monotonic_ns())
+        ready = self._events.wait(-(-wait_ns // MS) if wait_ns <= SECOND else None)
+        with self._lock:
+            for worker, events in ready.items():
+                self._read(cast("WorkerHandle", worker), events)
+            if (now := time.monotonic_ns()) >= self._check_at:
+                self._read_direct()  # a batch must not time out because the owner is late
+                self._check(now)
+        if self._callbacks:
+            self._call_back()
+        with self._lock:
+            self._dispatch()
+            should_gather = self._check_busy(WorkerHandle.has_long_queue)
+        if self._callbacks:
+            self._call_back()
+        if should_gather:
+            time.sleep(GATHER_NS / SECOND)
+
+    def _check_busy(self, test: Callable[[WorkerHandle], bool]) -> bool:
+        """Return whether some workers are busy, and all of those pass `test`."""
+        busy = list(filter(_get_batches, self._workers))
+        return bool(busy) and all(map(test, busy))
+
+    def _call_back(self) -> None:
+        while self._callbacks:
+            function, *arguments = self._callbacks.popleft()
+            try:
+                function(*arguments)
+            except BaseException:
+                log.exception("a callback of the worker pool failed")
+
+    def _end(self, batch: Batch, how: BatchEnd) -> None:
+        self._callbacks.append((batch.end, how))
+
+    def _read_direct(self) -> None:
+        for worker in self._events.list_replying():
+            self._read(cast("WorkerHandle", worker), [])
+
+    def _read(self, worker: WorkerHandle, events: list[int]) -> None:
+        # A worker replies only once its output was read. So after the replies, any output is the running batch's.
+        if not worker.read_replies(Batch.end if self._workers[worker].is_direct else self._end):
+            self._events.ignore(worker, REPLIES)
+            self._retire(worker)
+        for stream in (STDOUT, STDERR):
+            if stream in events or EXITED in events:
+                self._read_output(worker, stream)
+        if EXITED in events:
+            self._on_exit(worker)
+        elif worker.is_retired and not worker.batches:
+            worker.kill()
+
+    def _read_output(self, worker: WorkerHandle, stream: int) -> None:
+        data = worker.read_output(stream)
+        if data is None:
+            self._events.ignore(worker, stream)
+        elif data:
+            batch = worker.batches[0] if worker.batches else None
+            if batch is not None:
+                batch.keep_output(data)
+            if (group := self._workers[worker]).is_direct:
+                group.on_output(batch, stream, data)
+            else:
+                self._callbacks.append((group.on_output, batch, stream, data))
+
+    def _on_exit(self, worker: WorkerHandle) -> None:
+        group = self._workers.pop(worker)
+        group.workers.remove(worker)
+        if worker.answered:  # else workers may be unable to start at all, which must not repeat for ever
+            group.queue.extendleft(worker.take_back())
+        self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
+        died = Died(*worker.reap(), memory_here())
+        worker.remove_files()
+        while worker.batches:
+            self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
+        self._check_at = 0
+
+    def _retire(self, worker: WorkerHandle) -> None:
+        worker.is_retired = True
+        worker.kill()
+
+    def _check_by(self, at: int) -> None:
+        if at < self._check_at:
+            self._check_at = at
+            if threading.current_thread() is not self._thread:
+                self.wake()
+
+    def _check(self, now: int) -> None:
+        self._check_at = NEVER
+        for worker, group in self._workers.items():
+            self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
+        self._check_by(self._freeze_workers(now))
+        for confinement in {group.confinement for group in self._workers.values() if group.confinement}:
+            self._check_by(confinement.enforce(now))
+        for group in list(self._groups):
+            if group.is_closed and not group.workers:
+                del self._groups[group]
+                while group.queue:
+                    self._end(group.queue.popleft(), INTERRUPTED_END)
+                if group.environment is not None:
+                    group.environment.close()
+                if group.scratch:
+                    self._callbacks.append((shutil.rmtree, group.scratch, True))
+            elif (reason := group.explain_wait(now)) != group.wait_reason:
+                group.wait_reason = reason
+                self._callbacks.append((group.on_wait, reason))
+
+    def _check_worker(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> int:
+        """Enforce time limits. Return when to check again."""
+        if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
+            group.queue.extendleft(worker.take_back())
+        if not worker.batches:
+            # Not at once: a map from before a module's reload may still alternate with newer calls.
+            is_outdated = any(other.generation > worker.generation for other in group.workers)
+            if now - worker.since >= (OUTDATED_IDLE_NS if is_outdated else self._idle_ns):
+                self._retire(worker)
+            return NEVER
+        if len(worker.batches) > 1:  # a signal might hit the wrong one
+            return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
+        batch = worker.batches[0]
+        began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
+        expires_at = began + batch.timeout_ns if batch.timeout_ns and not group.suspended_at else NEVER
+        if now >= expires_at and not batch.stopped:
+            batch.expired = batch.stopped = True
+        if not batch.stopped:
+            return expires_at
+        worker.kill_at = min(worker.kill_at, now + KILL_NS)
+        if now >= worker.kill_at:
+            self._retire(worker)
+        else:
+            worker.is_retired = (
+                True  # the signal also hits its helper processes, and may leave any state behind
+            )
+            worker.interrupt()  # repeatedly, because a worker ignores it before the call begins
+        return now + CHECK_NS
+
+    def _freeze_workers(self, now: int) -> int:
+        """Enforce the CPU share and suspensions, except on workers that are to end. Return when to check again."""
+        phase, on_ns = now % DUTY_NS, int(self._share * DUTY_NS)
+        is_limited = self._share < 1 and any(map(_get_batches, self._workers))
+        is_off = is_limited and phase >= on_ns
+        for worker, group in self._workers.items():
+            must_freeze = (is_off or group.suspended_at > 0) and worker.kill_at == NEVER
+            if must_freeze != worker.is_frozen:
+                worker.is_frozen = must_freeze
+                worker.freeze(must_freeze)
+        return now - phase + (DUTY_NS if is_off else on_ns) if is_limited else NEVER

@@ -1,0 +1,200 @@
+"""Captures the state of the submitter's program that its workers need. `worker/program.py` applies it."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterable
+
+from msgspec.structs import replace
+
+from zlb.calls.input_files import CommonFiles, collect_files
+from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.call_batch import NO_PROGRAM, Program
+from zlb.calls.packing.own_modules import (
+    CODE_BYTES,
+    find_own_modules,
+    list_own_names,
+    pack_own_modules,
+    see_program,
+)
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
+from zlb.calls.program.module_state import ModuleWatcher
+from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
+from zlb.calls.worker.module_variables import ModuleChanges
+from zlb.calls.worker.numeric_settings import affects_results, capture_settings
+from zlb.calls.worker.program import Settings
+from zlb.core.limits import BATCH_NS_MAX
+from zlb.drivers.system.this_process import DirectoryReader
+from zlb.drivers.system.workers.child import identify_machine
+from zlb.wire.call_messages import RunSetup
+
+SCANNED_MAX = 1024
+
+
+class ProgramTracker:
+    """`setup` holds what stays the same for the whole run."""
+
+    def __init__(
+        self, setup: RunSetup, initializer: Callable[[], object] | None, files: CommonFiles | None
+    ) -> None:
+        self.setup, self.initializer, self.files = setup, initializer, files
+        self._initializer: tuple[Blob, ...] = ()
+        if initializer:
+            packed, has_files = collect_files(pack_function, initializer)
+            if has_files:
+                raise TypeError("an initializer cannot take a zlb.File: list the file in Grid(files=[...])")
+            self._initializer = packed.blobs
+        self._file_blobs: tuple[Blob, ...] = ()
+        features = {
+            "initializer": initializer,
+            "files=": files,
+            "max_tasks_per_child": setup.max_tasks_per_child,
+            "requirements": setup.requirements,
+        }
+        self._needs = next((name for name, value in features.items() if value), "")
+        self._program = NO_PROGRAM
+        self._code: object = None
+        self._path: tuple[str, ...] = ()
+        self._state: tuple[object, ...] | None = None
+        """The parts of the settings that may change at any time, as they are in `_program`."""
+        self._is_remote = False
+        self._own: frozenset[str] = frozenset()
+        self._versions: dict[str, str] = {}
+        self._watcher = ModuleWatcher()
+        self._followed: ModuleChanges | None = None
+        """The latest changes whose values were searched for further modules."""
+        self._lock = threading.RLock()
+        self._generation = 0
+        self._directory = DirectoryReader()
+        self._modules: dict[str, Blob] = {}
+        self._scanned: set[tuple[int, int]] = set()
+
+    def capture(
+        self, is_remote: bool, function: PackedFunction, arguments: PackedArguments | None
+    ) -> Program:
+        """Return the program as it is now: the same object as before, unless something has changed."""
+        with self._lock:
+            if (code := see_program()) != self._code:
+                self._code, self._is_remote = code, is_remote
+                self._start_generation()
+            if self.files and (blobs := self.files.pack()) != self._file_blobs:
+                self._file_blobs, self._state = blobs, None
+                self._generation += 1
+            if (scan := (function.key, len(sys.modules))) not in self._scanned:
+                if len(self._scanned) >= SCANNED_MAX:
+                    self._scanned.clear()
+                self._scanned.add(scan)
+                pickles = function.blobs[0], *self._initializer[:1]
+                self._add_modules(_join_starts(*pickles), has_code=True)
+                self._add_data_modules(blob.view() for blob in pickles if blob.size > CODE_BYTES)
+            # A pickle without this opcode names no module.
+            if arguments and (arguments.head or pickle.STACK_GLOBAL in arguments.tail):
+                self._add_argument_modules(arguments)
+            if (variables := self._watcher.capture()) is not self._followed:
+                variables = self._follow_variables(variables)
+            state = (
+                identify_machine(),
+                self._directory.read(),
+                tuple(sys.argv),
+                sys.getrecursionlimit(),
+                capture_settings(),
+                variables,
+            )
+            if state != self._state:
+                self._state = machine, directory, argv, limit, numeric, variables = state
+                settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX, True)
+                settings = settings._replace(
+                    variables=variables, own_modules=self._own, versions=self._versions
+                )
+                setup = replace(
+                    self.setup,
+                    generation=self._generation,
+                    initializer=tuple(blob.id for blob in self._initializer),
+                    files=tuple(blob.id for blob in self._file_blobs),
+                )
+                needs = self._needs or ("a changed numeric setting" if affects_results(numeric) else "")
+                blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
+                self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
+            return self._program
+
+    def extend(
+        self, program: Program, arguments: PackedArguments | None = None, modules: Collection[str] = ()
+    ) -> Program:
+        """Add what `capture` did not see: the modules of items of a `map`, or of the results of futures.
+
+        The rest stays as it was.
+        """
+        with self._lock:
+            if program.setup.generation != self._generation:
+                return program
+            if arguments:
+                self._add_argument_modules(arguments)
+            self._add_unwatched(modules)
+            if program.setup.modules == tuple(blob.id for blob in self._modules.values()):
+                return program
+            settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
+            self._follow_variables(self._watcher.capture())
+            variables = self._watcher.extend(settings.variables)
+            dropped = {program.setup.settings, *program.setup.modules}
+            kept = {number: blob for number, blob in program.blobs.items() if number not in dropped}
+            return self._complete(program._replace(blobs=kept), settings._replace(variables=variables))
+
+    def _complete(self, program: Program, settings: Settings) -> Program:
+        pickled, modules = intern(pickle.dumps(settings._asdict())), self._modules.values()
+        setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
+        return Program(setup, program.blobs | {blob.id: blob for blob in (pickled, *modules)}, program.needs)
+
+    def _start_generation(self) -> None:
+        """Start afresh with new workers, because a module was reloaded or `sys.path` has changed."""
+        own_only = self._is_remote or self.setup.requirements
+        self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
+        self._generation += 1
+        self._state, self._watcher = None, ModuleWatcher()
+        self._modules.clear()
+        self._scanned.clear()
+        if self._is_remote:
+            self._own = list_own_names()
+            if not self.setup.requirements:
+                self._versions = {name: version for name, (version, _) in list_packages().items()}
+
+    def _add_argument_modules(self, arguments: PackedArguments) -> None:
+        start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
+        if (has_code := b"_make_function" in start) or self._watcher.may_be_named(start):
+            self._add_modules(start, has_code)
+        if arguments.head and not self._watcher.watches_all:
+            self._add_data_modules([arguments.join()])
+
+    def _follow_variables(self, variables: ModuleChanges) -> ModuleChanges:
+        """A changed variable may hold objects of further modules. Return the changes, including theirs."""
+        while self._add_data_modules(pickled for _, pickled in variables[1]):
+            variables = self._watcher.capture()
+        self._followed = variables
+        return variables
+
+    def _add_data_modules(self, pickles: Iterable[bytes | memoryview]) -> bool:
+        """Watch the modules of all objects in these pickles. Return whether any is new."""
+        return not self._watcher.watches_all and self._add_unwatched(
+            [name for pickled in pickles for name in find_own_modules(pickled)]
+        )
+
+    def _add_unwatched(self, names: Iterable[str]) -> bool:
+        count = len(self._watcher.modules)
+        if unwatched := [name.encode() for name in names if name not in self._watcher.modules]:
+            self._add_modules(b" ".join(unwatched), has_code=False)
+        return len(self._watcher.modules) > count
+
+    def _add_modules(self, pickled: bytes, has_code: bool) -> None:
+        """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""
+        before = dict(self._modules)
+        if self._is_remote and has_code:
+            self._modules |= {name: intern(archive) for name, archive in pack_own_modules(pickled).items()}
+        if self._watcher.watch(pickled):
+            self._modules[IMPORTED] = intern(self._watcher.pack_imported())
+        if self._modules != before:
+            self._state = None
+
+
+def _join_starts(*pickles: Blob) -> bytes:
+    return b" ".join(blob.view()[:CODE_BYTES] for blob in pickles)

@@ -1,0 +1,1 @@
+"""In the submitter: takes batches from the queue, and runs them on this machine or on peers."""

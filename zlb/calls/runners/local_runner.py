@@ -1,0 +1,92 @@
+"""Runs a program's calls in worker processes on its own machine."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+
+from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
+from zlb.calls.packing.resources import cores_here
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import WorkerPool
+from zlb.core.capacity import Capacity, Needs, explain_misfit
+from zlb.drivers.system.memory import memory_here
+from zlb.wire.call_messages import NotRun, Recalled
+
+
+class LocalRunner:
+    """See `call_queue.Runner`."""
+
+    is_remote = False
+
+    def __init__(self, slots: int, feed: NextBatch, on_output: OnOutput) -> None:
+        self.slots = slots
+        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), _report_wait)
+        self._group.capacity = Capacity(slots, memory_here())
+        self._pool = WorkerPool(slots)
+        self._pool.submit(self._group, ())
+        self._group.feed = feed
+
+    def discover(self) -> None:
+        """All slots are known from the start."""
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        why = explain_misfit(Needs(cores, memory), self.slots, memory_here())
+        return why and f"it does not fit this grid: {why}"
+
+    def kick(self) -> None:
+        self._pool.wake()
+
+    def fill_slots(self) -> None:
+        self._pool.wait_for_dispatch()
+
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        self._pool.stop(self._group, [batch], running)
+
+    def close(self) -> None:
+        self._pool.close()
+
+
+class SpareRunner:
+    """Repeats the samples of spot checks on this machine, when a grid has no trusted peer for them."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[Batch] = deque()
+        self._runner: LocalRunner | None = None
+
+    def run(self, batch: Batch) -> None:
+        # The volunteer has shown the output already.
+        self._runner = self._runner or LocalRunner(cores_here(), self._take, lambda stream, data: None)
+        if why := self._runner.explain_misfit(batch.cores, batch.memory):
+            batch.end(NotRun(f"no trusted machine can repeat it: {why}"))
+        else:
+            self._waiting.append(batch)
+            self._runner.kick()
+
+    def stop(self, batch: Batch, running: bool) -> None:
+        """It ignores batches that it does not have."""
+        if self._runner is None:
+            return
+        try:
+            self._waiting.remove(batch)
+        except ValueError:
+            self._runner.stop(batch, running)
+        else:
+            batch.end(Recalled())
+
+    def close(self) -> None:
+        if self._runner is not None:
+            self._runner.close()
+        while batch := self._take(0):
+            batch.end(Recalled())
+
+    def _take(self, ahead_ns: int) -> Batch | None:
+        try:
+            return None if ahead_ns else self._waiting.popleft()
+        except IndexError:
+            return None
+
+
+def _report_wait(reason: str) -> None:
+    if reason:
+        logging.getLogger("zlb").warning("calls are waiting for this machine: %s", reason)

@@ -1,0 +1,464 @@
+"""Runs batches of calls on peers: the driver of `CallSubmitter`. Only its own thread touches the node."""
+
+from __future__ import annotations
+
+import logging
+import random
+import socket
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable
+from functools import cached_property, partial
+from itertools import count
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import zmq
+
+from zlb.calls.host.function_owners import PYTHON
+from zlb.calls.packing import legacy
+from zlb.calls.packing.blobs import Blob, create_file_blob
+from zlb.calls.packing.call_batch import (
+    INTERRUPTED_END,
+    NONE_ELIGIBLE,
+    Batch,
+    BatchEnd,
+    NextBatch,
+    OnOutput,
+    Returned,
+)
+from zlb.calls.packing.result_origins import RemoteResult
+from zlb.calls.packing.volunteer_results import DataResults
+from zlb.calls.packing.volunteer_setup import ask_for_data
+from zlb.calls.runners.local_runner import SpareRunner
+from zlb.calls.runners.watchdog import start_watchdog
+from zlb.calls.worker.buffers import OUTPUTS_MARK
+from zlb.core import endpoints as endpoint_syntax
+from zlb.core.call_progress import ProgramProgress
+from zlb.core.effects import Effect
+from zlb.core.errors import NobodyAnswers
+from zlb.core.events import (
+    SILENT,
+    Event,
+    FunctionsAnswered,
+    NeighbourLost,
+    NeighbourRefused,
+    Notice,
+    TaskEnded,
+)
+from zlb.core.grid_errors import Refused, Unreachable
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.timers import NEVER
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.memory import allocate
+from zlb.drivers.system.this_process import expect_large_messages
+from zlb.membership.connections import open_bus
+from zlb.membership.signing_key import own_key
+from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
+from zlb.protocols.calls.admission import choose_slots_percent
+from zlb.protocols.calls.session import CallAttempt
+from zlb.protocols.calls.submitter import (
+    NO_ELIGIBLE_PEER,
+    AttemptEnded,
+    AttemptStarted,
+    CallsNotice,
+    CallsWait,
+    DataReceived,
+    ResultsDropped,
+    RunSigner,
+    SendToLegacy,
+)
+from zlb.protocols.calls.volunteer import FinishedWithData
+from zlb.wire.call_messages import BatchEnded, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
+
+if TYPE_CHECKING:
+    from zlb.calls.client.verification import Referee
+
+CONNECT_S = 5.0
+"""How long the first call waits for a peer that runs functions."""
+UNNAMED_S = 1.0
+"""The same if the user has not named the grid, in which case local processes are the fallback."""
+DISTANT_S = 3.0
+"""The least wait for another machine: a link with keys takes five round trips."""
+LINK_S_MIN = 0.1
+"""The least wait for further peers when slots are counted."""
+REFUSED_S = 0.5
+"""How long other peers may still accept after a refusal."""
+RELAYED_S = 10.0
+"""How much longer to wait while peers behind a relay are being dialled."""
+
+log = logging.getLogger("zlb")
+_get_id = attrgetter("id")
+
+
+class PeerRunner:
+    """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
+
+    Raise `Unreachable` if none answers within `patience_s`, `Refused` if none runs our functions.
+    """
+
+    is_remote = True
+
+    def __init__(
+        self,
+        endpoints: tuple[Endpoint, ...],
+        state_dir: Path,
+        feed: NextBatch,
+        on_output: OnOutput,
+        patience_s: float = CONNECT_S,
+        batches_max: int | None = None,
+        read_progress: Callable[[], ProgramProgress | None] = lambda: None,
+        uses_volunteers: bool = False,
+    ) -> None:
+        self._feed, self._on_output = feed, on_output
+        self._key, self._state_dir = own_key(state_dir), state_dir
+        self._spare = SpareRunner()
+        self._answered = threading.Condition()
+        self._accepted: dict[NodeId, str] = {}
+        """Where we reached each peer that runs our functions. What it advertises may be another machine here."""
+        self._refusals: dict[bool, str] = {}
+        """The latest one, by whether it is about an idle volunteer. The user is told of one of each kind."""
+        self._warned: set[bool] = set()
+        self._is_kicked = False
+        self._batches: dict[int, Batch] = {}
+        self._numbers = count(1)
+        self._results: dict[NodeId, dict[int, memoryview | Blob | int]] = {}
+        """By peer and blob. Only the size is kept if the allocation has failed."""
+        self._watched: dict[int, weakref.ref[Blob]] = {}
+        self._released: deque[int] = deque()
+        self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
+        """The results that peers keep for us, by peer and blob."""
+        expect_large_messages()
+        name = draw_node_id("g")
+        self._context = zmq.Context()
+        bus = open_bus(name, state_dir, endpoints, context=self._context)
+        bus.guard.checks_accounts = True  # because we unpickle what peers return
+        self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
+        self._node = CallSubmitter(
+            bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
+        )
+        self._calls, self._node.progress.read = self._node.calls, read_progress
+        self._calls.batches_max = batches_max or NEVER
+        if uses_volunteers:
+            self._node.uses_volunteers, self._node.banned = True, self.referee.banned
+        self._reactor = Reactor(self._node, bus, self._on_event)
+        self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
+        self._failure = ""
+        self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
+        self._thread.start()
+        began = time.monotonic()
+        try:
+            self._wait_for_peer(endpoints, patience_s)
+        except BaseException:
+            self.close()
+            raise
+        self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
+        """How long a peer may take to answer once another has named it."""
+        self._discover_until = time.monotonic() + RELAYED_S
+
+    @property
+    def slots(self) -> int:
+        return self._calls.count_slots()
+
+    @cached_property
+    def referee(self) -> Referee:
+        from zlb.calls.client.verification import Referee
+        from zlb.drivers.state_dir import State
+
+        return Referee(State(self._state_dir), self._me, self._calls.volunteers.__contains__, self._expel)
+
+    def _expel(self, machine: str) -> None:
+        def step(now: int) -> list[Effect]:
+            self._calls.expel(now, machine, "it is banned")
+            return self._node.dispatch(now)
+
+        self._reactor.call(step)
+
+    def discover(self) -> None:
+        with self._answered:
+            while time.monotonic() < self._discover_until and threading.current_thread() is not self._thread:
+                if not self._answered.wait(self._link_s) and not self._calls.is_discovering():
+                    self._discover_until = 0
+
+    def explain_misfit(self, cores: int, memory: int) -> str:
+        return (
+            ""
+            if self._calls.expects_peers(time.monotonic_ns())
+            else self._calls.explain_misfit(cores, memory)
+        )
+
+    def kick(self) -> None:
+        if self._failure:
+            while batch := self._feed(0):
+                batch.end(NotRun(self._failure))
+        elif not self._is_kicked:
+            self._is_kicked = True
+            self._reactor.call(self._dispatch)
+
+    def fill_slots(self) -> None:
+        """Calls that have not been sent count as waiting."""
+
+    def stop(self, batch: Batch, running: bool = True) -> None:
+        def step(now: int) -> list[Effect]:
+            self._calls.withdraw(batch.number, running)
+            self._spare.stop(batch, running)
+            self.kick()
+            return self._node.cancel(now, f"{self._me}/{batch.number}") if running else []
+
+        self._reactor.call(step)
+
+    def close(self) -> None:
+        self._reactor.stop()
+        if threading.current_thread() is not self._thread:
+            self._thread.join()
+        self._spare.close()
+        if "referee" in vars(self):
+            self.referee.close()
+
+    def _run(self) -> None:
+        try:
+            self._reactor.run()
+            self._failure = "the grid was shut down"
+        except BaseException as error:
+            self._failure = f"the connection to the grid has failed: {error!r}"
+            raise
+        finally:
+            self._context.term()  # delivers the goodbyes
+            self._dismiss_watchdog()
+            while self._batches:
+                self._batches.popitem()[1].end(Died(f"the loss of its peer ({self._failure})"))
+            if self._accepted:
+                self.kick()
+
+    def _wait_for_peer(self, endpoints: tuple[Endpoint, ...], patience_s: float) -> None:
+        if not all(map(endpoint_syntax.is_local, endpoints)):
+            patience_s = max(patience_s, DISTANT_S)
+        with self._answered:
+            if self._answered.wait_for(lambda: self._accepted or self._refusals, patience_s):
+                self._answered.wait_for(lambda: self._accepted, REFUSED_S)
+            deadline = time.monotonic() + RELAYED_S
+            while not self._accepted and self._node.calls.is_discovering() and time.monotonic() < deadline:
+                self._answered.wait(REFUSED_S)
+            if self._accepted:
+                return
+        if self._refusals:
+            raise Refused(self._refusals.get(True) or self._refusals[False])
+        raise Unreachable(str(NobodyAnswers("peer", endpoints)))
+
+    # -- sending
+
+    def _dispatch(self, now: int) -> list[Effect]:
+        self._is_kicked = False
+        if self._released:
+            self._node.release([self._released.popleft() for _ in range(len(self._released))])
+        return self._node.dispatch(now)
+
+    def _take(self, ahead_ns: int) -> CallAttempt | None:
+        batch = self._feed(ahead_ns)
+        if batch is None:
+            return None
+        number = batch.number = next(self._numbers)
+        self._batches[number] = batch
+        (key, code), (head, tail, buffers) = batch.function, batch.arguments
+        program = batch.program
+        for_volunteers = (
+            ask_for_data(program) if self._node.uses_volunteers and not batch.eligibility else program
+        )
+        blobs, setup_blobs = code + head + buffers + batch.files, for_volunteers.blobs.values()
+        for blob in (*blobs, *setup_blobs):
+            if blob.id not in self._watched:
+                self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
+        is_last, died_on, percent = not batch.retries_left, (), 0
+        if batch.deaths:
+            died_on, deaths = zip(*batch.deaths, strict=True)
+            percent = choose_slots_percent(deaths, is_last)
+        sent = CallBatch(
+            number,
+            key,
+            _list_ids(code),
+            _list_ids(head) if head else (),
+            tail,
+            _list_ids(buffers) if buffers else (),
+            batch.memory,
+            batch.timeout_ns,
+            batch.cost_ns,
+            batch.cores,
+            percent,
+            _list_ids(batch.files) if batch.files else (),
+        )
+        needs = "cores=" if batch.cores else batch.needs
+        attempt = CallAttempt(
+            sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
+        )
+        attempt.eligibility, attempt.data_setup = batch.eligibility, for_volunteers.setup
+        if buffers:
+            attempt.reused = [blob for blob in buffers if blob.origin]
+        return attempt
+
+    def _release(self, blob: int, _reference: object) -> None:
+        """Tell the peers about a blob that was garbage collected, in whichever thread."""
+        del self._watched[blob]
+        if not self._failure:
+            self._released.append(blob)
+            self.kick()
+
+    def _note_result(self, node: NodeId, number: int, results: Blob) -> None:
+        """Let later arguments come from the peer's copy of a result."""
+        session = self._calls.sessions.get(node)
+        if session and session.keeps_results and results.read(0, len(OUTPUTS_MARK)) != OUTPUTS_MARK:
+            results.remote = RemoteResult(node, number, results.view())
+            self._remote[node, number] = weakref.ref(
+                results.remote, partial(self._release_result, node, number)
+            )
+
+    def _release_result(self, node: NodeId, number: int, _reference: object = None) -> None:
+        def step(now: int) -> list[Effect]:
+            self._remote.pop((node, number), None)
+            if session := self._calls.sessions.get(node):
+                session.release_result(number)
+            return self._node.dispatch(now)
+
+        if not self._failure:
+            self._reactor.call(step)
+
+    def _send_to_legacy(self, number: int) -> None:
+        task = legacy.write_task(self._batches[number], f"{self._me}/{number}", self._key)
+        if isinstance(task, NotRun):
+            self._end_legacy(number, task)
+        else:
+            self._reactor.call(lambda now: self._node.submit(now, *task))
+
+    # -- receiving
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case AttemptEnded():
+                self._on_ended(event.node, event.ended)
+            case AttemptStarted(number):
+                self._batches[number].started = True
+            case DataReceived(node, BlobPiece() as piece):
+                _store_piece(self._results.setdefault(node, {}), piece)
+            case DataReceived(_, CallOutput(number, stream, data)):
+                if printer := self._batches.get(number):
+                    printer.keep_output(data)
+                if not (printer and printer.is_silent):
+                    self._on_output(stream, data)
+            case ResultsDropped(node, 0):
+                self._results.pop(node, None)
+            case ResultsDropped(node, blob):
+                del self._results[node][blob]
+                if (node, blob) not in self._remote:
+                    self._release_result(node, blob)
+            case Notice(text):
+                log.warning("%s", text)
+            case CallsWait(reason):
+                log.warning("calls are waiting for %s", reason)
+            case CallsNotice(text):
+                log.warning("%s", text)
+            case FunctionsAnswered(node, _, why):
+                self._on_answer(node, why and f"{node}: {why}")
+            case NeighbourRefused(where, _, detail):
+                self._on_answer(NodeId(where), f"{where}: it refused: {detail}")
+            case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
+                threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
+            case SendToLegacy(number):
+                self._send_to_legacy(number)
+            case TaskEnded():
+                batch = self._batches[int(event.task.rpartition("/")[2])]
+                self._end_legacy(batch.number, legacy.read_end(event, batch))
+
+    def _on_answer(self, node: NodeId, refusal: str) -> None:
+        with self._answered:
+            if refusal:
+                self._refusals[refusal.endswith(IDLE_VOLUNTEER)] = refusal
+            else:
+                self._accepted[node] = self._node.neighbours.route_of(node)
+                self._refusals = {
+                    kind: text for kind, text in self._refusals.items() if not text.startswith(f"{node}: ")
+                }
+            for kind in self._refusals.keys() - self._warned if self._accepted else ():
+                self._warned.add(kind)
+                log.warning("no functions run on %s", self._refusals[kind])
+            self._answered.notify_all()
+
+    def _check_if_dead(self, node: NodeId) -> None:
+        """Skip the grace period of a silent peer whose machine says that nothing listens there any more."""
+
+        def give_up(now: int) -> list[Effect]:
+            if not self._node.neighbours.is_linked(node):
+                self._calls.on_gone(node)
+            return self._node.dispatch(now)
+
+        if _refuses_connections(self._accepted[node]):
+            self._reactor.call(give_up)
+
+    def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
+        batch, outcome = self._batches.pop(ended.number), ended.outcome
+        batch.where, batch.expired = node, ended.expired
+        if (session := self._calls.sessions.get(node)) and session.has_advanced and session.attempts:
+            session.has_advanced = False  # once for all the ends in a message
+            for attempt in session.list_running():
+                self._batches[attempt.batch.number].started = True
+        if isinstance(outcome, Finished):
+            packed = outcome.results
+            data = packed if isinstance(packed, bytes) else self._results[node][packed]
+            if isinstance(data, int):
+                batch.dropped_bytes = data
+                batch.end(INTERRUPTED_END)
+            else:
+                results = Blob(data) if isinstance(data, memoryview) else data
+                if type(outcome) is FinishedWithData:
+                    batch.data, results = DataResults(results), b""
+                elif isinstance(packed, int) and isinstance(results, Blob) and not batch.eligibility:
+                    self._note_result(node, packed, results)
+                batch.end(Returned.from_message(outcome, results))
+        elif outcome is NO_ELIGIBLE_PEER:
+            if batch.eligibility and batch.eligibility.needs_trust:
+                self._spare.run(batch)
+            else:
+                batch.end(NONE_ELIGIBLE)
+        else:
+            batch.end(NotRun(f"{node}: {outcome.why}") if node and isinstance(outcome, NotRun) else outcome)
+
+    def _end_legacy(self, number: int, end: BatchEnd) -> None:
+        batch = self._batches.pop(number)
+        self._calls.legacy_batches -= 1
+        if batch.output:
+            self._on_output(1, batch.output)
+        batch.end(end)
+        self.kick()
+
+
+def _store_piece(results: dict[int, memoryview | Blob | int], piece: BlobPiece) -> None:
+    """Results go to memory. With output files, which may be larger than that, they go to a temporary file."""
+    try:
+        if not piece.offset and not piece.is_last and piece.data[:8] == OUTPUTS_MARK:
+            results[piece.blob] = blob = create_file_blob(piece.size)
+            blob.is_streamed = True
+        elif not piece.offset:
+            results[piece.blob] = allocate(piece.size)
+        if isinstance(target := results[piece.blob], Blob):
+            target.write(piece.offset, piece.data)
+        elif isinstance(target, memoryview):
+            target[piece.offset : piece.offset + len(piece.data)] = piece.data
+    except (MemoryError, OSError, OverflowError):
+        results[piece.blob] = piece.size
+
+
+def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
+    return tuple(map(_get_id, blobs))
+
+
+def _refuses_connections(endpoint: str) -> bool:
+    if not endpoint.startswith("tcp://"):
+        return False
+    host, _, port = endpoint_syntax.shown(endpoint).removeprefix("tcp://").rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False

@@ -1,0 +1,1 @@
+"""Progress bars for the terminal and for notebooks."""
