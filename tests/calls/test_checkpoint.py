@@ -20,10 +20,10 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from zlb.calls.checkpoint import map_checkpoint, store
 
 import zlb
 from tests.support.waiting import wait_until
+from zlb.calls.map.checkpoint import map_checkpoint, store
 from zlb.calls.program.digests import Cache, ValueWalk, digest_row
 
 DEADLINE_S = 60
