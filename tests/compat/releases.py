@@ -16,7 +16,7 @@ import pytest
 from tests.support.processes import Answer, Peer
 
 ROOT = Path(__file__).resolve().parents[2]
-FIRST, SECOND, PREVIOUS, CURRENT = "1415f22", "6cafd2f", "d1581b6", "current"
+FIRST, SECOND, THIRD, PREVIOUS, CURRENT = "1415f22", "6cafd2f", "d1581b6", "aacb65c", "current"
 DEADLINE_S = 200
 ZLB = "-c", "from zlb.cli.main import main; main()"
 

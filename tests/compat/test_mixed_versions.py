@@ -13,6 +13,7 @@ from tests.compat.releases import (
     FIRST,
     PREVIOUS,
     SECOND,
+    THIRD,
     Installation,
     Releases,
     declare_kernel,
@@ -64,7 +65,7 @@ def run_every_kind_of_job(client: Installation, peer: str, tmp_path: Path) -> No
 
 
 # Each pair costs several processes, so the two tests share out the releases and directions between them.
-@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, SECOND), (PREVIOUS, CURRENT)])
+@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, SECOND), (THIRD, CURRENT)])
 def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
     client, server = releases.install(ours), releases.install(theirs)
     tracker = client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap")
@@ -92,7 +93,7 @@ def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -
 
 
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
-    old, previous, new = map(releases.install, (SECOND, PREVIOUS, CURRENT))
+    old, third, previous, new = map(releases.install, (SECOND, THIRD, PREVIOUS, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     cluster = ",".join(f"{name}={endpoint}" for name, endpoint in endpoints.items())
     at = [word for endpoint in endpoints.values() for word in ("--tracker", endpoint)]
@@ -109,7 +110,8 @@ def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_pa
             for _ in range(2):  # the second job was certainly submitted after this call
                 client.wait_for("^result")
 
-    trackers = {name: start_tracker(previous if name == "c" else old, name) for name in endpoints}
+    before = {"a": old, "b": third, "c": previous}
+    trackers = {name: start_tracker(release, name) for name, release in before.items()}
     for release in (old, new):
         release.serve("peer", *at)
     paused = old.run("submit", "-d", "200", "-r", ":2**60", "--all", "--detach", *at).out.strip()

@@ -36,8 +36,9 @@ RELEASES = Path(__file__).with_name("releases")
 TRACKER = "tcp://127.0.0.1:7101"
 CLUSTER = "zlb"
 first_release = pytest.mark.parametrize("data", ["1415f22"], indirect=True)
-later_releases = pytest.mark.parametrize("data", ["6cafd2f", "d1581b6"], indirect=True)
-last_release = pytest.mark.parametrize("data", ["d1581b6"], indirect=True)
+later_releases = pytest.mark.parametrize("data", ["6cafd2f", "d1581b6", "aacb65c"], indirect=True)
+recent_releases = pytest.mark.parametrize("data", ["d1581b6", "aacb65c"], indirect=True)
+last_release = pytest.mark.parametrize("data", ["aacb65c"], indirect=True)
 
 
 @pytest.fixture(params=sorted(path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")))
@@ -175,7 +176,7 @@ def test_numbered_files_keep_their_names_and_content(data: Path) -> None:
         assert read(entry.handle) == (data / "certificate").read_bytes()
 
 
-@last_release
+@recent_releases
 def test_a_member_is_renewed_by_its_owner(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     member = find_grid(data / "member")
     before = member.read_membership()
@@ -189,14 +190,14 @@ def test_a_member_is_renewed_by_its_owner(data: Path, monkeypatch: pytest.Monkey
     )
 
 
-@last_release
+@recent_releases
 def test_a_mining_ledger_keeps_what_is_owed_and_paid(data: Path) -> None:
     printed = json.loads((data / "credit").read_text())
     assert printed.items() <= json.loads(run("credit --mining --json").stdout).items()
 
 
 @pytest.mark.slow
-@last_release
+@recent_releases
 def test_a_checkpoint_spares_the_work_that_was_done(data: Path) -> None:
     resumed = run("submit --local 1 -d 16 -r :1Mi --prefix a --lowest --checkpoint checkpoint --json")
     *_, hit, done = map(json.loads, resumed.stdout.splitlines())
