@@ -51,6 +51,15 @@ def check_dask_resizing(grid, client, directory):
     wait_until(lambda: grid.count_slots() == 1)
 
 
+def check_dask_adapts(client, directory):
+    """The cluster has one worker, and adds another only if it sees the second call."""
+    directory.mkdir()
+    client.cluster.adapt(minimum=1, maximum=2, interval="100ms", target_duration="10ms")
+    with zlb.Grid(engine=client) as adaptive:
+        futures = [adaptive.submit(meet, directory, name, 2) for name in "ab"]
+        assert [future.result(120) for future in futures] == [None] * 2
+
+
 def wait_until(condition):
     while not condition():
         time.sleep(0.05)
@@ -70,9 +79,10 @@ def check_commands(address, home):
     found = subprocess.check_output([*zlb_command, "submit", "--engine", address, "-d", "20"], text=True)
     assert found.startswith("828028\t"), found
 
-    # The first attempt kills the cluster's worker, and the second runs until zlb is stopped.
+    # The first attempt kills the cluster's worker, and the second runs until zlb is stopped. It leaves its
+    # process group, so that a signal to that group does not end it.
     kill_worker = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); exit"
-    script = f"cd {home}; mkdir tried 2>&- && {{ {kill_worker}; }}; echo $$ >new; mv new pid; exec sleep {{}}"
+    script = f"cd {home}; mkdir tried 2>&- && {{ {kill_worker}; }}; echo $$ >new; mv new pid; exec setsid sleep {{}}"
     run = [*zlb_command, "run", "-q", "--engine", address, script, ":::", "999"]
     with subprocess.Popen(run, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         wait_until(lambda: (home / "pid").exists() or process.poll() is not None)
@@ -108,6 +118,7 @@ def main():
             if sys.argv[1] == "dask":
                 check_commands(f"dask:{engine.scheduler.address}", home)
                 check_dask_resizing(grid, engine, home / "met")
+                check_dask_adapts(engine, home / "adapted")
             else:
                 check_commands(f"ray:{engine.get_runtime_context().gcs_address}", home)
                 check_ray_resizing(grid, engine, home / "met")

@@ -1,16 +1,23 @@
 """Somebody else's executor does the work of a grid."""
 
+import os
+import signal
+import subprocess
 import sys
 import threading
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
 from multiprocessing import get_context
 from queue import SimpleQueue
 from unittest.mock import Mock
 
+import psutil
 import pytest
 
 import zlb
-from zlb.calls.engines.adapters import DaskEngine, EngineWorkerDied, RayEngine
+from tests.support.waiting import wait_until
+from zlb.calls.engines.adapters import Cluster, DaskEngine, EngineWorkerDied, RayEngine
+from zlb.calls.engines.engine_runner import ADAPTIVE_BACKLOG_MIN
 from zlb.calls.packing import pickled_calls
 
 pytestmark = pytest.mark.slow
@@ -139,3 +146,77 @@ def test_a_finished_dask_task_is_released_before_its_start_mark_is_cleared(monke
     assert DaskEngine(client).submit(abs, -1).result(DEADLINE_S) is task.result()
     assert steps.get(timeout=DEADLINE_S) == "released"
     assert steps.get(timeout=DEADLINE_S) == "cleared"
+
+
+class StalledCluster(Cluster):
+    """Accepts tasks, and runs none."""
+
+    def __init__(self, slots, is_adaptive=False):
+        self.slots, self.is_adaptive, self.futures = slots, is_adaptive, []
+
+    def count_slots(self):
+        return self.slots
+
+    def submit(self, function, *arguments):
+        self.futures.append(Future())
+        return self.futures[-1]
+
+
+@pytest.mark.parametrize(
+    ("slots", "is_adaptive", "limit", "expected"),
+    [(600, False, None, 600), (1, True, None, 1 + ADAPTIVE_BACKLOG_MIN), (1, True, 3, 3)],
+)
+def test_a_cluster_gets_a_call_for_each_slot_and_an_adaptive_one_a_backlog(
+    slots, is_adaptive, limit, expected
+):
+    cluster = StalledCluster(slots, is_adaptive)
+    grid = zlb.Grid(engine=cluster, max_workers=limit)
+    futures = [grid.submit(abs, n) for n in range(expected + 5)]
+    submitted = len(cluster.futures)
+    for future in reversed(futures):
+        future.cancel()
+    grid.shutdown()
+    assert submitted == expected
+
+
+def test_a_search_fills_a_large_cluster(state_dir):
+    cluster = StalledCluster(1500)
+    with zlb.Grid(engine=cluster, state_dir=state_dir) as grid:
+        job = grid.search("sha256", range(2**60), difficulty=200)
+        try:
+            wait_until(lambda: len(cluster.futures) >= cluster.slots)
+        finally:
+            job.cancel()
+
+
+HOST = """
+import subprocess, sys, zlb
+from zlb.drivers.system.orphan_guard import start_guard
+if sys.argv[1] == "guarded":
+    start_guard()
+zlb.Grid(1).submit(subprocess.call, sys.argv[2:]).result()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs the signals of Linux pipes")
+@pytest.mark.parametrize("arguments", ["plain sleep 63", "guarded setsid sleep 63"])
+def test_a_command_ends_when_its_worker_and_then_the_host_are_killed_as_ray_does(arguments, environment):
+    with subprocess.Popen([sys.executable, "-c", HOST, *arguments.split()], env=environment) as host:
+        try:
+            descendants = partial(psutil.Process(host.pid).children, recursive=True)
+            wait_until(lambda: any(process.name() == "sleep" for process in descendants()[1:]))
+            worker, command = descendants()
+            host.send_signal(signal.SIGSTOP)  # so that its pool cannot clean up
+            os.waitpid(host.pid, os.WUNTRACED)
+            worker.kill()
+            wait_until(lambda: has_ended(worker))
+        finally:
+            host.kill()
+    wait_until(lambda: has_ended(command))
+
+
+def has_ended(process):
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True

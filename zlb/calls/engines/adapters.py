@@ -6,9 +6,11 @@ such a task fails with `EngineWorkerDied` instead.
 
 from __future__ import annotations
 
+import logging
 import pickle
 import sys
 import threading
+import time
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -21,6 +23,9 @@ import cloudpickle
 
 from zlb.calls.packing.process_state import CallOnLoad
 
+PROBE_S_MIN, PROBE_S_MAX = 0.5, 60.0
+"""The pause between two questions whether a Dask cluster is adaptive doubles, because the scheduler logs each."""
+
 
 class EngineWorkerDied(Exception):
     """The engine lost the process that had a task, which may have started."""
@@ -28,6 +33,9 @@ class EngineWorkerDied(Exception):
 
 class Cluster(ABC):
     """An engine whose size changes."""
+
+    is_adaptive = False
+    """Whether it adds workers when tasks are waiting. `count_slots` updates this."""
 
     @abstractmethod
     def count_slots(self) -> int:
@@ -67,9 +75,27 @@ class DaskEngine(Cluster):
 
     def __init__(self, client: Any) -> None:
         self._client = client
+        self._probe_at, self._probe_s = 0.0, PROBE_S_MIN
 
     def count_slots(self) -> int:
-        return sum(self._client.nthreads().values())
+        slots = sum(self._client.nthreads().values())
+        if not self.is_adaptive and time.monotonic() >= self._probe_at:
+            self._probe_at = time.monotonic() + self._probe_s
+            self._probe_s = min(2 * self._probe_s, PROBE_S_MAX)
+            self.is_adaptive = self._probe_scaling()
+        return slots
+
+    def _probe_scaling(self) -> bool:
+        """Return whether anybody has asked the scheduler how many workers it wants, as `cluster.adapt` does."""
+        try:
+            # A lambda travels by value, so the scheduler can load it without zlb.
+            is_asked: bool = self._client.run_on_scheduler(
+                lambda dask_scheduler: "adaptive_target" in dask_scheduler.counters["op"].components[0]
+            )
+        except Exception:  # a scheduler may refuse to run functions; a longer queue does little harm
+            logging.getLogger("zlb").debug("cannot tell whether the cluster is adaptive", exc_info=True)
+            return True
+        return is_asked
 
     def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
         key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result

@@ -119,6 +119,7 @@ class ClusterConnection(Cluster):
                 if not slots and not self._is_empty:
                     log.warning("%s has no workers; waiting for one to join", self.address.title)
                 self._is_empty = not slots
+                self.is_adaptive = self._cluster.is_adaptive
                 return slots
         assert self.failure is not None
         raise self.failure

@@ -31,7 +31,7 @@ from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
-from zlb.core.limits import PREFETCHED_CALL_NS_MAX, SLOTS_MAX
+from zlb.core.limits import PREFETCHED_CALL_NS_MAX
 from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.workers.child import identify_machine
@@ -41,6 +41,9 @@ KERNELS_MAX = 32
 """Kernels that a process of an engine keeps ready."""
 RECOUNT_S = 0.5
 """How often a cluster is asked for its size while it has calls."""
+ADAPTIVE_BACKLOG_MIN = 100
+"""Batches that may wait in an adaptive cluster, or one per slot if that is more. It grows only for tasks that it has,
+but later calls of higher priority cannot overtake these."""
 
 _variables, _variables_lock = ModuleVariables(), threading.Lock()
 _thread = threading.local()
@@ -50,7 +53,7 @@ _thread = threading.local()
 def count_workers(engine: Any) -> int:
     """Return how many calls an engine runs at once; if it does not tell, the number of this machine's cores."""
     if isinstance(engine, Cluster):
-        return min(engine.count_slots() or 1, SLOTS_MAX)  # one that scales on demand must see a task first
+        return engine.count_slots() or 1  # one that scales on demand must see a task first
     return int(getattr(engine, "_max_workers", 0)) or cores_here()
 
 
@@ -170,12 +173,19 @@ class EngineRunner:
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there.
 
-        Under a limit none waits, because a larger cluster would start it at once.
+        Under a limit none waits, because a larger cluster would start it at once. Only short batches wait, except
+        in an adaptive cluster.
         """
-        ahead = 0 if self._limit and isinstance(self._engine, Cluster) else self.slots
+        is_cluster = isinstance(self._engine, Cluster)
+        wanted, ahead = self.slots, self.slots
+        if is_cluster and self._limit:
+            ahead = 0
+        elif is_cluster and self._engine.is_adaptive:
+            wanted += max(self.slots, ADAPTIVE_BACKLOG_MIN)
+            ahead = 0
         while True:
             with self._feed_lock:
-                free = self.slots - len(self._running)
+                free = wanted - len(self._running)
                 if free + ahead <= 0 or not (batch := self._feed(0 if free > 0 else PREFETCHED_CALL_NS_MAX)):
                     return
                 self._running[batch], batch.started = None, True

@@ -21,6 +21,7 @@ from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
+from zlb.drivers.system.orphan_guard import start_guard
 from zlb.wire.call_messages import NotRun, RunSetup
 
 IDLE_S = 3.0
@@ -66,6 +67,7 @@ _idle_lock = threading.Lock()
 
 def run_hosted(packed: HostedBatch) -> HostedEnd:
     """Run in a task of the cluster."""
+    start_guard()
     with _idle_lock:
         idle = _idle.get((packed.run, packed.setup))
         host = idle.pop() if idle else _Host(packed)

@@ -80,10 +80,16 @@ def end_with_parent(lifeline: int) -> None:
 
         threading.Thread(target=watch, name="zlb-lifeline", daemon=True).start()
     else:
-        fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpgrp())
-        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)  # SIGIO would not end a frozen process
-        fcntl.fcntl(lifeline, fcntl.F_SETFL, fcntl.fcntl(lifeline, fcntl.F_GETFL) | os.O_ASYNC)
+        kill_group_on_close(lifeline, os.getpgrp())
     poller = select.poll()
     poller.register(lifeline, 0)
     if poller.poll(0):  # closed before we asked for a signal, so that none comes
         os._exit(0)
+
+
+def kill_group_on_close(pipe: int, group: int) -> None:
+    """Have Linux kill a process group when the other end of an unused pipe is closed, while this end is open."""
+    if sys.platform == "linux":
+        fcntl.fcntl(pipe, fcntl.F_SETOWN, -group)
+        fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)  # SIGIO would not end a frozen process
+        fcntl.fcntl(pipe, fcntl.F_SETFL, fcntl.fcntl(pipe, fcntl.F_GETFL) | os.O_ASYNC)

@@ -13,8 +13,10 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from zlb.drivers.system.orphan_guard import guard_variables
 from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
+from zlb.drivers.system.workers.posix_child import kill_group_on_close
 
 assert sys.platform != "win32"
 
@@ -25,12 +27,15 @@ NO_SIGPIPE = int(getattr(socket, "MSG_NOSIGNAL", 0))
 class WorkerProcess:
     """A worker and its descendants. They are killed when this process ends. Only `reap` blocks."""
 
+    is_confined = False
+    """A sandbox ends its processes by itself, and its launcher must outlive the worker to report how that ended."""
+
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             self._connection, connection = socket.socketpair()
             ours.enter_context(self._connection).setblocking(False)
             theirs.enter_context(connection).setblocking(True)  # whatever the default timeout is
-            lifeline, _ = _open_pipe(theirs, ours)
+            lifeline, own_lifeline = _open_pipe(theirs, ours)
             self._tickets, self._new_tickets = _open_pipe(ours, ours)
             stdout, stderr = _open_pipe(ours, theirs), _open_pipe(ours, theirs)
             replies = _open_pipe(ours, theirs)  # reading them from the socket would wake the idle worker
@@ -41,6 +46,10 @@ class WorkerProcess:
                 command, inherited, environment, stdin=connection.fileno(), stdout=stdout[1], stderr=stderr[1]
             )
             self.pid = self._process.pid
+            if sys.platform == "linux" and not self.is_confined:
+                # The worker watches its end, but whoever kills this process may kill the worker first.
+                with contextlib.suppress(ProcessLookupError):  # it has exited, and the program has reaped it
+                    kill_group_on_close(own_lifeline, self.pid)
             self.descriptors = replies[0], stdout[0], stderr[0], _watch_death(self.pid)
             """By event."""
             self.requests = self._connection.fileno()
@@ -53,6 +62,7 @@ class WorkerProcess:
     ) -> subprocess.Popen[bytes]:
         """Start it as the leader of a process group, so a terminal's Ctrl-C goes to the parent only."""
         arguments = [*command, *map(str, inherited)]
+        environment = {**environment, **guard_variables}
         return subprocess.Popen(arguments, pass_fds=inherited, env=environment, process_group=0, **streams)
 
     def flush(self) -> None:
