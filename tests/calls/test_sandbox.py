@@ -211,6 +211,12 @@ def test_memory_is_bounded(call):
         call(use_shared_memory)
 
 
+def test_a_call_that_exceeds_its_own_memory_limit_gets_memory_error(grid):
+    future = grid.options(memory=30 * MB).submit(lambda: (b"x" * (90 * MB), signal.pause()))
+    assert f"limit of {30 * MB:,} bytes" in str(error := future.exception(DEADLINE_S))
+    assert type(error) is MemoryError
+
+
 def test_processes_are_bounded(call):
     def count_started():
         children = []

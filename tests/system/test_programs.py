@@ -80,9 +80,3 @@ def test_ctrl_c_ends_the_wait_and_cancel_ends_the_call(grid: zlb.Grid) -> None:
         threading.Timer(0.2, interrupt).start()
         future.result()
     assert future.cancel() and grid.submit(abs, -1).result(ENOUGH_S) == 1
-
-
-def test_the_memory_watch_of_macos_raises_memory_error() -> None:
-    script = "from zlb.drivers.system.memory import MemoryWatch\nMemoryWatch().limit = 1\nwhile True: pass"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, timeout=ENOUGH_S, check=False)
-    assert b"MemoryError" in done.stderr

@@ -25,6 +25,7 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source
 from zlb.calls.worker.loop import REPLY
 from zlb.core import limits
 from zlb.drivers.system.priorities import lower_new_session
+from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.sandbox import usage
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.sandbox.mounts import INPUTS, SCRATCH, list_python_paths
@@ -116,19 +117,22 @@ class ConfinedWorker(WorkerHandle):
             self._reply_writer = os.dup(next(filter(os.get_blocking, inherited)))
         return process
 
+    def find_interpreter(self) -> int:
+        return self.list_pids()[: LAUNCHERS + 1][-1]  # a launcher if it has exited
+
     def list_pids(self) -> list[int]:
-        return usage.list_processes(self.pid)[0]
+        return list_processes(self.pid)[0]
 
     def count_threads(self) -> int:
         """Begin a poll, which `measure_memory` completes."""
-        self._processes, threads = usage.list_processes(self.pid)
+        self._processes, threads = list_processes(self.pid)
         return threads - LAUNCHERS
 
     def measure_memory(self, is_exact: bool) -> int:
         """Return the bytes of its processes, its files, and the requests that it has not read."""
         inside = self._processes[LAUNCHERS:]  # init has children only once the mounts are complete
         files = usage.measure_scratch(self._processes[1]) if inside else 0
-        used = usage.measure_processes(inside, is_exact) + files + len(self.unsent)
+        used = measure_processes(inside, is_exact) + files + len(self.unsent)
         self._peak = max(self._peak, used)
         return used
 

@@ -23,6 +23,7 @@ from contextlib import suppress
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
 from zlb.calls.packing.resources import make_worker_environment
+from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
 from zlb.calls.worker import loop, start
 from zlb.calls.worker.loop import LENGTH, REPLY
 from zlb.core.limits import MS, WORKER_QUEUE_MAX
@@ -67,6 +68,8 @@ class WorkerHandle(WorkerProcess):
         """It gets no more batches, and is killed once it has none."""
         self._kill_descendants: Callable[[], None] | None = None
         """Kills the processes that its call had when it was first told to stop."""
+        self._memory_watch: MemoryWatch | None = None
+        """Set while a batch with a memory limit is running."""
         self._tasks_max = setup.max_tasks_per_child or NEVER
         self._scratch = scratch
         self._program: Program | None = None
@@ -146,6 +149,21 @@ class WorkerHandle(WorkerProcess):
         if self._kill_descendants:
             self._kill_descendants()
 
+    def enforce_memory(self, now: int) -> int:
+        """Kill it if its batch exceeds `memory`. Return when to call again."""
+        if (watch := self._memory_watch) is None:
+            return now + POLL_NS_MIN if self.batches and self.batches[0].memory else NEVER
+        watch.poll(now)
+        if watch.excess:
+            self.is_retired = True
+            self.kill()
+        return watch.poll_at
+
+    def end_excess(self, on_end: Callable[[Batch, Returned], None]) -> None:
+        """Called after its exit. If `enforce_memory` has killed it, pass the running batch to `on_end`."""
+        if self._memory_watch and self._memory_watch.excess and self.batches:
+            on_end(self.batches.popleft(), self._memory_watch.excess)
+
     def flush(self) -> None:
         self._issue()
         super().flush()
@@ -179,6 +197,14 @@ class WorkerHandle(WorkerProcess):
                 del received[:end]
                 self.is_ready, self.since = True, time.monotonic_ns()
                 continue
+            if flags == loop.LIMITED:
+                if limit := self.batches[0].memory:
+                    self._memory_watch = MemoryWatch(
+                        self.find_interpreter(), limit, bytes(received[start:end])
+                    )
+                del received[:end]
+                continue
+            self._memory_watch = None
             batch, self._last_reply_bytes = self.batches.popleft(), end
             results: bytes | Blob = bytes(received[start:end])
             error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
@@ -208,6 +234,10 @@ class WorkerHandle(WorkerProcess):
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
         return Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+
+    def find_interpreter(self) -> int:
+        """Return the process that runs the calls."""
+        return self.pid
 
     def list_pids(self) -> list[int]:
         """Return the processes whose CPU time is this worker's."""

@@ -222,6 +222,8 @@ class WorkerPool:
             self._check_by(time.monotonic_ns() + SECOND)
             return False
         self._give(worker, batch)
+        if batch.memory:
+            self._check_by(0)
         self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND) if self._share == 1 else 0)
         return True
 
@@ -393,6 +395,7 @@ class WorkerPool:
         self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
         died = Died(*worker.reap(), memory_here())
         worker.remove_files()
+        worker.end_excess(self._end)
         while worker.batches:
             self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
         self._check_at = 0
@@ -411,6 +414,7 @@ class WorkerPool:
         self._check_at = NEVER
         for worker, group in self._workers.items():
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
+            self._check_by(worker.enforce_memory(now))
         self._check_by(self._freeze_workers(now))
         for confinement in {group.confinement for group in self._workers.values() if group.confinement}:
             self._check_by(confinement.enforce(now))

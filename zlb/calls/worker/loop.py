@@ -23,7 +23,7 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
-from zlb.drivers.system.memory import is_memory_short, limit_memory, measure_memory
+from zlb.drivers.system.memory import is_memory_short, measure_memory
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.raw_files import write_reserved
 from zlb.drivers.system.workers.child import ParentLink
@@ -44,6 +44,8 @@ STORE_FAILED = 64
 """The results did not fit the temporary directory, and were replaced by that error."""
 READY = 32
 """An extra reply that ends no batch: the set-up is done."""
+LIMITED = READY | GROWN
+"""Another such reply: the note of `memory_limit.py` follows in place of results."""
 HAS_OUTPUTS = 128
 """Output files follow the results."""
 MEMORY_CHECK_NS = 1_000_000_000
@@ -77,7 +79,7 @@ class WorkerLoop:
         self._outputs: Outputs | None = None
         self._pid = os.getpid()
         self._running = False
-        self._memory_limit = self._check_memory_at = self._began = 0
+        self._check_memory_at = self._began = 0
         parent.handle_interrupts(self._on_interrupt)
 
     def run(self) -> None:
@@ -162,8 +164,6 @@ class WorkerLoop:
         flags, function = 0, None
         try:
             self._running = True
-            if self._memory_limit:
-                limit_memory(0)
             if self._setup is not None:
                 self._set_up(*self._setup)
             if files or self._has_common_files:
@@ -171,10 +171,11 @@ class WorkerLoop:
             function = self._loader.load_function(key, code)
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
             function, rows, keywords = self._loader.load_calls(*arguments)
-            self._memory_limit = memory
-            if memory:
-                limit_memory(memory)
             call, read_clock = partial(function, **keywords) if keywords else function, time.monotonic
+            if memory:
+                from zlb.calls.worker.memory_limit import limit_calls
+
+                call = limit_calls(call, memory, self._send_limit_note)
             end_at = read_clock() + (self._program.batch_ns / 1e9 or math.inf)
             for row in rows:
                 try:
@@ -196,6 +197,9 @@ class WorkerLoop:
             return flags, values[0] if values and not errors else b"", int(not errors), errors
         results = pack_values(values, errors, large)  # which may add errors
         return flags, results, len(values) - len(errors) + (-1 in errors), errors
+
+    def _send_limit_note(self, note: bytes) -> None:
+        self._parent.write(REPLY.pack(LIMITED, 0, len(note), 0, 0, 0) + note)
 
     def _set_up(
         self, settings: Source, modules: list[Source], initializer: list[Source], files: list[Source]

@@ -53,10 +53,13 @@ def report_discarded(name: str) -> None:
 
 
 def pack_values(
-    values: list[Any], errors: dict[int, tuple[bytes, str]], large: list[memoryview] | None = None
+    values: list[Any],
+    errors: dict[int, tuple[bytes, str]],
+    large: list[memoryview] | None = None,
+    takes_notices: bool = True,
 ) -> bytes:
     """Pickle `(values, errors by index, whether each value is a pickle, *notices)`. Large buffers go to `large`."""
-    news = notices.take()
+    news = notices.take() if takes_notices else []
     if result_format.is_data:
         from zlb.calls.worker.plain_data import encode_results
 

@@ -1,30 +1,17 @@
-"""Allocates, measures and limits memory. Workers use this too, and their environment may lack psutil."""
+"""Allocates and measures memory. Workers use this too, and their environment may lack psutil."""
 
 from __future__ import annotations
 
 import mmap
 import os
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 
 HUGE_PAGE_BYTES = 2 << 20
-WATCH_S = 0.05
 CGROUP_USE_FIELDS = "anon", "total_rss"
 """Of `memory.stat`, in cgroup versions 2 and 1."""
-
-if sys.platform == "win32":
-    from zlb.drivers.system import win32
-    from zlb.drivers.system.windows_jobs import JobObject
-
-    @cache
-    def _own_job() -> JobObject:
-        job = JobObject()
-        job.add(win32.GetCurrentProcess())
-        return job
 
 
 class _SmallMemory(bytearray):
@@ -96,43 +83,6 @@ def measure_memory() -> int:
         used = psutil.Process().memory_info()
         return int(getattr(used, "private", used.rss))
     return 0
-
-
-def limit_memory(extra: int) -> None:
-    """Allow this process `extra` more bytes than it has now; 0 removes the limit."""
-    if sys.platform == "win32":
-        _own_job().limit_memory(extra and extra + measure_memory())
-    elif sys.platform == "darwin":
-        _own_watch().limit = extra and extra + measure_memory()
-    else:
-        import resource
-
-        hard = resource.getrlimit(resource.RLIMIT_DATA)[1]
-        limit = extra + _read_statm(5) if extra else hard
-        resource.setrlimit(
-            resource.RLIMIT_DATA, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard)
-        )
-
-
-class MemoryWatch:
-    """Raises `MemoryError` in the main thread once the process exceeds `limit`. macOS enforces no such rlimit."""
-
-    def __init__(self) -> None:
-        self.limit = 0
-        threading.Thread(target=self._watch, name="zlb-memory", daemon=True).start()
-
-    def _watch(self) -> None:
-        import ctypes
-
-        main = ctypes.c_ulong(threading.main_thread().ident or 0)
-        while True:
-            time.sleep(WATCH_S)
-            if 0 < self.limit < measure_memory():
-                self.limit = 0
-                ctypes.pythonapi.PyThreadState_SetAsyncExc(main, ctypes.py_object(MemoryError))
-
-
-_own_watch = cache(MemoryWatch)
 
 
 def _read_statm(column: int) -> int:

@@ -1,4 +1,4 @@
-"""Job objects, which take the place of process groups and resource limits on Windows."""
+"""Job objects, which take the place of process groups on Windows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ assert sys.platform == "win32"
 
 CREATE_SUSPENDED, PROCESS_ALL_ACCESS = 4, 0x1FFFFF
 EXTENDED_LIMIT_INFORMATION = 9
-LIMIT_PROCESS_MEMORY, LIMIT_DIE_ON_UNHANDLED_EXCEPTION, LIMIT_KILL_ON_JOB_CLOSE = 0x100, 0x400, 0x2000
+LIMIT_DIE_ON_UNHANDLED_EXCEPTION, LIMIT_KILL_ON_JOB_CLOSE = 0x400, 0x2000
 KILLED = 137
 """The exit status of killed processes, as a shell reports SIGKILL."""
 
@@ -24,14 +24,8 @@ class JobObject:
 
     def __init__(self) -> None:
         self._handle = win32.check(win32.CreateJobObjectW(None, None))
-        self.limit_memory(0)
-
-    def limit_memory(self, size: int) -> None:
-        """Limit the bytes that each process may commit; 0 removes the limit."""
-        flags = (
-            LIMIT_KILL_ON_JOB_CLOSE | LIMIT_DIE_ON_UNHANDLED_EXCEPTION | (LIMIT_PROCESS_MEMORY if size else 0)
-        )
-        limits = win32.ExtendedLimitInformation(LimitFlags=flags, ProcessMemoryLimit=size)
+        flags = LIMIT_KILL_ON_JOB_CLOSE | LIMIT_DIE_ON_UNHANDLED_EXCEPTION
+        limits = win32.ExtendedLimitInformation(LimitFlags=flags)
         buffer = ctypes.byref(limits), ctypes.sizeof(limits)
         win32.check(win32.SetInformationJobObject(self._handle, EXTENDED_LIMIT_INFORMATION, *buffer))
 
