@@ -237,7 +237,7 @@ def test_what_a_stranger_signs_revokes_nobody(grid: Grid) -> None:
         dialler.send(listener.me, Revoked(forged))
         dialler.send(listener.me, TaskRequest("j", 1, 1, 1, 0.0, False))
         hear(TaskRequest, listener, dialler)
-        assert listener.keys.rules.revocation is None
+        assert not listener.keys.rules.revocations
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])

@@ -154,3 +154,12 @@ def test_the_log_tells_clients_from_peers_and_omits_its_own_machines(start):
         "far joined",
         "far left: stopped",
     ]
+
+
+def test_save_adds_to_the_settings_and_the_doctor_names_who_is_unconfined(offline, start, tmp_path):
+    start("peer", "--join", offline.invite(), "--functions-from", KEY, "--beacon", "--trust-owner")
+    saving = start("peer", "--functions-from", OTHER_KEY, "--save")
+    assert settings(saving) == settings(start("peer")) == ((KEY, OTHER_KEY), None, True)
+    text = next(finding.text for finding in check_machine(tmp_path / "lab") if finding.topic == "code")
+    assert f"owner's machines and the keys in --functions-from ({KEY}, {OTHER_KEY}) unconfined" in text
+    assert not start("peer", "--remember").options.trust_owner

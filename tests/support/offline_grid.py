@@ -7,7 +7,7 @@ import pytest
 
 from zlb.core.errors import ErrorCode
 from zlb.core.limits import SECOND
-from zlb.membership import keyed_call, renewal
+from zlb.membership import catch_up, keyed_call, renewal
 from zlb.membership.grid_membership import GridMembership, join_grid
 from zlb.membership.grid_owner import create_grid, invite
 from zlb.membership.member_list import admit, change_members
@@ -27,10 +27,11 @@ class OfflineGrid:
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(keyed_call, "call_peers", self._call)
         monkeypatch.setattr(renewal, "call_peers", self._call)
+        monkeypatch.setattr(catch_up, "find_listening", lambda *_: [])
         self.owner = create_grid(folder / "owner", "tcp://*:7401", "tcp://10.0.0.1:7401", "owner", is_open)
 
-    def invite(self, role: GridRole = GridRole.SUBMITTER) -> str:
-        return invite(self.owner, role, 1, DAY_S * SECOND)
+    def invite(self, role: GridRole = GridRole.SUBMITTER, is_own: bool = False) -> str:
+        return invite(self.owner, role, 1, DAY_S * SECOND, is_own)
 
     def join(self, name: str, invitation: str = "") -> GridMembership:
         return join_grid(invitation or self.invite(), self.folder / name, name)

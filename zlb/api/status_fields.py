@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.queries import JobLine, PeerLine
-    from zlb.wire.status_messages import MachineUsage
+    from zlb.wire.status_messages import MachineUsage, NodeStatus
 
 
 def peer_fields(peer: PeerWatched) -> dict[str, Any]:
@@ -30,6 +30,11 @@ def peer_fields(peer: PeerWatched) -> dict[str, Any]:
         "queue": load.queue,
         "coordinates": peer.coordinates,
     }
+
+
+def host_fields(status: NodeStatus | None) -> dict[str, Any]:
+    """Releases before 0.4.0 report neither."""
+    return {"host": (status and status.host) or None, "functions": (status and status.functions) or None}
 
 
 def usage_fields(usage: MachineUsage | None) -> dict[str, Any]:

@@ -274,7 +274,11 @@ PACKAGE_DATA_BYTES_MAX = 32 << 20
 
 # Who belongs to a grid.
 REVOKED_MAX = 4_096
-"""Machines that a grid remembers as revoked: 128 KiB, sent over each new link. Expired certificates need no entry."""
+"""Revoked machines in one signed list: 136 KiB, sent over each new link. Further ones stay in earlier lists."""
+REVOKED_EXTRAS_MAX = 400
+"""Signing keys in one such list, and also invitations. With them it still has a size that release 0.3.0 accepts."""
+HOST_NAME_MAX = 64
+"""The host name that a machine reports, for display only. Linux allows no longer one."""
 GRID_NAME_MAX = 32
 """The name of a machine, for people. With fingerprint and number it fits a node id."""
 ADDRESSES_TOLD_MAX = 4

@@ -121,8 +121,8 @@ class Bus:
         if self._insecure and listen is not None:
             self.guard.admit_insecure()
         self._review_at = NEVER if keys is None else 0
-        self._shown = (None, None) if keys is None else (keys.rules.certificate, keys.rules.revocation)
-        """The certificate and the revocation list that our neighbours have had from us."""
+        self._shown = (None, ()) if keys is None else (keys.rules.certificate, keys.rules.revocations)
+        """The certificate and the revocation lists that our neighbours have had from us."""
         self._notices: list[Arrival] = []
         """What the bus itself has to tell the node, with the next `resume`."""
         self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced, self.guard.find_holder)
@@ -266,8 +266,9 @@ class Bus:
         if self.keys is None or not self.guard.is_keyed(route):
             if publish and not self._publications.subscribe(node, publish):
                 self.counts["unsubscribed"] += 1
-        elif self.keys.rules.revocation is not None:
-            self.send(node, Revoked(self.keys.rules.revocation))
+        else:
+            for revocation in self.keys.rules.revocations:
+                self.send(node, Revoked(revocation))
 
     def _on_replaced(self, route: Route) -> None:
         """Let a new connection inherit nothing from an earlier one that had the same route."""
@@ -473,15 +474,15 @@ class Bus:
 
     def _review_roles(self, keys: Keys) -> list[Arrival]:
         """Pass on a new certificate or revocation list. Return a GOODBYE for each neighbour that has lost its role."""
-        certificate, revocation = keys.rules.certificate, keys.rules.revocation
+        certificate, revocations = keys.rules.certificate, keys.rules.revocations
         keyed = (node for node, visitor in self.guard.linked.items() if visitor.key)
         news: list[Message] = []
         if certificate is not None and certificate != self._shown[0]:
             news.append(Credential(certificate))
-        if revocation is not None and revocation != self._shown[1]:
-            news.append(Revoked(revocation))
+        if revocations != self._shown[1]:
+            news += [Revoked(revocation) for revocation in revocations if revocation not in self._shown[1]]
             self.guard.review_soon()
-        self._shown = certificate, revocation
+        self._shown = certificate, revocations
         for node in list(keyed) if news else ():
             for message in news:
                 self.send(node, message)

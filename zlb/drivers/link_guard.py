@@ -93,9 +93,15 @@ class Rules(Protocol):
     """What the guard needs of `protocols.membership.admission.Admission`, which documents it."""
 
     certificate: SignedByGrid | None
-    revocation: SignedByGrid | None
+
+    @property
+    def revocations(self) -> tuple[SignedByGrid, ...]: ...
 
     def is_revoked(self, key: bytes) -> bool: ...
+
+    def is_signer_revoked(self, signing: bytes) -> bool: ...
+
+    def is_owners_signer(self, signing: bytes, now_s: int) -> bool: ...
 
     def find_role(self, key: bytes, now_s: int) -> GridRole: ...
 

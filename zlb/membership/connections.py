@@ -61,6 +61,8 @@ def open_bus(
             _warn_if_inaccessible(state_dir)
         if grid is not None and offers is not None and listen and endpoints.needs_key(listen):
             _warn_if_refused(grid, offers)
+        if grid is not None and listen is not None:
+            _catch_up(grid)
         keys = None if grid is None else _follow_grid(grid, dialled)
         _require_keys(dialled, keys)
         if grid is not None and not is_tracker:
@@ -85,6 +87,17 @@ def _warn_if_inaccessible(state_dir: Path) -> None:
 def _warn_if_refused(grid: GridMembership, operation: Operation) -> None:
     if why := explain_denial(grid.role, operation):
         log.warning("other machines will refuse this service, because %s", why)
+
+
+def _catch_up(grid: GridMembership) -> None:
+    """A service must not let in a machine that was revoked while it was down."""
+    from zlb.membership.catch_up import catch_up
+
+    catch_up(grid)
+    if (
+        grid.is_owner and grid.record.revocations
+    ):  # a list of release 0.3.0 lacks signing keys and invitations
+        grid.unite_revocations()
 
 
 def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:

@@ -32,24 +32,32 @@ class GridRecord(Struct):
     certificate: SignedByGrid | None = None
     """None for a guest of an open grid."""
     revocation: SignedByGrid | None = None
+    """The list with the highest number, which is all that releases before 0.4.0 read. See `revocations`."""
+    earlier_revocations: tuple[SignedByGrid, ...] = ()
     peers: tuple[str, ...] = ()
     """The endpoints of the owner's peer, with its key. Empty on the owner's machine."""
     local: str = ""
     """Where the peer that this machine started last is reached from here."""
     listen: str = ""
-    """This and the next six are the remembered settings: see `zlb.membership.peer_settings`."""
+    """This and the next seven are the remembered settings: see `zlb.membership.peer_settings`."""
     advertise: str = ""
     functions_from: tuple[str, ...] = ()
     beacon: bool = False
     sandbox: bool = False
     allow_read: tuple[str, ...] = ()
     allow_network: bool = False
+    trust_owner: bool = False
     last_options: tuple[str, ...] = ()
     """The names of the options of the last peer that `zlb doctor` checks."""
     addresses: tuple[str, ...] = ()
     """Where peers of other members were seen, the likeliest first: see `zlb.membership.addresses`."""
     invitations: tuple[bytes, ...] = ()
     """The signatures of the invitations used here. Empty if the machine joined before 0.3.0."""
+
+    @property
+    def revocations(self) -> tuple[SignedByGrid, ...]:
+        """All lists of revoked keys that this machine keeps."""
+        return (self.revocation, *self.earlier_revocations) if self.revocation else ()
 
 
 def read_record(path: Path, kind: type[Content]) -> Content | None:
@@ -70,7 +78,8 @@ def read_record(path: Path, kind: type[Content]) -> Content | None:
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        remedy = "restore it from a backup; without one, rename it and join the grid again"
+        remedy = "restore it from a backup; without one, rename it"
+        remedy += " and join the grid again" if path.name == GRID_FILE else ""
         raise ZlbError(f"{path} is damaged ({error}): {remedy}", ExitCode.USAGE) from None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,7 @@ from msgspec import Struct
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import HOST_NAME_MAX
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
     from zlb.drivers.curve import CurveKey
     from zlb.drivers.link_guard import Keys
     from zlb.protocols.membership.invitation_text import InvitationText
-    from zlb.wire.membership_messages import Membership, SignedByGrid
+    from zlb.wire.membership_messages import JoinRequest, Membership, SignedByGrid
 
 log = logging.getLogger(__name__)
 NO_GRID = "this machine is not in a grid: see zlb grid create and zlb grid join"
@@ -82,7 +84,9 @@ class GridMembership(Struct, frozen=True):
         from zlb.protocols.membership.admission import Admission
 
         record = self.record
-        rules = Admission(record.grid, is_signed, record.certificate, record.revocation, record.is_open)
+        rules = Admission(record.grid, is_signed, record.certificate, is_open=record.is_open)
+        for revocation in record.revocations:
+            rules.on_revoked(revocation)
         keys = Keys(self.curve, rules, self.list_host_keys(), on_revoked=self.save_revocation)
         if not self.is_owner:
             return keys
@@ -112,6 +116,29 @@ class GridMembership(Struct, frozen=True):
     def save_revocation(self, revocation: SignedByGrid) -> None:
         """Store a list of revoked keys, where the other processes of this machine find it."""
         self.change(lambda record: merge_revocation(record, revocation))
+        if self.is_owner:
+            self.unite_revocations()
+
+    def unite_revocations(self) -> None:
+        """On the owner's machine: store one list with all that either of its files knows to be revoked."""
+        from zlb.membership.member_list import change_members
+
+        try:
+            lists = change_members(self.state_dir, lambda authority: authority.revoked.lists)
+        except ZlbError as error:
+            log.warning("%s: members with zlb 0.3.0 or earlier may miss a revocation", error)
+            return
+        if lists != self.record.revocations:
+            self.change(lambda record: merge_revocation(record, *lists))
+
+    def make_request(self, invitation: SignedByGrid) -> JoinRequest:
+        """Return the request for a certificate. For a renewal, `invitation` is the present one."""
+        from zlb.membership.signing_key import own_key
+        from zlb.wire.membership_messages import JoinRequest, describe_claim
+
+        key = own_key(self.state_dir)
+        proof = key.sign(describe_claim(self.curve.public))
+        return JoinRequest(invitation, self.record.name, key.public, proof, read_host_name())
 
     def change(self, step: Callable[[GridRecord], None], must_save: bool = False) -> None:
         """Apply `step` to our record and to the file, which other processes change too.
@@ -143,17 +170,23 @@ class GridMembership(Struct, frozen=True):
         return found if found is not None and found.curve == self.curve.public else None
 
 
-def merge_revocation(record: GridRecord, revocation: SignedByGrid | None) -> None:
-    """Put a list of revoked keys into `record`, unless that has a later one, and drop the addresses of those keys."""
+def merge_revocation(record: GridRecord, *lists: SignedByGrid | None) -> None:
+    """Add lists of revoked keys to `record`, and drop the addresses of those keys."""
     from zlb.membership.signing_key import is_signed
-    from zlb.protocols.membership.admission import Admission
+    from zlb.protocols.membership.admission import read_revocations
 
-    rules = Admission(record.grid, is_signed, revocation=record.revocation)
-    if revocation is not None and rules.on_revoked(revocation):
-        record.revocation = revocation
+    revoked = read_revocations((*record.revocations, *filter(None, lists)), record.grid, is_signed)
+    if revoked.lists:
+        record.revocation = revoked.lists[0]
+        record.earlier_revocations = revoked.lists[1:]
         record.addresses = tuple(
-            address for address in record.addresses if not rules.is_revoked(endpoints.parse(address).key)
+            address for address in record.addresses if endpoints.parse(address).key not in revoked.curves
         )
+
+
+def read_host_name() -> str:
+    """Return the name of this host, which other members show beside its name in the grid."""
+    return socket.gethostname().encode(errors="replace").decode()[:HOST_NAME_MAX]
 
 
 def find_grid(state_dir: Path | None = None) -> GridMembership | None:
@@ -176,8 +209,7 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
     """
     from zlb.drivers.curve import own_curve_key
     from zlb.drivers.random_names import draw_machine_name
-    from zlb.membership.keyed_call import REFUSED
-    from zlb.protocols.membership.certificate_authority import EXPIRED
+    from zlb.protocols.membership.certificate_authority import EXPIRED, REMOVED
     from zlb.protocols.membership.invitation_text import read_invitation
 
     try:
@@ -197,7 +229,7 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
     if grid.role == GridRole.OWNER:
         log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
     elif grid.is_revoked:
-        raise ZlbError(REFUSED.detail, ExitCode.FAILED)
+        raise ZlbError(REMOVED, ExitCode.FAILED)
     elif invitation.invitation.signature not in grid.record.invitations:
         grid.change(_ask_to_join(grid, invitation), must_save=True)
     elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:
@@ -208,11 +240,11 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
 def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[GridRecord], None]:
     """Present an invitation to the owner. Return the change that its answer makes to our record."""
     from zlb.membership.keyed_call import call_peers
-    from zlb.membership.signing_key import own_key
-    from zlb.wire.membership_messages import JoinReply, JoinRequest
+    from zlb.protocols.membership.certificate_authority import REMOVED
+    from zlb.wire.membership_messages import JoinReply
     from zlb.wire.messages import ErrorReply
 
-    request = JoinRequest(invitation.invitation, grid.record.name, own_key(grid.state_dir).public)
+    request = grid.make_request(invitation.invitation)
     answers = call_peers(
         grid.curve, invitation.endpoints, [request], (JoinReply, ErrorReply), JOIN_S, is_one_enough=True
     )
@@ -224,7 +256,7 @@ def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[
     member = grid.read_certificate(answer.certificate) if isinstance(answer, JoinReply) else None
     if member is None:
         why = answer.detail if isinstance(answer, ErrorReply) else "its answer is not signed by the grid"
-        if not invitation.is_open or grid.read_membership() is not None:
+        if not invitation.is_open or why == REMOVED or grid.read_membership() is not None:
             raise ZlbError(f"the grid refused this machine: {why}", ExitCode.FAILED)
         log.warning("this machine is only a guest of the open grid, and cannot submit jobs: %s", why)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import zmq
@@ -18,23 +19,17 @@ from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_machine_name
 from zlb.membership.addresses import list_all_endpoints
-from zlb.membership.grid_files import (
-    GRID_FILE,
-    GRID_KEY_FILE,
-    MEMBERS_FILE,
-    GridRecord,
-    change_record,
-    read_record,
-)
-from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.catch_up import catch_up
+from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record
+from zlb.membership.grid_membership import GridMembership, find_grid, read_host_name
 from zlb.membership.keyed_call import call_peers
-from zlb.membership.member_list import MembersRecord, change_members, find_grid_key
+from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key
-from zlb.protocols.membership.admission import Admission, GridRole
+from zlb.protocols.membership.admission import Admission, GridRole, read_payload
 from zlb.protocols.membership.certificate_authority import Member
 from zlb.protocols.membership.distance import make_probe
-from zlb.protocols.membership.invitation_text import InvitationText, write_invitation
-from zlb.wire.membership_messages import Credential, Revoked
+from zlb.protocols.membership.invitation_text import InvitationText, read_invitation, write_invitation
+from zlb.wire.membership_messages import Credential, Invitation, Revoked
 from zlb.wire.messages import Welcome
 
 TELL_S = 3.0
@@ -65,19 +60,19 @@ def create_grid(
         raise ZlbError(why, ExitCode.USAGE)
     key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
     name = name or draw_machine_name()
-    certificate = change_members(
-        state_dir, lambda grid: grid.certify_owner(int(time.time()), name, curve.public, signing.public)
-    )
+    owner = name, curve.public, signing.public, read_host_name()
+    certificate = change_members(state_dir, lambda grid: grid.certify_owner(int(time.time()), *owner))
     record = GridRecord(key.public, name, is_open, certificate, listen=listen, advertise=advertise or "")
     change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
     return GridMembership(state_dir, record, curve)
 
 
-def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int) -> str:
+def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int, is_own: bool = False) -> str:
     """Return an invitation for `uses` machines, good for `lasts_ns`. Raise `ZlbError` unless this is the owner."""
     expires_s = int(time.time()) + lasts_ns // SECOND
     signed = change_members(
-        grid.state_dir, lambda authority: authority.invite(secrets.token_bytes(8), role, uses, expires_s)
+        grid.state_dir,
+        lambda authority: authority.invite(secrets.token_bytes(8), role, uses, expires_s, is_own),
     )
     addresses = [endpoints.shown(where).removeprefix("tcp://") for where in _list_endpoints(grid)]
     record = grid.record
@@ -88,20 +83,44 @@ def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int) -> st
 
 def list_members(grid: GridMembership) -> list[Member]:
     """Return all machines that were let in. Raise `ZlbError` unless this is the owner."""
-    find_grid_key(grid.state_dir)
-    record = read_record(grid.state_dir / MEMBERS_FILE, MembersRecord)
-    return [] if record is None else record.members
+    return read_members(grid.state_dir).members
+
+
+def withdraw(grid: GridMembership, text: str) -> bytes:
+    """End the invitation with that text or hexadecimal id, and return the id. Raise `ZlbError` if there is none.
+
+    The members store that too, in case this machine is restored from a backup.
+    """
+    issued = {one.id.hex(): one for one in read_members(grid.state_dir).record.invitations}
+    invitation = issued.get(text.lower())
+    with suppress(ValueError):
+        signed = read_invitation(text).invitation
+        invitation = read_payload(signed, Invitation, grid.record.grid, is_signed)
+    if invitation is None:
+        why = "that is neither a complete invitation of this grid nor an ID from zlb grid invitations"
+        raise ZlbError(why, ExitCode.USAGE)
+    identifier = invitation.id
+    catch_up(grid)
+    change_members(grid.state_dir, lambda authority: authority.withdraw(int(time.time()), identifier))
+    _spread_revocations(grid)
+    return identifier
 
 
 def revoke(grid: GridMembership, name: str) -> int:
     """Remove a machine from the grid, and tell the peers. Return how many have confirmed that they cut it off."""
-    revocation = change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name))
-    if revocation is None:
+    find_grid_key(grid.state_dir)
+    catch_up(grid)  # older releases would forget whatever the new list lacks
+    if change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name)) is None:
         raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
-    grid.save_revocation(revocation)
+    return _spread_revocations(grid)
+
+
+def _spread_revocations(grid: GridMembership) -> int:
+    """Store the lists of the certificate authority, and send them to peers. Return how many have answered."""
+    grid.unite_revocations()
     assert grid.record.certificate is not None, "the owner has one"
     probe = make_probe(grid.name_node(NodeId("revoke")), 0, 0)
-    question = Credential(grid.record.certificate), Revoked(revocation), probe
+    question = Credential(grid.record.certificate), *map(Revoked, grid.record.revocations), probe
     # The peer started last may listen on loopback without a key, beside the one that other machines reach.
     public = endpoints.with_key(endpoints.with_host(grid.record.listen, "127.0.0.1"), grid.curve.public)
     peers = {peer if endpoints.parse(peer).key else public for peer in grid.peers}

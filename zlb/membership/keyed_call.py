@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import suppress
 
 import zmq
 
@@ -12,16 +13,15 @@ from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MESSAGE_BYTES_MAX
 from zlb.core.message import Message
-from zlb.drivers.curve import FILE, CurveKey
+from zlb.drivers.curve import CurveKey
 from zlb.drivers.dns import resolve_now
+from zlb.protocols.membership.certificate_authority import REMOVED
 from zlb.wire import codec
 from zlb.wire.messages import ErrorReply
 
-REFUSED = ErrorReply(
-    ErrorCode.DENIED,
-    f"the key of this machine was removed from the grid. If its owner wants it back: rename {FILE} in the state "
-    "directory here, and join with a new invitation",
-)
+REFUSED = ErrorReply(ErrorCode.DENIED, REMOVED)
+LAST_MESSAGE_MS = 200
+"""How long the message `last` may take to leave."""
 REPEAT_S = 1.0
 """The time after which a question is repeated, as it or its answer may be lost."""
 
@@ -33,10 +33,13 @@ def call_peers(
     answers: tuple[type[Message], ...],
     patience_s: float,
     is_one_enough: bool = False,
+    on_other: Callable[[Message], None] = lambda message: None,
+    last: Message | None = None,
 ) -> dict[Endpoint, Message]:
     """Send all messages of `question` to all `peers`. Return the first answer of each whose type is in `answers`.
 
     Return when all have answered, or with `is_one_enough` the first, and at the latest after `patience_s`.
+    Messages that are no answers go to `on_other`. Those who have answered are sent `last` at the end.
     """
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
@@ -71,5 +74,12 @@ def call_peers(
                 continue
             if isinstance(message, answers):
                 found.setdefault(sockets[socket], message)
+            else:
+                on_other(message)
+    for socket, peer in sockets.items():
+        if last is not None and peer in found:
+            socket.linger = LAST_MESSAGE_MS
+            with suppress(zmq.Again):  # it has refused our key
+                socket.send(codec.encode_keyed(last), zmq.DONTWAIT)
     context.destroy()
     return found

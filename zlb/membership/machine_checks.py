@@ -30,7 +30,12 @@ from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.open_ports import find_listening
-from zlb.membership.peer_settings import FUNCTIONS_FROM, find_useless_options
+from zlb.membership.peer_settings import (
+    FUNCTIONS_FROM,
+    describe_functions,
+    find_useless_options,
+    read_settings,
+)
 from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
@@ -74,6 +79,7 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
     yield _check_membership(grid)
     key = endpoints.with_key(f"tcp://{next(iter(list_own_addresses()), 'HOST')}", grid.curve.public)
     yield Finding("key", f"other members can name this machine as {key.removeprefix('tcp://')}")
+    yield Finding("code", f"its peers run {describe_functions(read_settings(grid))}")
     yield from _check_options(grid)
     yield from _check_peers(grid)
     if endpoints.needs_key(Endpoint(grid.record.listen or grid.record.local or "tcp://127.0.0.1:1")):
@@ -140,7 +146,8 @@ def _check_membership(grid: GridMembership) -> Finding:
     if member is None:
         return Finding("grid", "its certificate is not for the key of this machine", again, True)
     if grid.make_keys().rules.is_revoked(member.curve):
-        new_key = f"zlb grid leave, delete {grid.state_dir / CURVE_FILE}, then join with a new invitation"
+        keys = f"{CURVE_FILE} and {SIGNING_FILE} in {grid.state_dir}"
+        new_key = f"zlb grid leave, delete {keys}, then join with a new invitation"
         return Finding("grid", f"{record.name} was removed by the owner", new_key, True)
     left_s = member.expires_s - now_s
     if left_s <= 0:

@@ -8,28 +8,25 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from msgspec import Struct, field
-
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.membership.grid_files import (
+    GRID_FILE,
     GRID_KEY_FILE,
     MEMBERS_FILE,
+    GridRecord,
     change_record,
+    read_record,
 )
 from zlb.membership.signing_key import Key, is_signed, known_key
 from zlb.protocols.membership.admission import read_payload
-from zlb.protocols.membership.certificate_authority import NOT_OURS, CertificateAuthority, Member
+from zlb.protocols.membership.certificate_authority import NOT_OURS, CertificateAuthority, MembersRecord
 from zlb.wire.membership_messages import Invitation, JoinReply, JoinRequest, Membership
 
 log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
-
-class MembersRecord(Struct):
-    """All machines that were ever let in, and how many lists of revoked ones were signed."""
-
-    members: list[Member] = field(default_factory=list)
-    revocations: int = 0
+_listed: dict[Path, set[bytes]] = {}
+"""The CURVE keys that this process has last seen in each list of members, so that a greeting reads no file."""
 
 
 def admit(state_dir: Path, curve: bytes, request: JoinRequest) -> JoinReply | str:
@@ -57,16 +54,40 @@ def find_grid_key(state_dir: Path) -> Key:
     return key
 
 
+def read_members(state_dir: Path) -> CertificateAuthority:
+    """Return the certificate authority, only to look at. Raise `ZlbError` unless this is the owner."""
+    return _open_authority(state_dir, read_record(state_dir / MEMBERS_FILE, MembersRecord))
+
+
 def change_members(state_dir: Path, step: Callable[[CertificateAuthority], Result]) -> Result:
     """Have the certificate authority take a step, and save what has become of it."""
-    key = find_grid_key(state_dir)
+    find_grid_key(state_dir)
     results: list[Result] = []
 
     def change(found: MembersRecord | None) -> MembersRecord:
-        record = found or MembersRecord()
-        authority = CertificateAuthority(key.public, key.sign, is_signed, record.members, record.revocations)
+        authority = _open_authority(state_dir, found)
         results.append(step(authority))
-        return MembersRecord(authority.members, authority.revocations)
+        _listed[state_dir] = {member.curve for member in authority.members}
+        return authority.record
 
     change_record(state_dir / MEMBERS_FILE, MembersRecord, change)
     return results[0]
+
+
+def recall_member(state_dir: Path, certificate: Membership) -> bool:
+    """List a member that has connected, if a restored backup lacks it, so that it can be revoked. Return if so."""
+    if state_dir not in _listed:
+        _listed[state_dir] = {member.curve for member in read_members(state_dir).members}
+    if certificate.curve in _listed[state_dir]:
+        return False
+    change_members(state_dir, lambda authority: authority.recall(int(time.time()), certificate))
+    return True
+
+
+def _open_authority(state_dir: Path, record: MembersRecord | None) -> CertificateAuthority:
+    """The grid file has the revocations that this machine has heard of, also those that it had forgotten."""
+    key = find_grid_key(state_dir)
+    authority = CertificateAuthority(key.public, key.sign, is_signed, record)
+    grid = read_record(state_dir / GRID_FILE, GridRecord)
+    authority.merge(int(time.time()), grid.revocations if grid else ())
+    return authority

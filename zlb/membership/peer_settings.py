@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
-from zlb.protocols.membership.permissions import Operation, permits
+from zlb.protocols.membership.permissions import GridRole, Operation, permits
 
 FUNCTIONS_FROM, ADVERTISE, PUBLISH = "--functions-from", "--advertise", "--publish"
 
@@ -29,17 +29,45 @@ class PeerSettings(NamedTuple):
     sandbox: bool = False
     allow_read: tuple[str, ...] = ()
     allow_network: bool = False
+    trust_owner: bool = False
+
+    @property
+    def wants_visitors(self) -> bool:
+        """Whether other machines will want to dial the peer."""
+        return bool(self.functions_from or self.sandbox or self.trust_owner or self.advertise)
 
 
-def remember_settings(grid: GridMembership, settings: PeerSettings, replace: bool) -> None:
-    """Store the settings that are given. With `replace`, forget the others. Raise `ZlbError` if that fails."""
+def read_settings(grid: GridMembership) -> PeerSettings:
+    """Return the saved settings. The owner's machine always trusts the machines that it has invited as its own."""
+    saved = PeerSettings(*(getattr(grid.record, name) for name in PeerSettings._fields))
+    return saved._replace(trust_owner=saved.trust_owner or grid.role == GridRole.OWNER)
+
+
+def remember_settings(grid: GridMembership, settings: PeerSettings, replace: bool, add: bool = False) -> None:
+    """Store the settings that are given. Raise `ZlbError` if that fails.
+
+    With `replace`, forget the others. With `add`, given keys and paths join the saved ones instead of replacing them.
+    """
 
     def change(record: GridRecord) -> None:
         for name, value in settings._asdict().items():
-            if value or replace:
+            if add and isinstance(value, tuple):
+                setattr(record, name, tuple(dict.fromkeys(getattr(record, name) + value)))
+            elif value or replace:
                 setattr(record, name, value)
 
     grid.change(change, must_save=True)
+
+
+def describe_functions(settings: PeerSettings) -> str:
+    """Say whose functions and commands a peer runs, and whose unconfined."""
+    trusted = ["its own account"]
+    if settings.trust_owner:
+        trusted.append("the grid owner's machines")
+    if settings.functions_from:
+        trusted.append(f"the keys in {FUNCTIONS_FROM} ({', '.join(settings.functions_from)})")
+    others = "of other submitters in the sandbox" if settings.sandbox else "of nobody else"
+    return f"code of {' and '.join(trusted)} unconfined, and code {others}"
 
 
 def find_useless_options(
@@ -52,7 +80,10 @@ def find_useless_options(
             f"{FUNCTIONS_FROM} has no effect on ordinary programs: "
             f"the role {role.name.lower()} gets calls only from those that ask for volunteers"
         )
-        remedy = "run zlb grid invite --role submitter on the owner's machine, and zlb grid join with the result here"
+        remedy = (
+            "if the owner trusts this machine to run any code there, run zlb grid invite --role submitter on the "
+            "owner's machine, and zlb grid join with the result here"
+        )
         useless.append(UselessOption(text, remedy))
     if ADVERTISE in options and not is_public:
         text = f"{ADVERTISE} has no effect: the peer listens on loopback only"

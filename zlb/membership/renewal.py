@@ -19,7 +19,7 @@ from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership, merge_revocation
 from zlb.membership.keyed_call import call_peers
 from zlb.protocols.membership.certificate_authority import EXPIRED, NOT_OURS, RENEWAL_S, WARNING_S
-from zlb.wire.membership_messages import JoinReply, JoinRequest
+from zlb.wire.membership_messages import JoinReply
 from zlb.wire.messages import ErrorReply
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ def renew(grid: GridMembership) -> str:
     """Ask the owner for a new certificate, and store it. Return why that failed; empty if it did not."""
     certificate, member = grid.record.certificate, grid.read_membership()
     assert certificate is not None and member is not None, "only members renew"
-    owner, request = list_owner_endpoints(grid.record), JoinRequest(certificate, member.name, member.signing)
+    owner, request = list_owner_endpoints(grid.record), grid.make_request(certificate)
     answers = call_peers(grid.curve, owner, [request], (JoinReply, ErrorReply), ANSWER_S, is_one_enough=True)
     answer = next(iter(answers.values()), None)
     if isinstance(answer, ErrorReply):

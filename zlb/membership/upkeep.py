@@ -33,6 +33,7 @@ from zlb.drivers.state_dir import is_peer_id
 from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.member_list import recall_member
 from zlb.membership.renewal import RETRY_S_MAX, Renewal
 from zlb.nodes.grid_contact import GridContact
 from zlb.protocols.membership.admission import Admission
@@ -64,6 +65,7 @@ class Upkeep:
         is_informed = dials_peers or grid.role == GridRole.OWNER  # revocations begin at the owner
         self._contact_at = math.inf if is_informed else time.monotonic() + CONTACT_DELAY_S
         self._addresses = AddressBook()
+        self._is_owner = grid.is_owner
         self._member = grid.read_membership()
         self._version: object = None
         """Identifies the content of the file that was read last."""
@@ -101,8 +103,11 @@ class Upkeep:
             return
         self._grid = replace(self._grid, record=record)
         self._hosts.update(self._grid.list_host_keys())
-        if record.revocation is not None:
-            self._rules.on_revoked(record.revocation)
+        for revocation in record.revocations:
+            self._rules.on_revoked(revocation)
+        for revocation in self._rules.revocations:
+            if revocation not in record.revocations:  # the file was restored from a backup
+                self._grid.save_revocation(revocation)
         if self._rules.is_revoked(self._grid.curve.public):
             _report_removal(self._grid.curve.public)
         member = self._grid.read_membership()
@@ -117,6 +122,7 @@ class Upkeep:
 
     def _on_greeting(self, key: bytes, greeting: Hello | Welcome) -> None:
         """Remember where a member's peer listens. Other services listen too, but name no further members."""
+        self._recall_member(key)
         if not is_peer_id(greeting.node) or not greeting.listen or key == self._grid.curve.public:
             return
         role = self._rules.find_role(key, int(time.time()))
@@ -124,6 +130,15 @@ class Upkeep:
             # Most workers are behind NAT. Thousands of them must not displace the few members that can be dialled.
             is_preferred = permits(role, Operation.COORDINATE)
             self._addresses.note(time.monotonic(), self._grid, greeting.listen, is_preferred)
+
+    def _recall_member(self, key: bytes) -> None:
+        member = self._rules.find_member(key) if self._is_owner else None
+        try:
+            if member is not None and recall_member(self._grid.state_dir, member):
+                self._grid.unite_revocations()
+        except ZlbError as error:
+            self._is_owner = False  # one warning is enough
+            log.warning("%s: members that a restored backup lacks are not listed again", error)
 
 
 @cache  # once per process, however many buses it opens

@@ -95,6 +95,9 @@ class Observation(NamedTuple):
     may_poll: bool
     """Whether the role of this machine lets it ask for status."""
 
+    def find_status(self, node: NodeId) -> NodeStatus | None:
+        return self.nodes[node].status if node in self.nodes else None
+
     def find_usage(self, node: NodeId) -> MachineUsage | None:
         return self.nodes[node].status.usage if node in self.nodes else None
 

@@ -177,6 +177,8 @@ class Peer(MonitoredNode):
         working = self.worker, self.tasks, self.data, self.calls
         self.parts = *working, self.coordinators, self.registration, self.tracker_client
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
+        self.host = self.functions = ""
+        """For dashboards: see `NodeStatus`."""
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids
         self._measuring: RunId | None = None
@@ -348,6 +350,8 @@ class Peer(MonitoredNode):
             programs=self.calls.list_programs(now),
             call_totals=self.calls.totals,
             usage=self.read_usage(),
+            host=self.host,
+            functions=self.functions[:TEXT_BYTES_MAX],
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:

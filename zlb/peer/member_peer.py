@@ -14,7 +14,13 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
-from zlb.membership.peer_settings import ADVERTISE, FUNCTIONS_FROM, PUBLISH, find_useless_options
+from zlb.membership.peer_settings import (
+    ADVERTISE,
+    FUNCTIONS_FROM,
+    PUBLISH,
+    find_useless_options,
+    read_settings,
+)
 from zlb.peer.peer_options import PeerOptions
 
 log = logging.getLogger(__name__)
@@ -35,6 +41,7 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
         sandbox=options.sandbox or record.sandbox,
         allow_read=options.allow_read or record.allow_read,
         allow_network=options.allow_network or record.allow_network,
+        trust_owner=options.trust_owner or read_settings(options.grid).trust_owner,
     )
     assert options.grid is not None
     values = {FUNCTIONS_FROM: options.functions_from, ADVERTISE: options.advertise, PUBLISH: options.publish}

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.peer_settings import PeerSettings
 from zlb.protocols.balancing.policy import Policy
 
 
@@ -44,3 +45,18 @@ class PeerOptions:
     """Whether functions of all other keys, and all named tasks, run confined. The next two widen what they may do."""
     allow_read: tuple[str, ...] = ()
     allow_network: bool = False
+    trust_owner: bool = False
+    """Whether functions of the grid owner's own machines run unconfined, like those of `functions_from`."""
+
+    @property
+    def settings(self) -> PeerSettings:
+        """Those of the options that a member can save."""
+        return PeerSettings(
+            self.functions_from,
+            self.advertise or "",
+            self.beacon,
+            self.sandbox,
+            self.allow_read,
+            self.allow_network,
+            self.trust_owner,
+        )

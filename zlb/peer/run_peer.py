@@ -31,6 +31,8 @@ from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
 from zlb.drivers.system.memory import memory_here
 from zlb.membership.connections import open_bus
+from zlb.membership.grid_membership import read_host_name
+from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
@@ -195,7 +197,7 @@ def _run_as(
         lending=options.lending,
         hints=hints,
         advertise=_advertise_in(options, bus.listen),
-        owners=_name_owners(options, state, sandbox),
+        owners=_name_owners(options, state, sandbox, bus),
     )
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
@@ -203,6 +205,10 @@ def _run_as(
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     if sandbox is not None:
         on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
+    if options.grid or options.functions_from or options.sandbox:
+        reactor.node.host = read_host_name()
+        reactor.node.functions = describe_functions(options.settings)
+        on_event(Notice(f"this peer runs {reactor.node.functions}"))
     _serve(reactor, bus, options, on_event, stop)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
@@ -259,7 +265,7 @@ def open_sandbox(options: PeerOptions, state_dir: Path) -> Sandbox | None:
         raise ZlbError(f"--sandbox is unavailable: {error}{hint}", ExitCode.USAGE) from None
 
 
-def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None) -> FunctionOwners:
+def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None, bus: Bus) -> FunctionOwners:
     """Say whose Python functions run here."""
     from zlb.calls.host.function_owners import FunctionOwners
     from zlb.calls.pool.confinement import Confinement
@@ -267,7 +273,13 @@ def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None) ->
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
     confinement = None if sandbox is None else Confinement(sandbox)
-    return FunctionOwners((state.path, default_state_dir()), options.functions_from, confinement=confinement)
+    return FunctionOwners(
+        (state.path, default_state_dir()),
+        options.functions_from,
+        confinement=confinement,
+        rules=bus.keys.rules if bus.keys else None,
+        trusts_owner=options.trust_owner,
+    )
 
 
 def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:

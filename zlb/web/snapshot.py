@@ -10,7 +10,14 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from zlb.api.status_fields import job_fields, peer_fields, program_fields, roster_fields, usage_fields
+from zlb.api.status_fields import (
+    host_fields,
+    job_fields,
+    peer_fields,
+    program_fields,
+    roster_fields,
+    usage_fields,
+)
 from zlb.core import humanize
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.ids import NodeId
@@ -252,6 +259,7 @@ class SnapshotBuilder:
                 "version": seen.releases.get(NodeId(node)),
                 "browser": node.startswith(BROWSER_PREFIX) and node not in seen.releases,
                 "load_history": list(trend.loads),
+                **host_fields(report.status if report else None),
                 **usage_fields(report.status.usage if report else None),
                 **self._count_calls(node, report),
             }

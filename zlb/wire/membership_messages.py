@@ -6,13 +6,16 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core.limits import GRID_NAME_MAX, REVOKED_MAX
+from zlb.core.limits import GRID_NAME_MAX, HOST_NAME_MAX, REVOKED_EXTRAS_MAX, REVOKED_MAX
 from zlb.core.message import Count, Message
 
 Public = Annotated[bytes, Meta(min_length=32, max_length=32)]
 """A public key, CURVE or Ed25519."""
 GridName = Annotated[str, Meta(min_length=1, max_length=GRID_NAME_MAX, pattern=r"^[a-z0-9]+(-[a-z0-9]+)*\Z")]
 """The name of a machine for people: `brave-otter`."""
+HostName = Annotated[str, Meta(max_length=HOST_NAME_MAX)]
+"""What a machine calls itself. It may be any text, and proves nothing."""
+InvitationId = Annotated[bytes, Meta(min_length=8, max_length=8)]
 RoleNumber = Annotated[int, Meta(ge=0, le=255)]
 PortNumber = Annotated[int, Meta(ge=1, le=65_535)]
 
@@ -27,10 +30,12 @@ class SignedByGrid(Struct, array_like=True, frozen=True, gc=False):
 class Invitation(Struct, array_like=True, frozen=True, gc=False):
     """Payload: up to `uses` machines may join with this role until `expires_s` (seconds since 1970)."""
 
-    id: Annotated[bytes, Meta(min_length=8, max_length=8)]
+    id: InvitationId
     role: RoleNumber
     uses: Count
     expires_s: Count
+    is_own: bool = False
+    """See `Membership.is_own`."""
 
 
 class Membership(Struct, array_like=True, frozen=True, gc=False):
@@ -41,13 +46,22 @@ class Membership(Struct, array_like=True, frozen=True, gc=False):
     curve: Public
     signing: Public
     expires_s: Count
+    is_own: bool = False
+    """Whether the owner has invited it as a machine of its own. Peers with --trust-owner run its code unconfined."""
+    invitations: tuple[InvitationId, ...] = ()
+    """Those that it has used. With them and `joined_s`, an owner that was restored from a backup can list it again."""
+    joined_s: Count = 0
 
 
 class Revocation(Struct, array_like=True, frozen=True, gc=False):
-    """Payload: the certificates of these CURVE keys are void. Of two lists the one with the higher number is valid."""
+    """Payload: these keys and invitations are void for good. See `protocols.membership.revocations`."""
 
     number: Count
     revoked: Annotated[tuple[Public, ...], Meta(max_length=REVOKED_MAX)]
+    """CURVE keys."""
+    signing_keys: Annotated[tuple[Public, ...], Meta(max_length=REVOKED_EXTRAS_MAX)] = ()
+    invitations: Annotated[tuple[tuple[InvitationId, Count], ...], Meta(max_length=REVOKED_EXTRAS_MAX)] = ()
+    """Each with the time at which it was withdrawn."""
 
 
 class JoinRequest(Message, frozen=True):
@@ -59,6 +73,14 @@ class JoinRequest(Message, frozen=True):
     invitation: SignedByGrid
     name: GridName
     signing: Public
+    proof: Annotated[bytes, Meta(max_length=64)] = b""
+    """The signature of `describe_claim` by `signing`. Releases before 0.4.0 send none."""
+    host: HostName = ""
+
+
+def describe_claim(curve: bytes) -> bytes:
+    """Return what a machine signs to show that a signing key belongs with its CURVE key."""
+    return b"zlb JoinRequest\0" + curve
 
 
 class JoinReply(Message, frozen=True):

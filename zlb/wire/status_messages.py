@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
+from zlb.wire.membership_messages import HostName
 from zlb.wire.messages import WireHit
 
 BROWSER_PREFIX = "browser-"
@@ -91,6 +92,9 @@ class NodeStatus(Message, frozen=True):
     call_totals: tuple[Count, Count] | None = None
     """Calls that have succeeded and failed since the process started."""
     usage: MachineUsage | None = None
+    host: HostName = ""
+    functions: Text = ""
+    """Whose code a peer runs, and whose unconfined, in words."""
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):

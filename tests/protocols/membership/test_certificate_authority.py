@@ -22,8 +22,8 @@ def authority(key) -> CertificateAuthority:
     return CertificateAuthority(key.public, key.sign, is_signed)
 
 
-def ask(invitation: SignedByGrid, name: str = "brave-otter") -> JoinRequest:
-    return JoinRequest(invitation, name, bytes(32))
+def ask(invitation: SignedByGrid, name: str = "brave-otter", signing: bytes = bytes(32)) -> JoinRequest:
+    return JoinRequest(invitation, name, signing)
 
 
 def member(authority: CertificateAuthority, reply: JoinReply | str) -> Membership:
@@ -37,7 +37,7 @@ def test_an_invitation_lets_in_as_many_machines_as_it_says(authority: Certificat
     invitation = authority.invite(b"12345678", GridRole.SUBMITTER, 1, NOW + DAY)
     reply = authority.admit(NOW, A, ask(invitation))
     assert member(authority, reply) == Membership(
-        "brave-otter", GridRole.SUBMITTER, A, bytes(32), NOW + MEMBERSHIP_S
+        "brave-otter", GridRole.SUBMITTER, A, bytes(32), NOW + MEMBERSHIP_S, False, (b"12345678",), NOW
     )
     assert authority.admit(NOW + 9 * DAY, A, ask(invitation)) == reply, "the first answer may have been lost"
     assert "used up" in str(authority.admit(NOW, B, ask(invitation)))
@@ -76,7 +76,7 @@ def test_another_invitation_changes_the_role_and_keeps_the_name(authority: Certi
 
 def test_who_is_revoked_is_out_everywhere_and_cannot_join_again(authority: CertificateAuthority) -> None:
     invitation = authority.invite(b"12345678", GridRole.WORKER, 3, NOW + DAY)
-    certificates = [authority.admit(NOW, key, ask(invitation)) for key in (A, B)]
+    certificates = [authority.admit(NOW, key, ask(invitation, signing=key.upper())) for key in (A, B)]
     revocation = authority.revoke(NOW, "brave-otter")
     assert revocation is not None
     rules = Admission(authority.grid, is_signed)
@@ -110,7 +110,7 @@ def test_certificates_expire(authority: CertificateAuthority) -> None:
 def test_an_older_list_of_revoked_machines_does_not_bring_them_back(authority: CertificateAuthority) -> None:
     invitation = authority.invite(b"12345678", GridRole.WORKER, 3, NOW + DAY)
     for key in (A, B):
-        authority.admit(NOW, key, ask(invitation))
+        authority.admit(NOW, key, ask(invitation, signing=key.upper()))
     first, second = authority.revoke(NOW, "brave-otter"), authority.revoke(NOW, "brave-otter-2")
     assert first is not None and second is not None
     rules = Admission(authority.grid, is_signed, revocation=second)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.other_pythons import OtherPythons
+from zlb.drivers.link_guard import Rules
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
 
@@ -19,7 +21,8 @@ class FunctionOwners:
     """Whose functions run here: signed with this user's own keys, or with keys of these `fingerprints`.
 
     Our user's keys are in `state_dirs`. With a `refusal`, which says why, nobody's do. With a `confinement`, those
-    of all other keys run there.
+    of all other keys run there. In a grid, its `rules` say which keys are revoked, and which belong to the owner's own
+    machines, whose functions run here with `trusts_owner`.
     """
 
     def __init__(
@@ -28,10 +31,14 @@ class FunctionOwners:
         fingerprints: Sequence[str] = (),
         refusal: str = "",
         confinement: Confinement | None = None,
+        rules: Rules | None = None,
+        trusts_owner: bool = False,
     ) -> None:
+        self._rules, self._trusts_owner = rules, trusts_owner
         self.confinement = confinement
         self._state_dirs, self._refusal = state_dirs, refusal
-        self._known = set(fingerprints)
+        self._listed = frozenset(fingerprints)
+        self._own_keys: set[bytes] = set()
         self._other_pythons = OtherPythons()
 
     def find_confinement(self, key: bytes) -> Confinement | None:
@@ -42,25 +49,42 @@ class FunctionOwners:
         """Return why functions signed with `key` do not run here unconfined, as those of release 0.1.0 would."""
         if self._refusal:
             return self._refusal
+        if self._is_revoked(key):
+            return "this key was revoked by the owner of the grid"
         if not self._is_trusted(key):
             scope = "from this key" if self.confinement is None else "of zlb 0.1 into its sandbox"
-            return f"it takes no functions {scope} (zlb-peer --functions-from {fingerprint(key)})"
+            save = "" if self._rules is None else " --save"
+            return f"it takes no functions {scope} (zlb-peer --functions-from {fingerprint(key)}{save})"
         return _explain_mismatch(python)
 
     def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
         """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
-        if (self._refusal or self.confinement is None) and (why := self.explain_refusal(request.key)):
+        may_be_confined = self.confinement is not None and not (
+            self._refusal or self._is_revoked(request.key)
+        )
+        if not may_be_confined and (why := self.explain_refusal(request.key)):
             return why
         if not is_signed(request.key, request.signature, signed):
             return "the signature is wrong"
         mismatch = _explain_mismatch(request.python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
 
+    def _is_revoked(self, key: bytes) -> bool:
+        """A removed machine can still use its own peer."""
+        return self._rules is not None and self._rules.is_signer_revoked(key) and not self._is_ours(key)
+
     def _is_trusted(self, key: bytes) -> bool:
-        name = fingerprint(key)
-        if name not in self._known:
-            self._known.update(own.fingerprint for own in map(known_key, self._state_dirs) if own is not None)
-        return name in self._known
+        if self._is_revoked(key):
+            return False
+        if fingerprint(key) in self._listed or self._is_ours(key):
+            return True
+        rules = self._rules if self._trusts_owner else None
+        return rules is not None and rules.is_owners_signer(key, int(time.time()))
+
+    def _is_ours(self, key: bytes) -> bool:
+        if key not in self._own_keys:  # a key is created when it is first used
+            self._own_keys.update(own.public for own in map(known_key, self._state_dirs) if own is not None)
+        return key in self._own_keys
 
 
 def _explain_mismatch(python: str) -> str:

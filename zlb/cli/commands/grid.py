@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from zlb.cli.commands import peer
 from zlb.cli.options import command as shared
@@ -41,14 +42,26 @@ _name_option = option(
 
 
 def _invitation_options(role: str) -> Callable[[shared.Function], shared.Function]:
-    """`--role`, `--uses` and `--expires`."""
+    """`--own`, `--volunteer`, `--role`, `--uses` and `--expires`."""
+    own = option(
+        "--own",
+        heading=INVITATION,
+        is_flag=True,
+        help="Invite a machine of your own: your machines run each other's code with full rights.",
+    )
+    volunteer = option(
+        "--volunteer",
+        heading=INVITATION,
+        is_flag=True,
+        help="Invite someone else's machine: it runs your code in a sandbox, and returns only data.",
+    )
     role_option = option(
         "--role",
         heading=INVITATION,
         type=click.Choice(ROLES),
         default=role,
-        help="Role of the invited machine: a worker computes, a submitter also submits jobs, a tracker also runs "
-        "trackers.",
+        help="Role of the invited machine: a worker computes, a submitter also submits jobs and is trusted "
+        "with pickled results, a tracker also runs trackers.",
     )
     uses = option(
         "--uses",
@@ -65,7 +78,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         default="1d",
         help="Lifetime of the invitation.",
     )
-    return lambda function: role_option(uses(expires(function)))
+    return lambda function: own(volunteer(role_option(uses(expires(function)))))
 
 
 @grid.command("create", common=("--name", "--open", "--role", "--slots", "--functions-from"))
@@ -85,18 +98,21 @@ def create(**given: Any) -> None:
     It takes the options of zlb peer, and saves the same ones as zlb peer --join for later peers. The grid's
     key stays on this machine, so only this machine can invite and revoke members.
     """
+    from zlb.cli.output.invitations import print_invitations
     from zlb.membership.grid_owner import create_grid, require_usable_endpoint
+    from zlb.membership.peer_settings import remember_settings
 
     state_dir: Path = given["state_dir"]
+    has_role = _check_role(given)
     options = peer.read_options(given)
     require_usable_endpoint(given["listen"])
     made = create_grid(state_dir, given["listen"], given["advertise"], given["name"], given["is_open"])
-    peer.remember(made, options)
-    _print_invitation(made, given)
+    remember_settings(made, options.settings, replace=False)
+    print_invitations(made, given, has_role)
     peer.serve(replace(options, grid=made), state_dir, given)
 
 
-_NOT_FOR_CREATE = {"join", "remember", "insecure", *(param.name for param in create.params)}
+_NOT_FOR_CREATE = {"join", "remember", "save", "insecure", *(param.name for param in create.params)}
 create.params[-1:-1] = [
     param for param in peer.peer.params if param.name not in _NOT_FOR_CREATE
 ]  # before --version
@@ -107,8 +123,49 @@ create.params[-1:-1] = [
 @_state_option
 @_json_option
 def invite(**given: Any) -> None:
-    """Print a command that joins this machine's grid. Anyone can use it, so treat it as a password."""
-    _print_invitation(_find(given), given)
+    """Print the commands that add a machine. Anyone can use them, so treat them as passwords."""
+    from zlb.cli.output.invitations import print_invitations
+
+    has_role = _check_role(given)
+    print_invitations(_find(given), given, has_role)
+
+
+@grid.command("invitations")
+@_state_option
+@_json_option
+def invitations(**given: Any) -> None:
+    """List the invitations that this machine has issued since zlb 0.4.0."""
+    from zlb.membership.member_list import read_members
+    from zlb.protocols.membership.permissions import read_role
+
+    authority, now_s, rows = read_members(_find(given).state_dir), int(time.time()), []
+    for one in authority.record.invitations:
+        role, state = read_role(one.role).name.lower(), authority.find_state(now_s, one)
+        used = authority.count_uses(one.id)
+        if given["json"]:
+            fields = {
+                "event": "issued",
+                "id": one.id.hex(),
+                "role": role,
+                "is_own": one.is_own,
+                "state": state,
+            }
+            click.echo(shared.as_json(fields | {"used": used, "uses": one.uses, "expires_s": one.expires_s}))
+        left = humanize.seconds(one.expires_s - now_s) if state == "open" else "-"
+        rows.append((one.id.hex(), "own" if one.is_own else role, f"{used}/{one.uses}", left, state))
+    if not given["json"]:
+        click.echo("\n".join(humanize.table(("ID", "ROLE", "USED", "EXPIRES IN", "STATE"), rows)))
+
+
+@grid.command("withdraw")
+@click.argument("invitation")
+@_state_option
+def withdraw(**given: Any) -> None:
+    """End an invitation, given as its text or its ID in zlb grid invitations. Those who used it stay members."""
+    from zlb.membership import grid_owner
+
+    identifier = grid_owner.withdraw(_find(given), given["invitation"])
+    click.echo(f"invitation {identifier.hex()} is withdrawn")
 
 
 @grid.command("join")
@@ -160,24 +217,42 @@ def members(**given: Any) -> None:
             fields |= {
                 "fingerprint": fingerprint_of(one.curve),
                 "signing_fingerprint": fingerprint(one.signing),
+                "host": one.host or None,
+                "is_own": one.is_own,
                 "joined_s": one.joined_s,
                 "expires_s": one.expires_s,
             }
             click.echo(shared.as_json(fields))
-        rows.append((one.name, role, state, humanize.seconds(now_s - one.joined_s), fingerprint(one.signing)))
+        names = one.name, humanize.text(one.host) or "-"
+        joined = humanize.seconds(now_s - one.joined_s)
+        rows.append((*names, "own" if one.is_own else role, state, joined, fingerprint(one.signing)))
     if not given["json"]:
-        click.echo("\n".join(humanize.table(("NAME", "ROLE", "STATE", "JOINED", "FINGERPRINT"), rows)))
+        click.echo(
+            "\n".join(humanize.table(("NAME", "HOST", "ROLE", "STATE", "JOINED", "FINGERPRINT"), rows))
+        )
 
 
 @grid.command("revoke")
 @click.argument("name")
 @_state_option
 def revoke(**given: Any) -> None:
-    """Revoke a machine's key permanently; all members disconnect it."""
+    """Revoke a machine's keys and the invitations that it used, permanently. All members disconnect it."""
     from zlb.membership import grid_owner
+    from zlb.membership.member_list import read_members
 
-    told = grid_owner.revoke(_find(given), given["name"])
-    click.echo(f"{given['name']} is removed from the grid")
+    found, name = _find(given), given["name"]
+    before = {one.name for one in grid_owner.list_members(found) if one.is_revoked}
+    told = grid_owner.revoke(found, name)
+    click.echo(f"{name} is removed from the grid")
+    authority = read_members(found.state_dir)
+    keys = {one.signing for one in authority.members if one.name == name}
+    for one in authority.members:
+        if one.is_revoked and one.signing in keys and one.name not in (name, *before):
+            click.echo(f"{one.name} is removed too, because it has the same signing key")
+    states = [authority.find_state(int(time.time()), one) for one in authority.record.invitations]
+    click.echo("the invitations that it used are withdrawn")
+    if "open" in states:
+        click.echo("if it has seen others that are still open, withdraw those: see zlb grid invitations")
     if not told:
         click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
 
@@ -192,25 +267,9 @@ def _find(given: dict[str, Any]) -> GridMembership:
     return found
 
 
-def _print_invitation(made: GridMembership, given: dict[str, Any]) -> None:
-    from zlb.membership import grid_owner
-    from zlb.membership.signing_key import own_key
-    from zlb.protocols.membership.permissions import GridRole, Operation, permits
-
-    role = GridRole[given["role"].upper()]
-    text = grid_owner.invite(made, role, given["uses"], given["expires"])
-    if given["json"]:
-        click.echo(shared.as_json({"event": "invitation", "invitation": text}))
-        return
-    line = f"zlb-peer --join '{text}'" + " --beacon" * made.record.beacon  # a peer hears beacons only with it
-    if given.get("quiet"):
-        click.echo(line)
-        return
-    others = "the other computer" if given["uses"] == 1 else f"up to {given['uses']} other computers"
-    click.echo(f"type this on {others}:", err=True)
-    click.echo(line)
-    click.echo("on Linux, add this to run Python functions without access to its files: --sandbox", err=True)
-    key = own_key(made.state_dir).fingerprint
-    click.echo(f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True)
-    if not permits(role, Operation.RETURN_PICKLES):
-        click.echo("a worker gets calls only from Grid(volunteers=True) and zlb run --volunteers", err=True)
+def _check_role(given: dict[str, Any]) -> bool:
+    """Return whether --role was given. Raise `UsageError` if the options name several kinds of invitation."""
+    has_role = click.get_current_context().get_parameter_source("role") is not ParameterSource.DEFAULT
+    if has_role + given["own"] + given["volunteer"] > 1:
+        raise click.UsageError("choose one of --own, --volunteer and --role")
+    return has_role

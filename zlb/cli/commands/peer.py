@@ -77,7 +77,10 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     "--join",
     metavar="INVITATION",
     help="Join a grid with an invitation from zlb grid invite; needed only once. It also saves --sandbox, "
-    "--allow-read, --allow-network, --functions-from, --advertise and --beacon for later peers.",
+    "--allow-read, --allow-network, --trust-owner, --functions-from, --advertise and --beacon for later peers.",
+)
+@option(
+    "--save", is_flag=True, help="On a grid member: add the settings given now to those that --join saves."
 )
 @option(
     "--remember",
@@ -131,6 +134,11 @@ On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
     " is always accepted.",
 )
 @option(
+    "--trust-owner",
+    is_flag=True,
+    help="Run Python functions and commands of the grid owner's own machines, with your rights.",
+)
+@option(
     "--sandbox",
     is_flag=True,
     help="Run the functions, commands and named tasks of any submitter, without access to your files or the network."
@@ -181,8 +189,11 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
     """Validate the options, join the grid if they include an invitation, and save what is to be remembered."""
     from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import find_grid
+    from zlb.membership.peer_settings import remember_settings
 
     state_dir, invitation = given["state_dir"], given["join"]
+    if given["remember"] and given["save"]:
+        raise click.UsageError("--remember replaces the saved settings and --save adds to them: choose one")
     if invitation:
         hide_argument(invitation)
     if given["insecure"]:
@@ -195,17 +206,18 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
         require_no_grid(state_dir)
     options = replace(read_options(given), insecure=given["insecure"])
     grid = _join(invitation, state_dir, given["name"]) if invitation else find_grid(state_dir)
-    if grid is None and given["remember"]:
-        raise click.UsageError("--remember needs a grid: see zlb grid create, or use zlb service install")
+    for name in ("remember", "save", "trust_owner"):
+        if grid is None and given[name]:
+            flag = f"--{name.replace('_', '-')}"
+            raise click.UsageError(f"{flag} needs a grid: see zlb grid create, or use zlb service install")
     warn_of_unused_name(given["name"], grid)
-    if grid is not None and (invitation or given["remember"]):
-        remember(grid, options, replace_all=given["remember"])
+    if grid is not None and (invitation or given["remember"] or given["save"]):
+        remember_settings(grid, options.settings, replace=given["remember"], add=given["save"])
+        options = replace(options, functions_from=(), allow_read=())  # the saved ones include them
     options = replace(options, grid=grid)
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
-    listen = choose_listen(
-        grid, wants_visitors=bool(options.functions_from or options.sandbox or options.advertise)
-    )
+    listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
     if listen != types.DEFAULT_PEER and not (grid or options.peers or options.trackers):
         # another peer of this machine: both are to find each other
         return replace(options, listen=listen, peers=(Endpoint(types.DEFAULT_PEER),))
@@ -234,31 +246,16 @@ def warn_of_unused_name(name: str | None, grid: GridMembership | None) -> None:
         log.warning("--name %s has no effect (%s): this machine is %s", name, why, grid.record.name)
 
 
-def remember(grid: GridMembership, options: PeerOptions, replace_all: bool = False) -> None:
-    """Save the options that later peers of this machine are to use."""
-    from zlb.membership.peer_settings import PeerSettings, remember_settings
-
-    settings = PeerSettings(
-        options.functions_from,
-        options.advertise or "",
-        options.beacon,
-        options.sandbox,
-        options.allow_read,
-        options.allow_network,
-    )
-    remember_settings(grid, settings, replace_all)
-
-
 def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> Endpoint:
     """Return where a peer listens without --listen.
 
     A member that runs functions listens publicly, so that calls need no relay. So does one that advertises an address.
     """
+    from zlb.membership.peer_settings import read_settings
+
     if grid is not None and grid.record.listen:
         return Endpoint(grid.record.listen)
-    is_public = grid is not None and bool(
-        wants_visitors or grid.record.functions_from or grid.record.sandbox or grid.record.advertise
-    )
+    is_public = grid is not None and (wants_visitors or read_settings(grid).wants_visitors)
     return find_free_port(Endpoint(types.DEFAULT_OPEN_PEER if is_public else types.DEFAULT_PEER))
 
 
@@ -295,6 +292,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         sandbox=given["sandbox"],
         allow_read=tuple(str(path.absolute()) for path in given["allow_read"]),
         allow_network=given["allow_network"],
+        trust_owner=given["trust_owner"],
     )
     open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
     return options

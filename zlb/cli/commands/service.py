@@ -113,7 +113,8 @@ def _repeat_options(ctx: click.Context) -> list[str]:
         elif isinstance(param.type, click.Path) and param.multiple:
             arguments += spell_option(param, [path.absolute() for path in value or ()])
         elif (
-            name not in ("join", "remember") and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
+            name not in ("join", "remember", "save")
+            and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
         ):
             arguments += spell_option(param, value if param.is_flag else ctx.meta[shared.RAW_VALUES][name])
     return arguments

@@ -122,7 +122,7 @@ def _wait_for_usage(watch: GridWatch, is_over: threading.Event) -> None:
 
 def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
     """Print what is known now, and again every second unless `once`."""
-    from zlb.api.status_fields import job_fields, peer_fields, program_fields, usage_fields
+    from zlb.api.status_fields import host_fields, job_fields, peer_fields, program_fields, usage_fields
     from zlb.cli.output import top_view
 
     was_failing = False
@@ -131,7 +131,12 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
         answer, seen = jobs(), watch.observe()
         open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
         if as_json:
-            rows = [peer_fields(peer) | usage_fields(seen.find_usage(peer.node)) for peer in seen.peers]
+            rows = [
+                peer_fields(peer)
+                | usage_fields(seen.find_usage(peer.node))
+                | host_fields(seen.find_status(peer.node))
+                for peer in seen.peers
+            ]
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
             lines = list(map(shared.as_json, rows))
         else:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from rich.table import Table
     from rich.text import Text
 
+    from zlb.core.ids import NodeId
     from zlb.nodes.dashboard import Observation
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
@@ -27,6 +28,7 @@ NUMBERS = "SLOTS", "RATE", "QUEUE", "CPU", "MEMORY"
 BAR_COLUMNS = 24
 WIDE_COLUMNS = 90
 """A narrower screen leaves out the jobs that each peer coordinates."""
+HOST_COLUMNS = 16
 HIDDEN_SHOWN_MAX = 5
 ENDED_PROGRAMS_SHOWN = 2
 TRACEBACK_LINES = 5
@@ -50,7 +52,12 @@ def as_lines(seen: Observation, jobs: list[JobLine]) -> list[str]:
         (humanize.shorten(node), "-", "-", "dead", "-", "-", "-", _show_endpoint(dead.endpoint))
         for node, dead in seen.dead.items()
     ]
-    lines = [_summarize(seen), *humanize.table(HEAD, rows), *_name_hidden(seen.hidden)]
+    lines = [
+        _summarize(seen),
+        *humanize.table(HEAD, rows),
+        *_list_functions(seen),
+        *_name_hidden(seen.hidden),
+    ]
     lines += tables.jobs_lines(jobs) if jobs else []
     for job in choose_programs(seen):
         lines.append(f"{humanize.text(job.line.name)}: {_describe_program(job)}")
@@ -62,7 +69,9 @@ def draw(seen: Observation, jobs: Sequence[JobLine] | ZlbError, width: int, heig
     """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
     from rich.console import Group
 
-    below: list[RenderableType] = [_line(line) for line in _name_hidden(seen.hidden)]
+    below: list[RenderableType] = [
+        _line(line) for line in (*_list_functions(seen)[: height // 6], *_name_hidden(seen.hidden))
+    ]
     used = len(below)
     if isinstance(jobs, ZlbError):
         below += ["", _line(f"cannot list jobs: {humanize.text(str(jobs))}", "red")]
@@ -97,12 +106,31 @@ def _name_hidden(nodes: Sequence[str]) -> list[str]:
     return [f"peers not reached from here: {names}{more}"] if nodes else []
 
 
+def _list_functions(seen: Observation) -> list[str]:
+    """Say whose code the peers run, in one line for all that have the same settings."""
+    groups: dict[str, list[str]] = {}
+    for peer in seen.peers:
+        if (status := seen.find_status(peer.node)) and status.functions:
+            groups.setdefault(status.functions, []).append(humanize.shorten(peer.node))
+    lines = []
+    for functions, names in groups.items():
+        more = f" and {len(names) - HIDDEN_SHOWN_MAX} more" if len(names) > HIDDEN_SHOWN_MAX else ""
+        lines.append(f"{', '.join(names[:HIDDEN_SHOWN_MAX])}{more}: {humanize.text(functions)}")
+    return lines
+
+
+def _name_peer(seen: Observation, node: NodeId) -> str:
+    status = seen.find_status(node)
+    host = humanize.text(status.host)[:HOST_COLUMNS] if status else ""
+    return f"{humanize.shorten(node)} ({host})" if host else humanize.shorten(node)
+
+
 def _as_row(seen: Observation, peer: PeerWatched) -> tuple[str, ...]:
     load, cpu, memory = peer.load, "-", "-"
     if usage := seen.find_usage(peer.node):
         cpu, memory = f"{usage.cpu:.0%}", f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
     figures = str(load.slots), humanize.rate(load.total_rate), load.describe(), str(load.queue)
-    return humanize.shorten(peer.node), *figures, cpu, memory, _show_endpoint(peer.endpoint)
+    return _name_peer(seen, peer.node), *figures, cpu, memory, _show_endpoint(peer.endpoint)
 
 
 def _show_endpoint(endpoint: str) -> str:

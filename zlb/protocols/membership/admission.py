@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 import msgspec
@@ -16,6 +16,7 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import CERTIFICATES_KNOWN_MAX
 from zlb.protocols.membership.permissions import GridRole as GridRole
 from zlb.protocols.membership.permissions import Operation, permits, read_role
+from zlb.protocols.membership.revocations import RevocationSet
 from zlb.wire.membership_messages import Invitation, Membership, Revocation, SignedByGrid
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -58,6 +59,11 @@ def read_payload(signed: SignedByGrid, kind: type[Payload], grid: bytes, verify:
         return None
 
 
+def read_revocations(lists: Iterable[SignedByGrid], grid: bytes, verify: Verify) -> RevocationSet:
+    """Return the union of those lists that the grid has signed."""
+    return RevocationSet(lambda signed: read_payload(signed, Revocation, grid, verify), lists)
+
+
 def _purpose(kind: type[Payload]) -> bytes:
     """Return what is signed before the payload, so that a signature is valid for one kind only."""
     return f"zlb {kind.__name__}\0".encode()
@@ -78,27 +84,45 @@ class Admission:
         is_open: bool = False,
     ) -> None:
         self.grid, self.certificate, self.is_open = grid, certificate, is_open
-        self.revocation: SignedByGrid | None = None
-        """The latest list of revoked keys, to be passed on."""
         self._verify = verify
-        self._revocations, self._revoked = 0, frozenset[bytes]()
-        """Number of the latest list, and the keys in it."""
+        self._revoked = read_revocations([revocation] if revocation else [], grid, verify)
         self._members: dict[bytes, tuple[SignedByGrid, Membership]] = {}
-        if revocation is not None:
-            self.on_revoked(revocation)
+
+    @property
+    def revocations(self) -> tuple[SignedByGrid, ...]:
+        """The lists of revoked keys that are to be passed on."""
+        return self._revoked.lists
 
     def is_revoked(self, key: bytes) -> bool:
         """Return whether the machine with that CURVE key was removed from the grid."""
-        return key in self._revoked
+        member = self.find_member(key)
+        return key in self._revoked.curves or (member is not None and self.is_signer_revoked(member.signing))
+
+    def is_signer_revoked(self, signing: bytes) -> bool:
+        """Return whether the machine with that Ed25519 key was removed, so that nothing it has signed counts."""
+        return signing in self._revoked.signing_keys
+
+    def is_owners_signer(self, signing: bytes, now_s: int) -> bool:
+        """Return whether a certificate that we have seen gives that Ed25519 key to one of the owner's own machines."""
+        return any(
+            member.signing == signing
+            and (member.is_own or member.role == GridRole.OWNER)
+            and self.find_role(key, now_s) > GridRole.GUEST
+            for key, (_, member) in self._members.items()
+        )
 
     def find_role(self, key: bytes, now_s: int) -> GridRole:
         """Return the role of the machine with that CURVE key."""
         if self.is_revoked(key):
             return GridRole.STRANGER
-        _, member = self._members.get(key, (None, None))
+        member = self.find_member(key)
         if member is not None and now_s < member.expires_s:
             return read_role(member.role)
         return GridRole.GUEST if self.is_open else GridRole.STRANGER
+
+    def find_member(self, key: bytes) -> Membership | None:
+        """Return the certificate that the machine with that CURVE key has shown, even if it is no longer valid."""
+        return self._members[key][1] if key in self._members else None
 
     def find_expiry_s(self, key: bytes) -> int:
         """Return when the certificate of that CURVE key expires; 0 if none is known."""
@@ -124,17 +148,11 @@ class Admission:
 
     def on_revoked(self, revocation: SignedByGrid) -> bool:
         """Take in a list of revoked keys. Return whether it is new, and has to be passed on."""
-        if revocation == self.revocation:
-            return False
-        found = read_payload(revocation, Revocation, self.grid, self._verify)
-        if found is None or found.number <= self._revocations:
-            return False
-        self._revocations, self._revoked, self.revocation = found.number, frozenset(found.revoked), revocation
-        return True
+        return self._revoked.add(revocation)
 
     def may_use_name(self, key: bytes, node: str) -> bool:
         """Return whether the machine may use that node id. Trackers have the names that the grid gave them."""
-        _, member = self._members.get(key, (None, None))
+        member = self.find_member(key)
         return is_of_key(node, key) or (
             member is not None and permits(member.role, Operation.REPLICATE) and node == member.name
         )

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
-from msgspec import Struct
+from msgspec import Struct, field
 
-from zlb.core.limits import GRID_NAME_MAX, MEMBERS_MAX, REVOKED_MAX
-from zlb.protocols.membership.admission import GridRole, Sign, Verify, read_payload, sign_payload
+from zlb.core.limits import GRID_NAME_MAX, MEMBERS_MAX, REVOKED_EXTRAS_MAX, REVOKED_MAX
+from zlb.protocols.membership.admission import (
+    GridRole,
+    Sign,
+    Verify,
+    read_payload,
+    read_revocations,
+    sign_payload,
+)
 from zlb.wire.membership_messages import (
     Invitation,
     JoinReply,
@@ -15,6 +22,7 @@ from zlb.wire.membership_messages import (
     Membership,
     Revocation,
     SignedByGrid,
+    describe_claim,
 )
 
 MEMBERSHIP_S = 365 * 86_400
@@ -26,6 +34,10 @@ WARNING_S = 30 * 86_400
 NOT_OURS = "this invitation was not issued by this machine"
 """Owners before 0.3.0 also answer this to a request for renewal."""
 EXPIRED = "the membership of this machine has expired: join with a new invitation from zlb grid invite"
+REMOVED = (
+    "this machine was removed from the grid. If its owner wants it back: run zlb grid leave, rename curve.key and "
+    "key.pem in the state directory here, and join with a new invitation"
+)
 
 
 class Member(Struct):
@@ -41,6 +53,11 @@ class Member(Struct):
     is_revoked: bool = False
     former_invitations: tuple[bytes, ...] = ()
     """They stay used up, and repeating one does not bring its role back."""
+    is_own: bool = False
+    """See `Membership.is_own`."""
+    is_signing_proven: bool = False
+    """Whether it has shown that it has the private half of `signing`. Otherwise that may be another member's key."""
+    host: str = ""
 
     @property
     def invitations(self) -> tuple[bytes, ...]:
@@ -48,41 +65,82 @@ class Member(Struct):
         return (*self.former_invitations, self.invitation)
 
 
-class CertificateAuthority:
-    """Keeps the `members` of a grid. The caller has to save them after each change.
+class MembersRecord(Struct):
+    """What the owner has to remember."""
 
-    `revocations` is how many lists of revoked keys were signed so far.
+    members: list[Member] = field(default_factory=list)
+    """All machines that were ever let in."""
+    revocations: int = 0
+    """The highest number of a list of revoked keys."""
+    revocation_lists: tuple[SignedByGrid, ...] = ()
+    invitations: list[Invitation] = field(default_factory=list)
+    """Those that were issued since release 0.4.0. Earlier ones are valid too."""
+
+
+class CertificateAuthority:
+    """Changes `record`, which the caller has to save after each step.
+
+    Call `merge` first, because the record may come from a backup that lacks revocations which the grid knows.
     """
 
-    def __init__(
-        self, grid: bytes, sign: Sign, verify: Verify, members: Iterable[Member] = (), revocations: int = 0
-    ) -> None:
+    def __init__(self, grid: bytes, sign: Sign, verify: Verify, record: MembersRecord | None = None) -> None:
         self.grid, self._sign, self._verify = grid, sign, verify
-        self.members, self.revocations = list(members), revocations
+        self.record = record or MembersRecord()
+        self.members = self.record.members
+        self.revoked = read_revocations(self.record.revocation_lists, grid, verify)
 
-    def invite(self, identifier: bytes, role: GridRole, uses: int, expires_s: int) -> SignedByGrid:
+    # -- invitations
+
+    def invite(
+        self, identifier: bytes, role: GridRole, uses: int, expires_s: int, is_own: bool = False
+    ) -> SignedByGrid:
         """Sign an invitation for `uses` machines. `identifier` are 8 random bytes."""
-        return sign_payload(Invitation(identifier, role, uses, expires_s), self._sign)
+        invitation = Invitation(identifier, role, uses, expires_s, is_own)
+        self.record.invitations.append(invitation)
+        return sign_payload(invitation, self._sign)
+
+    def count_uses(self, identifier: bytes) -> int:
+        """Return how many machines have joined with an invitation."""
+        return sum(identifier in member.invitations for member in self.members)
+
+    def find_state(self, now_s: int, invitation: Invitation) -> str:
+        """Return "open" if the invitation admits a further machine; else "withdrawn", "expired" or "used up"."""
+        if invitation.id in self.revoked.invitations:
+            return "withdrawn"
+        if now_s >= invitation.expires_s:
+            return "expired"
+        return "used up" if self.count_uses(invitation.id) >= invitation.uses else "open"
+
+    def withdraw(self, now_s: int, identifier: bytes) -> None:
+        """End an invitation. The machines that have joined with it stay members."""
+        self._publish(now_s, [identifier])
+
+    # -- certificates
 
     def admit(self, now_s: int, curve: bytes, request: JoinRequest) -> JoinReply | str:
         """Return a certificate for the machine with the CURVE key `curve`, or why not. Repeating it is harmless.
 
         A member that presents its certificate in place of an invitation has it renewed.
         """
+        if curve in self.revoked.curves or request.signing in self.revoked.signing_keys:
+            return REMOVED
+        if request.proof and not self._verify(request.signing, request.proof, describe_claim(curve)):
+            return "the signature of this request is wrong"
+        certificate = read_payload(request.invitation, Membership, self.grid, self._verify)
+        if certificate is not None and certificate.curve == curve:
+            self.recall(now_s, certificate)
         known = next((member for member in self.members if member.curve == curve), None)
         if known is not None and known.is_revoked:
-            return "this machine was removed from the grid"
-        if known is not None and read_payload(request.invitation, Membership, self.grid, self._verify):
-            return self._renew(now_s, known)
+            return REMOVED
+        if known is not None and certificate is not None:
+            return self._renew(now_s, known, request)
         invitation = read_payload(request.invitation, Invitation, self.grid, self._verify)
         if invitation is None:
             return NOT_OURS
         if known is not None and (invitation.id in known.invitations or known.role == GridRole.OWNER):
             return self._certify(known) if now_s < known.expires_s else EXPIRED
-        if now_s >= invitation.expires_s:
-            return "this invitation has expired: ask for another one"
-        if sum(invitation.id in member.invitations for member in self.members) >= invitation.uses:
-            return "this invitation is used up: ask for another one"
+        if (state := self.find_state(now_s, invitation)) != "open":
+            return f"this invitation {'has' if state == 'expired' else 'is'} {state}: ask for another one"
         if known is None and len(self.members) >= MEMBERS_MAX:
             return f"the grid has {MEMBERS_MAX} members already"
         if known is not None:  # it comes with another invitation: for another role, say
@@ -91,43 +149,118 @@ class CertificateAuthority:
         role, expires_s = min(invitation.role, GridRole.TRACKER), now_s + MEMBERSHIP_S
         member = Member(name, role, curve, request.signing, now_s, expires_s, invitation.id)
         member.former_invitations = () if known is None else known.invitations
+        member.is_own = invitation.is_own
+        member.is_signing_proven = bool(request.proof)
+        member.host = request.host
         self.members.append(member)
         return self._certify(member)
 
-    def _renew(self, now_s: int, member: Member) -> JoinReply | str:
+    def recall(self, now_s: int, certificate: Membership) -> None:
+        """List the holder of a certificate again, if it joined after the backup that our record comes from."""
+        if any(member.curve == certificate.curve for member in self.members):
+            return
+        *former, invitation = certificate.invitations or (b"",)
+        keys = certificate.curve, certificate.signing
+        joined_s = certificate.joined_s or certificate.expires_s - MEMBERSHIP_S
+        name = self._find_free_name(certificate.name)
+        member = Member(name, certificate.role, *keys, joined_s, certificate.expires_s, invitation)
+        member.former_invitations = tuple(former)
+        member.is_own = certificate.is_own
+        self.members.append(member)
+        self.merge(now_s, ())
+
+    def _renew(self, now_s: int, member: Member, request: JoinRequest) -> JoinReply | str:
         """Extend a membership that has not expired. The role is the one on our list, not the one presented."""
         if now_s >= member.expires_s:
             return EXPIRED
         if member.expires_s - now_s < RENEWAL_S:
             member.expires_s = now_s + MEMBERSHIP_S
+        member.is_signing_proven |= bool(request.proof) and request.signing == member.signing
+        member.host = request.host or member.host
         return self._certify(member)
 
-    def certify_owner(self, now_s: int, name: str, curve: bytes, signing: bytes) -> SignedByGrid:
+    def certify_owner(
+        self, now_s: int, name: str, curve: bytes, signing: bytes, host: str = ""
+    ) -> SignedByGrid:
         """Return the certificate of the machine that has the grid's key."""
-        member = Member(name, GridRole.OWNER, curve, signing, now_s, now_s + 100 * MEMBERSHIP_S)
+        member = Member(name, GridRole.OWNER, curve, signing, now_s, now_s + 100 * MEMBERSHIP_S, host=host)
         self.members.append(member)
         return self._certify(member).certificate
 
+    def _certify(self, member: Member) -> JoinReply:
+        fields = member.name, member.role, member.curve, member.signing, member.expires_s, member.is_own
+        certificate = Membership(*fields, tuple(filter(None, member.invitations)), member.joined_s)
+        return JoinReply(sign_payload(certificate, self._sign), next(iter(self.revoked.lists), None))
+
+    # -- revocations
+
     def revoke(self, now_s: int, name: str) -> SignedByGrid | None:
-        """Revoke the certificates of the machine called `name`. Return None if it has none, or is the owner's."""
+        """End the keys and invitations of the machine called `name`, and return the new list.
+
+        Memberships with the same signing key end too. Return None if there is no such machine, or it is the owner's.
+        """
         found = [one for one in self.members if one.name == name and one.role != GridRole.OWNER]
         if not found:
             return None
-        for member in found:
-            member.is_revoked = True
-        self.revocations += 1
-        return self.list_revoked(now_s)
+        # An unproven key may be that of another member, whom this must not remove.
+        proven = {one.signing for one in self.members if one.is_signing_proven and one not in found}
+        keys = {one.signing for one in found if one.is_signing_proven or one.signing not in proven}
+        for member in self.members:
+            if member.role != GridRole.OWNER and (member in found or member.signing in keys):
+                member.is_revoked = True
+        self._publish(now_s)
+        return self.revoked.lists[0]
 
-    def list_revoked(self, now_s: int) -> SignedByGrid | None:
-        """Return the signed list of removed machines; None if there are none."""
-        if not self.revocations:
-            return None
-        revoked = [one.curve for one in self.members if one.is_revoked and now_s < one.expires_s]
-        return sign_payload(Revocation(self.revocations, tuple(revoked[-REVOKED_MAX:])), self._sign)
+    def merge(self, now_s: int, lists: Iterable[SignedByGrid]) -> None:
+        """Apply lists that the grid has brought back to us, and sign their union if there is no such list yet."""
+        for signed in lists:
+            self.revoked.add(signed)
+        for member in self.members:
+            is_listed = member.curve in self.revoked.curves or member.signing in self.revoked.signing_keys
+            # It has joined while a restored backup had made us forget that its invitation was withdrawn.
+            is_late = member.joined_s > self.revoked.invitations.get(member.invitation, member.joined_s)
+            if member.role != GridRole.OWNER and (is_listed or is_late):
+                member.is_revoked = True
+        self._publish(now_s)
 
-    def _certify(self, member: Member) -> JoinReply:
-        fields = member.name, member.role, member.curve, member.signing, member.expires_s
-        return JoinReply(sign_payload(Membership(*fields), self._sign), self.list_revoked(member.joined_s))
+    def _publish(self, now_s: int, withdrawn: Collection[bytes] = ()) -> None:
+        """Sign lists until they cover all removed members and `withdrawn`, and the latest is as complete as can be."""
+        removed = [member for member in self.members if member.is_revoked]
+        # Release 0.3.0 took removed machines back with their old signing key.
+        in_use = {member.signing for member in self.members if not member.is_revoked}
+        curves = [member.curve for member in removed]
+        signing_keys = [member.signing for member in removed if member.signing not in in_use]
+        invitations = [*withdrawn, *(used for member in removed for used in member.invitations if used)]
+        at_s = max([now_s, *(member.joined_s for member in self.members)])  # the clock may have been set back
+        known = self.revoked
+        while True:
+            chosen = _choose(known.invitations, invitations, REVOKED_EXTRAS_MAX)
+            content = Revocation(
+                max(known.number, self.record.revocations) + 1,
+                _choose(known.curves, curves, REVOKED_MAX),
+                _choose(known.signing_keys, signing_keys, REVOKED_EXTRAS_MAX),
+                tuple((one, known.invitations.get(one, at_s)) for one in chosen),
+            )
+            if not self._is_needed(content):
+                break
+            known.add(sign_payload(content, self._sign))
+        self.record.revocations = max(known.number, self.record.revocations)
+        self.record.revocation_lists = known.lists
+
+    def _is_needed(self, content: Revocation) -> bool:
+        """Return whether a list has new entries, or would replace several lists."""
+        known = self.revoked
+        is_new = (
+            any(key not in known.curves for key in content.revoked)
+            or any(key not in known.signing_keys for key in content.signing_keys)
+            or any(invitation not in known.invitations for invitation, _ in content.invitations)
+        )
+        if is_new or not known.lists:
+            return is_new
+        latest = known.find_latest()
+        if latest is None or _count_entries(latest) < _count_entries(content):
+            return True
+        return any(at_s > known.invitations[invitation] for invitation, at_s in latest.invitations)
 
     def _find_free_name(self, wanted: str) -> str:
         """Return `wanted`, followed by a number if a machine has that name already."""
@@ -136,3 +269,12 @@ class CertificateAuthority:
             number += 1
             name = f"{wanted[: GRID_NAME_MAX - 8]}-{number}"
         return name
+
+
+def _choose(known: Collection[bytes], wanted: Iterable[bytes], count_max: int) -> tuple[bytes, ...]:
+    """Return the entries for the next list. If not all fit, the known ones stay behind in earlier lists."""
+    return tuple(dict.fromkeys((*known, *wanted)))[-count_max:]
+
+
+def _count_entries(content: Revocation) -> int:
+    return len(content.revoked) + len(content.signing_keys) + len(content.invitations)

@@ -1,0 +1,112 @@
+"""The two ways to add a machine, whose code each then runs, and what ends that."""
+
+import json
+import re
+import shlex
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.cli.main import zlb
+from zlb.cli.output import invitations
+from zlb.core.errors import ZlbError
+from zlb.membership import grid_owner, member_list
+from zlb.membership.grid_membership import find_grid
+from zlb.membership.peer_settings import read_settings
+from zlb.membership.signing_key import own_key
+from zlb.membership.upkeep import Upkeep
+from zlb.protocols.membership.permissions import GridRole
+from zlb.wire.call_messages import RunOpen
+from zlb.wire.messages import Hello
+
+
+@pytest.fixture
+def owner(offline, monkeypatch):
+    """Run `zlb grid` on the owner's machine."""
+    monkeypatch.setattr(grid_owner, "call_peers", lambda *_: {"peer": None})
+    state = "--state-dir", offline.owner.state_dir
+    return lambda *words: CliRunner().invoke(zlb, ["grid", *words, *state], catch_exceptions=False)
+
+
+def test_people_get_two_complete_lines_and_scripts_only_the_plain_one(offline, owner, monkeypatch):
+    result = owner("invite")
+    assert re.fullmatch("zlb-peer --join 'zlb1:[^']*'\n", result.stdout) and "zlb1:" not in result.stderr
+    monkeypatch.setattr(invitations, "_is_output_merged", lambda: True)
+    lines = [shlex.split(line) for line in owner("invite").output.splitlines() if "zlb1:" in line]
+    assert [line[3:] for line in lines] == [[], ["--sandbox"], ["--trust-owner"]] and lines[0][2] == lines[1][
+        2
+    ]
+    members = [offline.join(f"m{index}", line[2]).read_membership() for index, line in enumerate(lines[1:])]
+    assert [(one.role, one.is_own) for one in members] == [
+        (GridRole.WORKER, False),
+        (GridRole.SUBMITTER, True),
+    ]
+    assert owner("invite", "--role", "submitter").output.count("zlb1:") == 1
+    assert owner("invite", "--own").stdout.endswith("' --trust-owner\n")
+    assert owner("invite", "--own", "--role", "worker").exit_code == 2
+
+
+def test_own_machines_accept_each_other_until_one_is_revoked(offline):
+    second, third = (offline.join(name, offline.invite(is_own=True)) for name in ("second", "third"))
+    colleague, machines = offline.join("colleague"), (offline.owner, third)
+    rules = second.make_keys().rules
+    for member in (*machines, colleague):
+        rules.on_credential(member.curve.public, member.record.certificate)
+
+    def explain(member, **options):
+        key = own_key(member.state_dir)
+        request = RunOpen(bytes(16), key.public, PYTHON, key.sign(b"x"))
+        return FunctionOwners(rules=rules, **options).check_opening(request, b"x")
+
+    assert read_settings(offline.owner).trust_owner and not read_settings(second).trust_owner
+    assert [explain(member, trusts_owner=True) for member in machines] == ["", ""]
+    assert explain(third).endswith(" --save)") and explain(colleague, trusts_owner=True)
+    rules.on_revoked(offline.revoke("third"))
+    listed = [own_key(third.state_dir).fingerprint]
+    for options in ({"trusts_owner": True}, {"fingerprints": listed}, {"confinement": object()}):
+        assert "revoked" in explain(third, **options)
+    assert not explain(third, state_dirs=[third.state_dir])
+
+
+def test_invitations_are_listed_and_withdrawn_by_id_or_text(offline, owner):
+    texts = [offline.invite() for _ in range(4)]
+    offline.join("lab", texts[0])
+
+    def list_issued():
+        return [json.loads(line) for line in owner("invitations", "--json").stdout.splitlines()]
+
+    assert owner("withdraw", list_issued()[1]["id"]).exit_code == owner("withdraw", texts[2]).exit_code == 0
+    assert owner("withdraw", "0" * 16).exit_code == owner("withdraw", texts[3][:-9]).exit_code == 2
+    assert [one["state"] for one in list_issued()] == ["used up", "withdrawn", "withdrawn", "open"]
+    with pytest.raises(ZlbError, match="withdrawn"):
+        offline.join("late", texts[2])
+    assert "still open" in owner("revoke", "lab").stdout and "0/1" in owner("invitations").stdout
+
+
+def test_a_restored_owner_relearns_members_and_revocations(offline, owner, tmp_path):
+    state_dir = offline.owner.state_dir
+    shutil.copytree(state_dir, tmp_path / "backup")
+    ann, bob = offline.join("ann"), offline.join("bob")
+    forgotten = offline.revoke("ann")
+    shutil.copytree(tmp_path / "backup", state_dir, dirs_exist_ok=True)
+    member_list._listed.clear()  # as in a new process
+    keys = Upkeep(find_grid(state_dir), (), open_contact=None).keys
+    keys.rules.on_credential(bob.curve.public, bob.record.certificate)
+    keys.on_greeting(bob.curve.public, Hello("a.b.c-1", 1, "", "", ""))
+    assert owner("revoke", "bob").exit_code == 0
+    keys.on_revoked(forgotten)
+    ann.save_revocation(*find_grid(state_dir).record.revocations)
+    assert ann.is_revoked and ann.make_keys().rules.is_revoked(bob.curve.public)
+
+    keys.refresh()
+    shutil.copy(tmp_path / "backup/grid.json", state_dir)
+    keys.refresh()
+    assert find_grid(state_dir).record.revocations == ann.record.revocations
+
+
+def test_a_host_name_is_shown_as_inert_text(offline, owner, monkeypatch):
+    monkeypatch.setattr("socket.gethostname", lambda: "desk\x1b[2J" + "x" * 99)
+    offline.join("lab")
+    assert owner("members").stdout.splitlines()[-1].split()[:2] == ["lab", r"desk\x1b[2J" + "x" * 56]

@@ -1,0 +1,106 @@
+"""What `zlb grid create` and `zlb grid invite` print: the commands that add a machine, and who then trusts whom.
+
+People are offered two ways, each with an invitation of its own. Scripts take the only invitation from stdout, or the
+first from a log, and must never get one that grants more than its role. So unless stdout is a terminal, the plain line
+comes first, and the other invitations go only where that one goes too.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import click
+
+from zlb.cli.options import command as shared
+from zlb.membership import grid_owner
+from zlb.membership.grid_membership import GridMembership
+from zlb.membership.signing_key import own_key
+from zlb.protocols.membership.permissions import GridRole, Operation, permits
+
+
+class Way(NamedTuple):
+    """A kind of invitation. `option` completes its command."""
+
+    role: GridRole
+    heading: str = "type this on the other machine"
+    option: str = ""
+    is_own: bool = False
+
+
+VOLUNTEER = Way(
+    GridRole.WORKER,
+    "someone else's machine (Linux) runs your code in a sandbox if you ask for volunteers, and runs no code on yours",
+    "--sandbox",
+)
+OWN = Way(
+    GridRole.SUBMITTER,
+    "your own machine and your other ones can run any code on each other, with their users' full rights",
+    "--trust-owner",
+    is_own=True,
+)
+
+
+def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: bool) -> None:
+    """Issue and print invitations as the options say. `has_role`: --role was given."""
+    chosen = OWN if given["own"] else VOLUNTEER if given["volunteer"] else None
+    plain = Way(GridRole[given["role"].upper()])
+    texts: dict[tuple[GridRole, bool], str] = {}
+
+    def issue(way: Way) -> str:
+        if (way.role, way.is_own) not in texts:
+            terms = given["uses"], given["expires"], way.is_own
+            texts[way.role, way.is_own] = grid_owner.invite(grid, way.role, *terms)
+        return texts[way.role, way.is_own]
+
+    def make_command(way: Way) -> str:
+        beacon = "--beacon" * grid.record.beacon  # a peer hears beacons only with it
+        return " ".join(filter(None, (f"zlb-peer --join '{issue(way)}'", way.option, beacon)))
+
+    def offer(way: Way, err: bool = False) -> None:
+        machines = "" if given["uses"] == 1 else f" (up to {given['uses']} machines)"
+        click.echo(f"{way.heading}{machines}:", err=True)
+        click.echo(make_command(way), err=err)
+
+    if given["json"]:
+        way = chosen or plain
+        fields = {"event": "invitation", "invitation": issue(way), "command": make_command(way)}
+        click.echo(shared.as_json(fields))
+    elif given.get("quiet"):
+        click.echo(make_command(chosen or plain))
+    elif chosen:
+        offer(chosen)
+    elif sys.stdout.isatty() and not has_role:
+        offer(VOLUNTEER)
+        offer(OWN)
+    else:
+        offer(plain)
+        _explain_role(grid, plain.role)
+        if has_role:
+            return
+        if _is_output_merged():
+            click.echo("or use one of these complete lines instead.", err=True)
+            offer(VOLUNTEER, err=True)
+            offer(OWN, err=True)
+        else:
+            click.echo("for a complete line, run zlb grid invite with --own or --volunteer", err=True)
+
+
+def _explain_role(grid: GridMembership, role: GridRole) -> None:
+    if permits(role, Operation.RETURN_PICKLES):
+        click.echo(f"the results of a {role.name.lower()} can run any code in your programs", err=True)
+    else:
+        click.echo("a worker gets calls only from Grid(volunteers=True) and zlb run --volunteers", err=True)
+    click.echo("on Linux, add this to run Python functions without access to its files: --sandbox", err=True)
+    key = own_key(grid.state_dir).fingerprint
+    click.echo(f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True)
+
+
+def _is_output_merged() -> bool:
+    """A script that keeps stdout secret may write stderr to a public log."""
+    try:
+        return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
+    except (OSError, ValueError):  # they are not files
+        return False

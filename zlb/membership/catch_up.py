@@ -1,0 +1,42 @@
+"""Fetches the revocations that a machine has missed, before it serves anyone or signs a new list.
+
+Every node sends its lists over each new link, ahead of its WELCOME. So this links briefly with the known peers, which
+works with all releases. It asks all of them, because the first to answer may have missed the same revocations.
+"""
+
+from __future__ import annotations
+
+import time
+
+from zlb.core.message import Message
+from zlb.drivers.random_names import draw_node_id
+from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
+from zlb.membership.grid_membership import GridMembership
+from zlb.membership.keyed_call import call_peers
+from zlb.membership.open_ports import find_listening
+from zlb.wire.membership_messages import Credential, Revoked
+from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
+
+CONNECT_S = 1.0
+"""Machines that are switched off delay the start of a service by this."""
+ANSWER_S = 3.0
+"""How long the peers that have accepted a connection may take to answer."""
+
+
+def catch_up(grid: GridMembership) -> None:
+    """Store the revocations that the reachable peers of other members know."""
+    listening = find_listening(list_all_endpoints(grid.record), CONNECT_S)
+    peers = listening[: len(list_remote_endpoints(grid.record))]
+    if not peers:
+        return
+
+    def store(message: Message) -> None:
+        if isinstance(message, Revoked) and message.revocation not in grid.record.revocations:
+            grid.save_revocation(message.revocation)
+
+    hello = Hello(grid.name_node(draw_node_id("k")), time.time_ns(), "", "", "")
+    certificate = grid.record.certificate
+    question = [Credential(certificate), hello] if certificate else [hello]
+    call_peers(
+        grid.curve, peers, question, (Welcome, ErrorReply), ANSWER_S, on_other=store, last=Goodbye("stopped")
+    )
