@@ -76,6 +76,22 @@ def test_a_confined_run_is_not_told_that_peers_share_a_machine():
     assert [host.find_key(run) for run in (1, 2, 3)] == [b"friend", b"stranger", b""]
 
 
+def test_the_disk_quota_bounds_the_sum_of_live_blobs(confinement):
+    confinement.sandbox.limits = confinement.sandbox.limits._replace(disk=3 << 20)
+    blobs = [confinement.create_blob(1 << 20) for _ in range(3)]
+    with pytest.raises(OSError, match="limit of 3,145,728 bytes"):
+        confinement.create_blob(1)
+    blobs.pop()
+    confinement.create_blob(1 << 20)
+
+
+def test_blobs_leave_half_of_the_free_space(confinement, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=4 << 20))
+    _blobs = [confinement.create_blob(1 << 20) for _ in range(2)]
+    with pytest.raises(OSError, match="4,194,304 free bytes"):
+        confinement.create_blob(1)
+
+
 def run_in_pool(confinement, function):
     ends, group = SimpleQueue(), WorkerGroup(confinement=confinement)
     arguments = PackedArguments((), pickle.dumps(([()], {})), ())

@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from zipfile import ZipFile
@@ -123,6 +124,19 @@ def test_it_sees_no_variables_processes_or_terminal_of_the_owner(peer, call):
         call(os.kill, peer.pid, signal.SIGTERM)
     worker = find_processes(peer, "-Pu")[-1]
     assert os.getsid(worker.pid) != os.getsid(peer.pid) and worker.nice() >= 1 and worker.uids().real != 0
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/autogroup"), reason="the kernel has no autogroups")
+def test_nice_reaches_every_session_although_the_kernel_refuses_changes_in_quick_succession(call):
+    def wait_until_all_are_lowered():
+        children = [subprocess.Popen(["sleep", "60"], start_new_session=True) for _ in range(3)]
+        files = [Path(f"/proc/{pid}/autogroup") for pid in ("self", *(child.pid for child in children))]
+        while not all(file.read_text().endswith("nice 1\n") for file in files):
+            time.sleep(0.05)
+        for child in children:
+            child.kill(), child.wait()
+
+    call(wait_until_all_are_lowered)
 
 
 def test_it_gets_no_namespaces_and_no_filtered_system_calls(call):

@@ -1,17 +1,23 @@
 """Which files a sandbox shows, and that it refuses to start unless it works."""
 
+import errno
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.sandboxed_peer import needs_sandbox
-from zlb.drivers.system.sandbox import SandboxUnavailable, bubblewrap
-from zlb.drivers.system.sandbox.bubblewrap import Sandbox, suggest_remedy
+from zlb.drivers.system.sandbox import SandboxUnavailable, bubblewrap, mounts
+from zlb.drivers.system.sandbox.bubblewrap import Sandbox, counts_processes_per_namespace, suggest_remedy
+from zlb.drivers.system.sandbox.delegation import find_delegated
 from zlb.drivers.system.sandbox.mounts import list_interpreter_paths, list_python_paths
+from zlb.drivers.system.sandbox.pipes import FileFromPipe
 
 pytestmark = needs_sandbox
 
@@ -87,6 +93,133 @@ def test_some_paths_cannot_be_allowed(home, path, error):
         Sandbox([home / "state"], [str(home / path)])
 
 
+LATE_MOUNT = """
+import subprocess, sys
+from zlb.drivers.system.sandbox import mounts
+from zlb.drivers.system.sandbox.bubblewrap import Sandbox
+top = sys.argv[1]
+mounts._find_unreadable = lambda top: []
+def sh(line):
+    subprocess.run(line, shell=True, check=True, cwd="/")
+sh(f"mount -t tmpfs top {top} && mount --make-shared {top} && mkdir -p {top}/media/usb {top}/other")
+sh(f"mount -t tmpfs other {top}/other")
+script = f"echo started; read _; touch {top}/media/usb/written"
+with Sandbox([], [f"{top}/media"]).confine(["sh", "-c", script]) as (line, descriptors):
+    with subprocess.Popen(line, pass_fds=descriptors, stdin=-1, stdout=-1, stderr=-1) as worker:
+        assert worker.stdout.readline() == b"started\\n"
+        sh(f"mount -t tmpfs usb {top}/media/usb && umount {top}/other")
+        assert f"{top}/other" not in open(f"/proc/{worker.pid}/mountinfo").read(), "it keeps a disk in use"
+        assert b"Read-only" in worker.communicate()[1]
+"""
+
+
+def test_a_later_mount_is_not_writable_and_other_disks_can_be_unmounted(tmp_path):
+    subprocess.run(["unshare", "-mr", sys.executable, "-c", LATE_MOUNT, tmp_path], check=True, timeout=120)
+
+
+def test_without_private_mounts_it_warns_and_refuses_to_show_the_owners_files(home, tmp_path, monkeypatch):
+    """As where AppArmor allows user namespaces to bwrap alone."""
+    program = "import os, sys\nif sys.argv[2] != '--': sys.exit('no')\nos.execv(sys.argv[3], sys.argv[3:])"
+    (tmp_path / "launcher.py").write_text(program)
+    monkeypatch.setattr(bubblewrap, "LAUNCHER", str(tmp_path / "launcher.py"))
+    assert "mounted later" in Sandbox().describe()
+    with pytest.raises(SandboxUnavailable, match="--allow-read could not keep later mounts read-only"):
+        Sandbox([], [str(home / "data")])
+
+
+def test_system_files_that_other_accounts_cannot_read_are_hidden(tmp_path, monkeypatch):
+    modes = {"public": 0o644, "app/.env": 0o600, "closed/key": 0o644, "allowed/table": 0o600, "gone": 0o600}
+    for name, mode in modes.items():
+        (path := tmp_path / "usr" / name).parent.mkdir(exist_ok=True)
+        path.write_text(f"{name}\n")
+        path.chmod(mode)
+        path.parent.chmod(0o750 if name == "closed/key" else 0o755)
+    (tmp_path / "link").symlink_to("usr")
+    monkeypatch.setattr(mounts, "SYSTEM", (*mounts.SYSTEM, str(tmp_path / "usr"), str(tmp_path / "link")))
+    sandbox = Sandbox([], [str(tmp_path / "usr/allowed")])
+    (tmp_path / "usr/gone").unlink()
+    paths = [f"{tmp_path}/{top}/{name}" for top in ("usr", "link") for name in modes]
+    printed = run_inside(sandbox, ["sh", "-c", 'cat "$@" 2>&-; true', "sh", *paths, "/proc/keys"])
+    assert printed.split() == ["public", "allowed/table"] * 2
+
+
+def test_system_paths_match_no_neighbours():
+    for name in ("/library", "/etc/python3-secrets", "/etc/java-passwords", "/etc/ld.so.backup"):
+        assert not any(map(Path(name).match, mounts.SYSTEM))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "cat /etc/os-release /etc/protocols",
+        "/usr/bin/convert -list policy",
+        "/usr/bin/keytool -J-Xmx64m -list -cacerts -storepass changeit",
+    ],
+)
+def test_programs_find_their_settings(command):
+    if not shutil.which(command.split()[0]):
+        pytest.skip(f"{command.split()[0]} is not installed")
+    line = ["sh", "-c", f"{command} 2>&1; echo $?"]
+    assert run_inside(Sandbox(), line) == subprocess.check_output(line, text=True)
+
+
+def test_the_limit_on_processes_is_left_to_polling_before_linux_5_14():
+    releases = "4.19.0-27-amd64", "5.4.0", "5.14.0-427.el9", "6.1.0"
+    assert list(map(counts_processes_per_namespace, releases)) == [False, False, True, True]
+
+
+@pytest.fixture
+def cgroup(tmp_path, monkeypatch):
+    """Ordinary files in place of a delegated cgroup."""
+    (top := tmp_path / "sys/fs/cgroup/zlb.service").mkdir(parents=True)
+    (top / "cgroup.controllers").write_text("cpu memory pids\n")
+    (top / "cgroup.procs").write_text(f"{os.getpid()}\n")
+    monkeypatch.setattr(bubblewrap, "find_delegated", lambda: top)
+    return top
+
+
+def test_only_a_cgroup_that_is_marked_as_delegated_is_used(cgroup, tmp_path, monkeypatch):
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text("1:name=systemd:/\n0::/zlb.service\n")
+    assert find_delegated(tmp_path) is None
+    monkeypatch.setattr(os, "getxattr", lambda path, name: b"1" * (path == cgroup))
+    assert find_delegated(tmp_path) == cgroup
+    (tmp_path / "proc/self/cgroup").write_text("0::/zlb.service/peer\n")
+    assert find_delegated(tmp_path) == cgroup
+
+
+def test_a_delegated_cgroup_gets_the_limits_and_the_workers(cgroup):
+    sandbox = Sandbox()
+    sandbox.use_cgroup()
+    assert sandbox.describe().endswith("a cgroup enforces the limits (memory, pids, cpu)")
+    worker = sandbox.cgroup.add_worker(7, 19)
+    with sandbox.confine(["true"], cgroup=worker) as (line, descriptors):
+        subprocess.run(line, pass_fds=descriptors, check=True)
+    expected = {
+        "peer/cgroup.procs": str(os.getpid()),
+        "cgroup.subtree_control": "+memory +pids +cpu",
+        "sandbox/memory.max": str(sandbox.limits.memory),
+        "sandbox/cpu.weight.nice": "19",
+        "sandbox/worker-1/pids.max": "7",
+        "sandbox/worker-1/cgroup.procs": "0",
+    }
+    assert {name: (cgroup / name).read_text() for name in expected} == expected
+    for kills in (0, 1):
+        (worker / "memory.events").write_text(f"oom 1\noom_kill {kills}\n")
+        assert sandbox.cgroup.remove_worker(worker) == bool(kills)
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "why"), [("procs", "1\n", "other processes"), ("controllers", "pids\n", "memory")]
+)
+def test_an_unusable_cgroup_is_left_alone_and_reported(cgroup, file, text, why):
+    (cgroup / f"cgroup.{file}").write_text(text)
+    sandbox = Sandbox()
+    sandbox.use_cgroup()
+    assert "limits are polled" in sandbox.describe() and why in sandbox.describe()
+    assert not (cgroup / "peer").exists()
+
+
 def test_an_installer_writes_only_its_directory(home):
     prefix = Sandbox().confine_installer(home / "data")
     assert subprocess.call([*prefix, "touch", home / "data/new", home / "new"]) != 0
@@ -126,3 +259,18 @@ def test_the_remedy_suits_the_machine(tmp_path, file, remedy):
     Path(tmp_path, file).parent.mkdir(parents=True, exist_ok=True)
     Path(tmp_path, file).write_text("1\n")
     assert remedy in suggest_remedy("Permission denied", tmp_path)
+
+
+@pytest.mark.parametrize("can_splice", [True, False])
+def test_data_from_a_pipe_is_stored_up_to_the_size_of_the_result(can_splice, tmp_path, monkeypatch):
+    if not can_splice:
+        monkeypatch.setattr(os, "splice", Mock(side_effect=OSError(errno.EINVAL, "")), raising=False)
+    reader, writer = os.pipe2(os.O_NONBLOCK)
+    with open(reader, "rb", 0) as rest, open(writer, "wb", 0) as pipe:
+        with closing(FileFromPipe(reader, str(tmp_path / "result"), 6)) as file:
+            assert file.receive(0) == 0
+            pipe.write(b"res")
+            assert file.receive(0) == 3
+            pipe.write(b"ultnext")
+            assert file.receive(3) == 3
+        assert ((tmp_path / "result").read_bytes(), rest.read(99)) == (b"result", b"next")

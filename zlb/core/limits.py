@@ -225,6 +225,8 @@ SANDBOX_PROCESSES_MAX = 512
 """Processes and threads in one sandbox: several thread pools on a large machine, but no fork bomb."""
 SANDBOX_DISK_BYTES_MAX = 8 << 30
 """Inputs and undelivered results of all confined runs, in the peer's temporary directory."""
+SANDBOX_FREE_SPACE_SHARE = 0.5
+"""Of the free space there, if that is less. A full disk would stop the owner's programs too."""
 SANDBOX_BLOB_BYTES_MIN = 64 * 1024
 """What each such file counts at least, which bounds their number."""
 SANDBOX_REPLY_BYTES_MAX = 1 << 20

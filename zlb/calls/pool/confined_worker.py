@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any, Protocol
 
 from zlb.calls.packing.blobs import Blob
@@ -24,11 +25,12 @@ from zlb.calls.worker import loop
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source
 from zlb.calls.worker.loop import REPLY
 from zlb.core import limits
-from zlb.drivers.system.priorities import lower_new_session
+from zlb.drivers.system.priorities import lower_autogroup, lower_group_priority
 from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.sandbox import usage
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.sandbox.mounts import INPUTS, SCRATCH, list_python_paths
+from zlb.drivers.system.sandbox.pipes import WIDE_BYTES, FileFromPipe
 from zlb.drivers.system.workers import READ_BYTES, REPLIES
 from zlb.wire.call_messages import RunSetup
 
@@ -50,6 +52,8 @@ class SharedLimits(Protocol):
     sandbox: Sandbox
 
     def create_blob(self, size: int) -> Blob: ...
+
+    def describe_memory_excess(self) -> str: ...
 
     def forget(self, worker: ConfinedWorker) -> None: ...
 
@@ -80,11 +84,22 @@ class ConfinedWorker(WorkerHandle):
         self._result: Blob | None = None
         """The large result that is arriving. Meanwhile its reply waits in `_received`."""
         self._result_offset = 0
+        self._result_file: FileFromPipe | None = None
+        """Set while a result arrives that is worth bypassing `_unchecked`."""
         self._unchecked = bytearray()
         self._reply_writer = -1
         """Kept open, because the end of the replies would get bwrap killed before it reports how the worker ended."""
-        super().__init__(python, setup, f"{SCRATCH}/zlb", slots, cores, nice)
-        lower_new_session(self.pid, nice)
+        self._nice = nice
+        sandbox = confinement.sandbox
+        self._cgroup: Path | None = None
+        if sandbox.cgroup:
+            self._cgroup = sandbox.cgroup.add_worker(sandbox.limits.processes + LAUNCHERS, nice)
+        try:
+            super().__init__(python, setup, f"{SCRATCH}/zlb", slots, cores, nice)
+        except BaseException:
+            self._leave_cgroup()
+            raise
+        lower_group_priority(self.pid, nice)
 
     def abort(self, cause: str) -> None:
         """Kill it, and ignore its further replies. Its batches end "by `cause`"."""
@@ -101,7 +116,10 @@ class ConfinedWorker(WorkerHandle):
             own = [_reopen(stack, descriptor) for descriptor in inherited]
             line, descriptors = stack.enter_context(
                 sandbox.confine(
-                    [*command, *map(str, own)], [*list_python_paths(), *self._needed], self._inputs
+                    [*command, *map(str, own)],
+                    [*list_python_paths(), *self._needed],
+                    self._inputs,
+                    self._cgroup,
                 )
             )
             variables = {name: environment[name] for name in WORKER_VARIABLES}
@@ -136,6 +154,10 @@ class ConfinedWorker(WorkerHandle):
         self._peak = max(self._peak, used)
         return used
 
+    def lower_sessions(self) -> bool:
+        """Lower its session, and those that calls have begun. Return False if the kernel wants that repeated."""
+        return not self._nice or all(lower_autogroup(pid, self._nice) for pid in self._processes)
+
     def freeze(self, is_frozen: bool) -> None:
         super().freeze(is_frozen)
         if sys.platform == "linux":
@@ -145,10 +167,18 @@ class ConfinedWorker(WorkerHandle):
 
     def reap(self) -> tuple[str, int]:
         self._confinement.forget(self)
+        self._close_result_file()
         how, peak = super().reap()
+        if self._leave_cgroup():
+            self._abort_cause = self._abort_cause or self._confinement.describe_memory_excess()
         os.close(self._reply_writer)
         self._result = None
         return self._abort_cause or SIGNAL_STATUSES.get(how, how), max(peak, self._peak)
+
+    def _leave_cgroup(self) -> bool:
+        """Return whether the kernel has killed it for lack of memory."""
+        parent = self._confinement.sandbox.cgroup
+        return bool(parent and self._cgroup and parent.remove_worker(self._cgroup))
 
     def remove_files(self) -> None:
         """Its files have vanished with the sandbox."""
@@ -174,12 +204,20 @@ class ConfinedWorker(WorkerHandle):
     def read_replies(self, on_end: Callable[[Batch, Returned], None]) -> bool:
         try:
             for _ in range(READS_MAX):
+                if self._result_file and not self._abort_cause:
+                    self._result_offset += self._result_file.receive(self._result_offset)
+                    if not self._check_next():
+                        break
+                    self._end_answered(on_end)
                 if self._abort_cause or (data := self.read(REPLIES)) is None:
                     return False
                 self._unchecked += data
                 while self._check_next():
                     self._end_answered(on_end)
-                if len(data) < READ_BYTES:
+                if self._result and not self._result_file and self._result.size > WIDE_BYTES:
+                    path = str(self._result.to_source())
+                    self._result_file = FileFromPipe(self.descriptors[REPLIES], path, self._result.size)
+                elif len(data) < READ_BYTES:
                     break
         except _BrokenProtocol as error:
             self.abort(f"breaking the worker protocol: {error}")
@@ -219,13 +257,19 @@ class ConfinedWorker(WorkerHandle):
         if not flags & loop.IN_FILE:
             if size > limits.SANDBOX_REPLY_BYTES_MAX:
                 raise _BrokenProtocol(f"a reply of {size:,} bytes")
-        elif not (self._takes_files and 0 < size <= self._confinement.sandbox.limits.scratch):
+        elif not (self._takes_files and 0 < size <= self._confinement.sandbox.limits.memory):
             raise _BrokenProtocol(f"a result of {size:,} bytes")
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
         result, self._result = self._result, None
         assert result is not None
+        self._close_result_file()
         return result
+
+    def _close_result_file(self) -> None:
+        if self._result_file:
+            self._result_file.close()
+            self._result_file = None
 
 
 def _reopen(stack: ExitStack, descriptor: int) -> int:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
 import weakref
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.packing.blobs import Blob, create_file_blob
+from zlb.calls.packing.scratch import scratch_directory
 from zlb.core import limits
+from zlb.drivers.system.priorities import AUTOGROUP_PAUSE_S
 
 if TYPE_CHECKING:
     from zlb.calls.pool.confined_worker import ConfinedWorker
@@ -17,6 +20,7 @@ if TYPE_CHECKING:
 class Confinement:
     def __init__(self, sandbox: Sandbox) -> None:
         self.sandbox = sandbox
+        sandbox.use_cgroup()
         self._stored: dict[int, int] = {}
         """The sizes of live blobs, by id. Any thread may change it."""
         self._workers: list[ConfinedWorker] = []
@@ -33,10 +37,17 @@ class Confinement:
         self._workers.remove(worker)
 
     def create_blob(self, size: int) -> Blob:
-        """Like `create_file_blob`, but raise `OSError` beyond the quota."""
+        """Like `create_file_blob`, but raise `OSError` beyond the quota or the share of the free space."""
         quota = self.sandbox.limits.disk
-        if size + sum(self._stored.copy().values()) > quota:
+        needed = size + sum(self._stored.copy().values())
+        if needed > quota:
             raise OSError(f"the data of sandboxed runs would exceed the limit of {quota:,} bytes")
+        # All blobs count, because those that are still arriving have not taken their space yet.
+        free = shutil.disk_usage(scratch_directory()).free
+        if needed > free * limits.SANDBOX_FREE_SPACE_SHARE:
+            raise OSError(
+                f"the data of sandboxed runs would take too much of the {free:,} free bytes in TMPDIR"
+            )
         blob = create_file_blob(size)
         self._stored[blob.id] = max(size, limits.SANDBOX_BLOB_BYTES_MIN)
         weakref.finalize(blob, self._stored.pop, blob.id)
@@ -55,5 +66,10 @@ class Confinement:
             used = {worker: worker.measure_memory(is_exact=True) for worker in workers}
             if sum(used.values()) > bounds.memory:
                 largest = max(used, key=used.__getitem__)
-                largest.abort(f"exceeding the sandbox's limit of {bounds.memory:,} bytes of memory")
+                largest.abort(self.describe_memory_excess())
+        if not all(worker.lower_sessions() for worker in workers):
+            self._poll_at = now + int(AUTOGROUP_PAUSE_S * limits.SECOND)
         return self._poll_at
+
+    def describe_memory_excess(self) -> str:
+        return f"exceeding the sandbox's limit of {self.sandbox.limits.memory:,} bytes of memory"

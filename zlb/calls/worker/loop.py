@@ -25,7 +25,7 @@ from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.drivers.system.memory import is_memory_short, measure_memory
 from zlb.drivers.system.priorities import lower_process_priority
-from zlb.drivers.system.raw_files import write_reserved
+from zlb.drivers.system.raw_files import COPIED_BYTES, write_reserved
 from zlb.drivers.system.workers.child import ParentLink
 
 if TYPE_CHECKING:
@@ -112,9 +112,14 @@ class WorkerLoop:
         summary = _shorten(errors[max(errors)][1]) if errors else b""
         size = len(results)
         outputs, self._outputs = None if errors else self._outputs, None
-        if large is not None and (large or outputs or size >= BUFFER_BYTES_MIN):
+        is_large = large is not None and bool(large or outputs or size >= BUFFER_BYTES_MIN)
+        piped: list[bytes | memoryview] = []
+        if is_large and self._is_confined and not outputs:  # their size is known, so they need no file here
+            piped += join_parts([results, *(large or ())])
+            flags, results, size = flags | IN_FILE, b"", sum(map(len, piped))
+        elif is_large:
             try:
-                size = _store(result_path(self._scratch, ticket), [results, *large], outputs)
+                size = _store(result_path(self._scratch, ticket), [results, *(large or ())], outputs)
                 flags, results = flags | IN_FILE | HAS_OUTPUTS * bool(outputs), b""
             except OSError as error:
                 with suppress(FileNotFoundError):
@@ -137,13 +142,15 @@ class WorkerLoop:
         self._parent.write(
             REPLY.pack(flags, spent, size, done, len(errors), len(summary)) + summary + results
         )
-        if self._is_confined and flags & IN_FILE:
+        for part in piped:
+            self._parent.write(part)
+        if self._is_confined and flags & HAS_OUTPUTS:
             self._send_file(result_path(self._scratch, ticket))
 
     def _send_file(self, path: str) -> None:
         with open(path, "rb") as file:
             os.unlink(path)
-            while piece := file.read(BUFFER_BYTES_MIN):
+            while piece := file.read(COPIED_BYTES):
                 self._parent.write(piece)
 
     def _call_all(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from contextlib import suppress
 
 if sys.platform == "win32":
@@ -16,6 +17,8 @@ BACKGROUND_NICE = 15
 """The lowest class begins here, above the default, because it confines Apple silicon to its efficiency cores."""
 QOS_CLASS_UTILITY, QOS_CLASS_BACKGROUND = 0x11, 0x09
 THREAD_PRIORITY_LOWEST, THREAD_PRIORITY_IDLE = -2, -15
+AUTOGROUP_PAUSE_S, AUTOGROUP_TRIES = 0.11, 20
+"""Linux accepts one unprivileged change of an autogroup per 100 ms, on the whole machine."""
 
 
 def lower_thread_priority(nice: int) -> None:
@@ -45,21 +48,33 @@ def lower_process_priority(nice: int) -> None:
         win32.check(win32.SetPriorityClass(win32.GetCurrentProcess(), level))
 
 
-def lower_new_session(leader: int, nice: int) -> None:
-    """Lower a child that has just begun a session on Linux, and with it an autogroup that has a full share."""
+def lower_group_priority(leader: int, nice: int) -> None:
+    """Lower the process group of a child on Linux."""
     if sys.platform == "linux" and nice:
         with suppress(OSError):  # it has exited, or is lower already
             os.setpriority(os.PRIO_PGRP, leader, nice)
-        with suppress(OSError), open(f"/proc/{leader}/autogroup", "w") as file:  # the kernel may have none
-            file.write(str(nice))
+
+
+def lower_autogroup(pid: int | str, nice: int, proc: str | os.PathLike[str] = "/proc") -> bool:
+    """Lower the session of a process, because Linux gives sessions equal shares. Return False if it is too soon."""
+    path = os.path.join(proc, str(pid), "autogroup")
+    try:
+        with open(path, "rb") as file:
+            is_low = int(file.read().split()[-1]) >= nice
+        if not is_low:
+            with open(path, "wb") as writer:
+                writer.write(b"%d" % nice)
+    except BlockingIOError:
+        return False
+    except (OSError, ValueError, IndexError):  # it has exited, or the kernel has no autogroups
+        pass
+    return True
 
 
 def lower_session_priority(nice: int, proc: str | os.PathLike[str] = "/proc") -> None:
-    """Lower our Linux autogroup, because sessions share the cores equally. A shell's session is left alone."""
-    if sys.platform == "linux":
-        from pathlib import Path  # workers import this module, and start faster without it
-
-        file = Path(proc, "self", "autogroup")
-        with suppress(OSError, ValueError, IndexError):
-            if os.getsid(0) == os.getpid() and int(file.read_text().split()[-1]) < nice:
-                file.write_text(str(nice))
+    """Lower our own autogroup. A shell's session is left alone."""
+    if sys.platform == "linux" and os.getsid(0) == os.getpid():
+        for _ in range(AUTOGROUP_TRIES):
+            if lower_autogroup("self", nice, proc):
+                break
+            time.sleep(AUTOGROUP_PAUSE_S)

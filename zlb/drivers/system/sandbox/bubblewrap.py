@@ -4,9 +4,9 @@ A list of what untrusted code must not touch is never complete: the next secret 
 next socket. So bubblewrap starts the worker in empty namespaces, and only what Python needs is put there:
 
 ```
- choom ─► bwrap ─┬─ new user, pid, mount, network, IPC, UTS and cgroup namespaces, no capabilities
-                 └─► init (pid 1) ─► prlimit ─► python       read-only: see mounts.py
-                                                             writable:  /tmp and /dev/shm, in memory
+ launcher.py ─► bwrap ─┬─ new user, pid, mount, network, IPC, UTS and cgroup namespaces, no capabilities
+                       └─► init (pid 1) ─► prlimit ─► python       read-only: see mounts.py
+                                                                   writable:  /tmp and /dev/shm, in memory
 ```
 
 All limits are set before Python starts, because a package can run code at start-up through a `.pth` file. The whole
@@ -18,6 +18,8 @@ peer never opens a path that confined code can write.
 from __future__ import annotations
 
 import os
+import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -30,6 +32,7 @@ from typing import NamedTuple
 from zlb.core import limits
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.sandbox import SandboxUnavailable
+from zlb.drivers.system.sandbox.delegation import SandboxCgroup, find_delegated
 from zlb.drivers.system.sandbox.mounts import (
     HOSTNAME,
     SCRATCH,
@@ -40,13 +43,15 @@ from zlb.drivers.system.sandbox.mounts import (
 )
 from zlb.drivers.system.sandbox.syscalls import compile_filter
 
-PROGRAMS = {"bwrap": "bubblewrap", "choom": "util-linux", "prlimit": "util-linux"}
+PROGRAMS = {"bwrap": "bubblewrap", "prlimit": "util-linux"}
 """With their packages."""
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 ISOLATION = (
     *("--unshare-user", "--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup"),
     *("--disable-userns", "--cap-drop", "ALL", "--die-with-parent", "--hostname", HOSTNAME),
 )
+LAUNCHER = str(Path(__file__).with_name("launcher.py"))
+LATE_MOUNTS_WARNING = "it could write to a disk that is mounted later below /usr or Python's directories"
 SELF_TEST_S = 60
 SELF_TEST = """
 import os, sys
@@ -90,16 +95,37 @@ class Sandbox:
         self._programs = {name: _find_program(name) for name in PROGRAMS}
         self._files = FileView(secrets, readable, has_network)
         self._filter = compile_filter()
-        self._test()
+        self.cgroup: SandboxCgroup | None = None
+        self._enforcement = ""
+        """Which kind of limit is in force. Only a peer knows, once it has called `use_cgroup`."""
+        self._has_private_mounts = True
+        try:
+            self._test()
+        except SandboxUnavailable as error:
+            self._do_without_private_mounts(error)
+
+    def use_cgroup(self) -> None:
+        """Take over a delegated cgroup if there is one, which moves this process. Polling goes on in any case."""
+        if (top := find_delegated()) is None:
+            self._enforcement = "limits are polled, because this peer has no delegated cgroup"
+            return
+        try:
+            self.cgroup = SandboxCgroup(top, self.limits.memory)
+        except OSError as error:
+            self._enforcement = f"limits are polled, because the delegated cgroup cannot be used: {error}"
+        else:
+            self._enforcement = f"a cgroup enforces the limits ({', '.join(self.cgroup.controllers)})"
 
     def describe(self) -> str:
         network = "has this machine's network" if self._has_network else "has no network"
         files = f"reads {', '.join(self._readable) or 'none of your files'}"
-        return f"confined code {files}, {network}, and gets {self.limits.memory / 2**30:.1f} GiB of memory"
+        text = f"confined code {files}, {network}, and gets {self.limits.memory / 2**30:.1f} GiB of memory"
+        caveat = "" if self._has_private_mounts else LATE_MOUNTS_WARNING
+        return "; ".join(filter(None, (text, self._enforcement, caveat)))
 
     @contextmanager
     def confine(
-        self, command: Sequence[str], needed: Sequence[str] = (), inputs: str = ""
+        self, command: Sequence[str], needed: Sequence[str] = (), inputs: str = "", cgroup: Path | None = None
     ) -> Iterator[tuple[list[str], list[int]]]:
         """Yield a command line, and the descriptors that it must inherit. Start it in a new session.
 
@@ -107,16 +133,18 @@ class Sandbox:
         """
         with ExitStack() as stack:
             readers = [_fill_pipe(stack, self._filter)]
-            bounds = f"--data={self.limits.memory}", f"--nproc={self.limits.processes}", "--core=0"
-            line = [self._programs["choom"], "-n", "1000", "--"]  # the OOM killer's first choice
-            line += self._programs["bwrap"], *ISOLATION, "--seccomp", str(readers[0])
+            bounds = [f"--data={self.limits.memory}", "--core=0"]
+            if counts_processes_per_namespace(platform.release()):
+                bounds.append(f"--nproc={self.limits.processes}")
+            mounts = self._files.list_mounts(
+                [self._programs["prlimit"], *needed], inputs, self.limits.scratch
+            )
+            line = [*self._launch_bwrap(mounts.sources, cgroup), "--seccomp", str(readers[0])]
             line += [] if self._has_network else ["--unshare-net"]
             for path, text in make_name_files().items():  # first, so that what the owner allows covers them
                 readers.append(_fill_pipe(stack, text.encode()))
                 line += "--file", str(readers[-1]), path
-            line += self._files.list_options(
-                [self._programs["prlimit"], *needed], inputs, self.limits.scratch
-            )
+            line += mounts.options
             # Inside, where the limit on processes does not count the other ones of this user.
             yield [*line, "--", self._programs["prlimit"], *bounds, "--", *command], readers
 
@@ -132,7 +160,22 @@ class Sandbox:
         """Return a prefix for a trusted program that unpacks untrusted archives. It can write only `directory`."""
         writable = "--bind", *[str(directory.resolve())] * 2, "--setenv", "TMPDIR", str(directory)
         view = "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc"
-        return [self._programs["bwrap"], *ISOLATION, *view, *writable, "--"]
+        return [*self._launch_bwrap(["/"], None), *view, *writable, "--"]
+
+    def _launch_bwrap(self, sources: Sequence[str], cgroup: Path | None) -> list[str]:
+        private = sources if self._has_private_mounts else ()
+        launcher = sys.executable, "-IS", LAUNCHER, str(cgroup or ""), *private
+        return [*launcher, "--", self._programs["bwrap"], *ISOLATION]
+
+    def _do_without_private_mounts(self, error: SandboxUnavailable) -> None:
+        """AppArmor may allow user namespaces to bwrap alone. That suffices unless the owner's directories are shown."""
+        self._has_private_mounts = False
+        self._test()
+        if self._readable:
+            raise SandboxUnavailable(
+                f"--allow-read could not keep later mounts read-only: {error.cause}",
+                f"drop that option, or allow {os.path.realpath(sys.executable)} to create user namespaces",
+            )
 
     def _test(self) -> None:
         kinds = ["user", "pid", "mnt", "ipc", *([] if self._has_network else ["net"])]
@@ -159,6 +202,11 @@ class Sandbox:
         if ended.stdout != b"confined\n":
             why = ended.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "no output"
             raise SandboxUnavailable(f"its self-test failed ({why})", suggest_remedy(why))
+
+
+def counts_processes_per_namespace(release: str) -> bool:
+    """Before Linux 5.14, RLIMIT_NPROC counts all threads of the account, and a desktop has more than the limit."""
+    return [int(number) for number in re.findall(r"\d+", release)[:2]] >= [5, 14]
 
 
 def suggest_remedy(error: str, root: Path = Path("/")) -> str:

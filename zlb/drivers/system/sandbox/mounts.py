@@ -1,47 +1,57 @@
 """Decides which files confined code sees. All are read-only and at their usual paths, apart from the scratch space.
 
 Python is often installed in the home directory, and zlb may be a checkout beside private files. So only the parts that
-run code are mounted, never a whole prefix or checkout. Private directories that lie within a mount are covered.
+run code are mounted, never a whole prefix or checkout. Private directories that lie within a mount are covered,
+and so is whatever other accounts cannot read in the system's directories.
 """
 
 from __future__ import annotations
 
 import os
 import site
+import stat
 import sys
 import sysconfig
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from glob import glob
 from pathlib import Path
+from typing import NamedTuple
 
 from zlb.drivers.system.sandbox import SandboxUnavailable
 
 SCRATCH, INPUTS = "/tmp", "/zlb-inputs"
 USER, HOSTNAME = "zlb", "zlb-sandbox"
+PUBLIC = "/nix/store", "/sys/devices/system/cpu"
+"""These hold nothing of the owner's, so they are not searched for private files."""
 SYSTEM = (
-    *("/usr", "/bin", "/sbin", "/lib*", "/nix/store", "/sys/devices/system/cpu"),
-    *(
-        "/etc/ld.so.*",
-        "/etc/alternatives",
-        "/etc/localtime",
-        "/etc/fonts",
-        "/etc/mime.types",
-        "/etc/python3*",
-    ),
+    *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"),
+    *("/etc/ld.so.cache", "/etc/ld.so.conf", "/etc/ld.so.conf.d", "/etc/ld.so.preload", "/etc/alternatives"),
+    *("/etc/os-release", "/etc/debian_version", "/etc/localtime", "/etc/timezone", "/etc/locale.alias"),
+    *("/etc/mime.types", "/etc/protocols", "/etc/services", "/etc/python3", "/etc/python3.[0-9]*"),
+    *("/etc/java", "/etc/java-[0-9]*-openjdk", "/etc/maven/m2.conf", "/etc/ImageMagick-[0-9]"),
+    *("/etc/fonts", "/etc/ghostscript", "/var/lib/ghostscript", "/etc/papersize", "/etc/X11/rgb.txt"),
+    *("/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/pki/java"),
+    *("/etc/ca-certificates", "/etc/crypto-policies"),
 )
-NETWORK = (
-    *("/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf", "/etc/services"),
-    *(
-        "/etc/ssl/certs",
-        "/etc/ssl/cert.pem",
-        "/etc/pki/tls/certs",
-        "/etc/pki/ca-trust",
-        "/etc/ca-certificates",
-    ),
-)
+"""Programs and their settings. A wildcard stands only for a version number."""
+NETWORK = "/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"
+KEY_LISTS = "/proc/keys", "/proc/key-users"
+"""No namespace hides the names in the owner's keyring."""
+PREFIX_PARTS = "bin", "lib", "lib64", "share"
+"""A Python in /usr shares these directories with other software."""
+COVERED_MAX = 1000
+"""bwrap takes 9,000 arguments, and each cover is a mount that slows the start of a worker."""
 LINKS_MAX = 40
+
+
+class Mounts(NamedTuple):
+    options: list[str]
+    """For bwrap."""
+    sources: list[str]
+    """The paths of this machine that they show."""
 
 
 class FileView:
@@ -50,22 +60,27 @@ class FileView:
     def __init__(self, secrets: Sequence[Path], readable: Sequence[str], has_network: bool) -> None:
         self._secrets = [path.resolve() for path in secrets]
         self._private = [*self._secrets, _find_home(), Path(tempfile.gettempdir()).resolve()]
-        self._system = [path for pattern in (*SYSTEM, *NETWORK * has_network) for path in glob(pattern)]
+        system = [path for pattern in (*SYSTEM, *NETWORK * has_network) for path in glob(pattern)]
+        self._system = [*system, *PUBLIC]
         self._readable = [os.path.abspath(path) for path in readable]
         for path in self._readable:
             self._check_readable(path)
+        self._unreadable = [path for top in _keep_outermost(system) for path in _find_unreadable(top)]
 
-    def list_options(self, needed: Sequence[str], inputs: str, scratch_bytes: int) -> list[str]:
-        """Return bwrap's options."""
+    def list_mounts(self, needed: Sequence[str], inputs: str, scratch_bytes: int) -> Mounts:
+        hidden = self._list_hidden(needed)
         mounts: dict[Path, bool] = {}  # whether it is shown, or covered
         for name in filter(os.path.exists, dict.fromkeys((*self._system, *needed, *self._readable))):
             real = Path(name).resolve()
-            if real not in self._private or name in self._readable:
+            if real not in hidden or name in self._readable:
                 mounts[Path(name)] = True
-                for private in self._private:
-                    if str(private).startswith(f"{real}/") and private.is_dir():
+                for private in hidden:
+                    if str(private).startswith(f"{real}/"):
                         mounts.setdefault(name / private.relative_to(real), False)
+        sources = [inputs] if inputs else []
         options = ["--proc", "/proc", "--dev", "/dev", "--chdir", SCRATCH]
+        for name in filter(os.path.exists, KEY_LISTS):
+            options += "--ro-bind", os.devnull, name
         for writable in (SCRATCH, "/dev/shm"):
             options += "--size", str(scratch_bytes), "--tmpfs", writable
         if not any(path.is_relative_to("/var/tmp") for path in mounts):
@@ -75,12 +90,28 @@ class FileView:
             is_visible = next((mounts[parent] for parent in path.parents if parent in mounts), False)
             if mounts[path] and not is_visible:
                 options += "--ro-bind", str(path), str(path)
-            elif is_visible and not mounts[path]:
+                sources.append(str(path))
+            elif is_visible and not mounts[path] and path.is_dir():
                 options += "--tmpfs", str(path)
                 covers.append(str(path))
+            elif is_visible and not mounts[path]:
+                options += "--ro-bind", os.devnull, str(path)  # without devices, so it cannot be opened
         if inputs:
             options += "--ro-bind", inputs, INPUTS
-        return options + [word for path in covers for word in ("--remount-ro", path)]
+        options += [word for path in covers for word in ("--remount-ro", path)]
+        return Mounts(options, _keep_outermost(sources))
+
+    def _list_hidden(self, needed: Sequence[str]) -> list[Path]:
+        """Return the real paths to cover. Python's files and the owner's additions are shown whatever their mode."""
+        wanted = [name for name in needed if os.path.basename(name) not in PREFIX_PARTS]
+        shown = tuple(f"{os.path.realpath(name)}/" for name in (*wanted, *self._readable))
+        unreadable = [path for path in self._unreadable if not f"{path}/".startswith(shown)]
+        if len(unreadable) > COVERED_MAX:
+            raise SandboxUnavailable(
+                f"{len(unreadable):,} system files, such as {unreadable[0]}, are private and cannot all be hidden",
+                "make their directory private instead, or name it with --allow-read",
+            )
+        return [path for path in (*self._private, *map(Path, unreadable)) if os.path.exists(path)]
 
     def _check_readable(self, path: str) -> None:
         real = Path(path).resolve()
@@ -93,6 +124,34 @@ class FileView:
             raise SandboxUnavailable(
                 f"--allow-read {path} would expose other programs", "name only the directory with the data"
             )
+
+
+def _keep_outermost(paths: Sequence[str]) -> list[str]:
+    """Return the real paths, without those that lie within another."""
+    kept: list[str] = []
+    for path in sorted(set(map(os.path.realpath, paths))):
+        if not any(path.startswith(f"{outer}/") for outer in kept):
+            kept.append(path)
+    return kept
+
+
+@cache
+def _find_unreadable(top: str) -> list[str]:
+    """Return the outermost paths in `top` that we can read and other accounts cannot. For /usr it takes a second."""
+    found = []
+    left = [top]
+    while left:
+        path = left.pop()
+        with suppress(OSError):  # it has vanished, or is closed to us as well
+            mode = os.lstat(path).st_mode
+            is_directory = stat.S_ISDIR(mode)
+            public = stat.S_IROTH | stat.S_IXOTH if is_directory else stat.S_IROTH
+            if mode & public != public:
+                if os.access(path, os.R_OK) or (is_directory and os.access(path, os.X_OK)):
+                    found.append(path)
+            elif is_directory:
+                left += [f"{path}/{name}" for name in os.listdir(path)]
+    return found
 
 
 def make_name_files() -> dict[str, str]:

@@ -61,6 +61,8 @@ TimeoutStopSec=10
 CPUWeight=10
 # A function that runs out of memory must not take the peer with it.
 OOMPolicy=continue
+# Lets the kernel enforce the limits of --sandbox.
+Delegate=yes
 NoNewPrivileges=yes
 
 [Install]
