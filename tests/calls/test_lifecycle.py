@@ -18,7 +18,9 @@ from zlb.calls.map import map_buffer
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
 from zlb.calls.worker.results import describe_error, pack_values
-from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+from zlb.core.limits import CALL_DEPARTURES_MAX, SECOND
+from zlb.protocols.calls.attempts import AttemptRecord, Outcome
+from zlb.wire.call_messages import PEER_LEFT, PEER_PAUSED, Died, NotRun, Recalled, RunSetup
 
 DEADLINE_S = 60
 DIED = Died("SIGKILL")
@@ -101,11 +103,54 @@ def test_a_call_is_retried_with_its_history_until_it_has_no_retries(runner, how)
     first.where = "weak"
     first.end(DIED)
     second = runner.take()
-    assert (first.deaths, second.deaths, second.cost_ns) == ((), (("weak", DIED),), 0)
+    assert (first.history, second.cost_ns) == ((), 0)
+    assert second.history == (AttemptRecord(Outcome.CRASHED, "weak", cause="SIGKILL"),)
     second.end(DIED)
     assert runner.take() is None
     with pytest.raises(zlb.WorkerLost, match="2 times"):
         result()
+
+
+@both
+@pytest.mark.parametrize(("how_lost", "times"), [(PEER_LEFT, CALL_DEPARTURES_MAX - 1), (PEER_PAUSED, 50)])
+def test_machines_that_leave_use_no_retries(runner, how, how_lost, times):
+    result = runner.start(how, 7, retries=1)
+    for end in [*[Died(how_lost)] * times, DIED]:
+        batch = runner.take()
+        batch.ran_ns = SECOND
+        batch.end(end)
+    answer(runner.take())
+    assert result() == 7
+    assert (runner.queue.attempts.repeated, runner.queue.attempts.lost_ns) == (
+        times + 1,
+        (times + 1) * SECOND,
+    )
+    assert f"({times} after a machine left, 1 after a crash)" in runner.queue.attempts.describe()
+
+
+@pytest.mark.parametrize(
+    ("retries", "how_lost", "attempts"),
+    [(0, PEER_LEFT, 1), (0, PEER_PAUSED, 1), (2, PEER_LEFT, CALL_DEPARTURES_MAX)],
+)
+def test_a_call_that_keeps_losing_its_machine_ends(runner, retries, how_lost, attempts):
+    future = runner.submit(7, retries=retries)
+    for number in range(1, attempts + 1):
+        batch = runner.take()
+        assert batch.may_move == (number < attempts)
+        batch.end(Died(how_lost))
+    assert isinstance(future.exception(0), zlb.WorkerLost)
+
+
+@pytest.mark.parametrize(("tries", "blames_peer", "attempts"), [(1, False, 1), (4, False, 4), (1, True, 3)])
+def test_an_exception_is_repeated_only_on_request_or_if_its_peer_is_to_blame(
+    runner, tries, blames_peer, attempts
+):
+    future = runner.submit(7, tries=tries)
+    for _ in range(attempts):
+        batch = runner.take()
+        batch.blames_peer = blames_peer
+        batch.end(Returned(pack_values([None], {0: describe_error(KeyError())}), 1, False, failed=1))
+    assert isinstance(future.exception(0), KeyError)
 
 
 @both
@@ -207,7 +252,7 @@ def test_the_calls_of_a_failed_batch_are_separated(runner, end, deaths):
     runner.take().end(end)
     for item in (1, 2):
         batch = runner.take()
-        assert (read_items(batch), len(batch.deaths)) == ([item], deaths)
+        assert (read_items(batch), len(batch.history)) == ([item], deaths)
         answer(batch)
     assert list(results) == [1, 2]
 
@@ -216,7 +261,7 @@ def test_the_rest_of_a_batch_that_ends_early_is_sent_again_without_an_attempt(ru
     results = runner.map([[1], [2], [3]], chunksize=3)
     answer(runner.take(), count=1)
     while batch := runner.take():
-        assert (batch.deaths, batch.calls) == ((), 1)
+        assert (batch.history, batch.calls) == ((), 1)
         answer(batch)
     assert list(results) == [[1], [2], [3]]
 

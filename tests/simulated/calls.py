@@ -5,24 +5,38 @@ from __future__ import annotations
 import itertools
 import random
 from collections import Counter, deque
+from collections.abc import Container
 from dataclasses import dataclass, field
 from functools import partial
 
 from tests.simulated.fault_mixes import draw_faults
 from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import MS, NO_PEER_NS_MAX, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls.admission import choose_slots_percent
+from zlb.protocols.calls.attempts import (
+    CRASHED,
+    MACHINE_LEFT,
+    RAISED,
+    RETURNED,
+    AttemptRecord,
+    History,
+    choose_slots_percent,
+    count_retries_left,
+    may_move,
+    should_repeat,
+)
 from zlb.protocols.calls.channel import ResultPart
+from zlb.protocols.calls.events import AttemptEnded, CallsNotice, CallsWait, DataReceived
 from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
 from zlb.protocols.calls.session import CallAttempt
-from zlb.protocols.calls.submitter import AttemptEnded, CallsNotice, CallsWait, DataReceived, RunSigner
+from zlb.protocols.calls.submitter import RunSigner
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
 from zlb.wire.call_messages import (
+    PEER_LEFT,
     BatchEnded,
     BlobNearby,
     BlobPiece,
@@ -73,7 +87,10 @@ class Call:
     """The memory that it really takes. It is killed if that is not free."""
     expected_ns: int = 0
     """What the program expects instead of `duration_ns`."""
-    deaths: tuple[tuple[str, Died], ...] = ()
+    fails_on: Container[str] = ()
+    """The peers on which it raises an exception."""
+    wait_ns: int = NO_PEER_NS_MAX
+    history: History = ()
     where: str = ""
     attempts: int = 0
     starts: int = 0
@@ -188,7 +205,10 @@ class CallsScenario:
             self.world.run(self.world.now + 600 * SECOND)
         for call in self.calls:
             assert call.outcome is not None, call
-            assert call.starts <= call.attempts <= call.retries + 1, call
+            departures = (
+                sum(attempt.outcome is MACHINE_LEFT for attempt in call.history) if call.retries else 0
+            )
+            assert call.starts <= call.attempts <= call.retries + 1 + departures, call
 
     def isolate(self, name: str) -> None:
         self.world.network.is_cut = lambda *ends: name in ends
@@ -231,26 +251,28 @@ class CallsScenario:
             return None
         number = next(self._numbers)
         self._attempts[number] = self._queue.popleft()
-        is_last, died_on = call.attempts == call.retries, tuple(where for where, _ in call.deaths)
+        is_last = not count_retries_left(call.history, call.retries)
         needs = (
             call.memory,
             0,
             cost_ns,
             call.cores,
-            choose_slots_percent((died for _, died in call.deaths), is_last),
+            choose_slots_percent(call.history, is_last),
         )
         batch = CallBatch(number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), *needs)
         attempt = CallAttempt(
-            batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), died_on
+            batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), call.history
         )
+        attempt.may_move = may_move(call.history, call.retries)
+        attempt.wait_ns = call.wait_ns
         attempt.reused = [call.argument] if call.argument.origin else []
         return attempt
 
     def _on_event(self, name: str, event: object) -> None:
         pool = self.pools.get(name)
         match event:
-            case AttemptEnded(node, ended):
-                self._on_ended(node, ended.number, ended.outcome)
+            case AttemptEnded():
+                self._on_ended(name, event)
             case DataReceived(_, CallOutput(number)):
                 self._count_once("printed", number)
             case DataReceived(_, piece):
@@ -318,6 +340,9 @@ class CallsScenario:
                 pool.running.remove(key)
                 self._end_after(MS, name, key, Died("SIGKILL"))
                 continue
+            if name in call.fails_on:
+                self._end_after(MS, name, key, Finished(b"%d" % number, MS, failed=1))
+                continue
             busy_ns = call.duration_ns * self.slowness.get(name, 1)
             results = number if call.result_bytes else b"%d" % number
             self._end_after(
@@ -347,14 +372,18 @@ class CallsScenario:
 
         self.world.call(self.world.now + delay_ns, name, report)
 
-    def _on_ended(self, node: str, number: int, outcome: object) -> None:
+    def _on_ended(self, program: str, event: AttemptEnded) -> None:
+        node, number, outcome = event.node, event.ended.number, event.ended.outcome
         self._count_once("ended", number)
         call = self._attempts[number]
-        call.attempts += isinstance(outcome, Finished | Died)
-        if isinstance(outcome, Died) and call.attempts <= call.retries:
-            call.deaths += ((node, outcome),)
-            self._queue.appendleft(call)
-            return
+        if isinstance(outcome, Finished | Died):
+            call.attempts += 1
+            attempt = _record_attempt(node, outcome, event.blames_peer)
+            if should_repeat(call.history, attempt, call.retries, tries=1):
+                call.history += (attempt,)
+                self._queue.appendleft(call)
+                self.world.call(self.world.now, program, CallSubmitter.dispatch)
+                return
         if isinstance(outcome, Finished) and not outcome.load_failed:
             assert outcome.results in (number, b"%d" % number)
             assert (self._counts["printed", number], self._counts["received", number]) == (
@@ -369,3 +398,13 @@ class CallsScenario:
     def _count_once(self, what: str, number: int) -> None:
         self._counts[what, number] += 1
         assert self._counts[what, number] == 1, f"batch {number} {what} twice"
+
+
+def _record_attempt(node: str, outcome: Finished | Died, blames_peer: bool) -> AttemptRecord:
+    if isinstance(outcome, Died):
+        return AttemptRecord(
+            MACHINE_LEFT if outcome.how.startswith(PEER_LEFT) else CRASHED, node, cause=outcome.how
+        )
+    if outcome.failed or outcome.store_failed:
+        return AttemptRecord(RAISED, node, cause="OSError: no mount", blames_peer=blames_peer)
+    return AttemptRecord(RETURNED, node)

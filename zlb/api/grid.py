@@ -65,6 +65,9 @@ class Grid(Executor):
     for the workers: a list, a requirements file, or "auto" for those that this program imports. Every call finds
     the files and directories `files` at the same relative paths as this program does.
 
+    When the peers are gone, calls wait `wait` seconds for them: by default 30, and without limit in a map with a
+    checkpoint.
+
     With `volunteers`, calls also go to members with the worker role and to guests. These see the code and the data,
     and their results are plain data, never pickles. See `options` for how to check them.
 
@@ -87,6 +90,7 @@ class Grid(Executor):
         requirements: Iterable[str] | str | os.PathLike[str] | None = None,
         files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
         volunteers: bool = False,
+        wait: float | None = None,
     ) -> None:
         if type(volunteers) is not bool:
             raise TypeError(f"volunteers must be True or False, not {volunteers!r}")
@@ -113,7 +117,7 @@ class Grid(Executor):
 
             directory = Path(state_dir or default_state_dir())
             self._target = GridTarget(directory, max_workers or 0, engine=open_engine(engine))
-        self._options = DEFAULT_OPTIONS
+        self._options = DEFAULT_OPTIONS.change(wait=wait)
         self._pid = os.getpid()
         self._calls = CallQueue(
             self._start,
@@ -225,6 +229,8 @@ class Grid(Executor):
                 log.warning("buffersize has no effect with costs, unless ordered=False")
                 buffersize = None
             iterables, order = order_by_cost(iterables, costs)
+        if checkpoint is not None and options.wait is None:
+            options = options._replace(wait=math.inf)
         with self._open_checkpoint(checkpoint, if_changed, fn) as store:
             calls = MapCalls(self._calls, options, fn, iterables, buffersize, ordered, store)
         return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)

@@ -188,11 +188,11 @@ certificate, nor of the oldest ones if all together have more."""
 # Python calls.
 
 RUN_GRACE_NS = 600 * SECOND
-"""A peer keeps the calls and results of a silent submitter this long: a laptop may be closed for a break."""
-PEER_GRACE_NS = 120 * SECOND
-"""A submitter waits this long for a silent peer whose calls cannot move. It covers a router's restart."""
+"""A peer and a submitter wait this long for each other, keeping calls and results: a laptop may be closed a while."""
 NO_PEER_NS_MAX = 30 * SECOND
-"""After the last peer is gone for good, calls wait this long for a new one."""
+"""After the last peer that suits them is gone, calls wait this long for another, unless `wait` says otherwise."""
+CALL_DEPARTURES_MAX = 10
+"""A call fails when this many machines have stopped or vanished under it, because it may be what takes them down."""
 RUNS_MAX = 256
 """Programs that one peer serves at once. Others wait."""
 RUN_BACKLOG_BYTES_MAX = 16 << 20

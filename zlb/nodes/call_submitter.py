@@ -170,7 +170,7 @@ class CallSubmitter(LinkedNode):
                 self._on_peer(now, node)
             case NeighbourLost(node, reason):
                 if reason in ENDED_FOR_GOOD:
-                    self.calls.on_gone(node)
+                    self.calls.on_gone(now, node)
                 else:
                     self.calls.on_silent(now, node)
                 self._absorb(now, self._legacy.on_lost(now, node))
@@ -181,9 +181,9 @@ class CallSubmitter(LinkedNode):
     def _on_peer(self, now: int, node: NodeId) -> None:
         is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
         why = self._explain_unused(node) if is_volunteer else ""
-        self.calls.set_volunteer(node, is_volunteer)
+        self.calls.set_volunteer(now, node, is_volunteer)
         if why:
-            self.calls.on_gone(node)
+            self.calls.on_gone(now, node)
             self._emit(FunctionsAnswered(node, 0, why))
         elif self.neighbours.supports(node, Capability.CALLS):
             self.calls.on_linked(now, node)

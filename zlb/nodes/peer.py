@@ -124,7 +124,8 @@ class Peer(MonitoredNode):
     """
 
     rest_reason = ""
-    """Shown on dashboards while the peer rests."""
+    """Why the peer rests; empty if it does not."""
+    _is_draining = False
     _others_due_at: int | None = None
     """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
 
@@ -275,6 +276,9 @@ class Peer(MonitoredNode):
             self._stop_if_idle(
                 now, load.queue > 0 or bool(self.coordinators.jobs) or self.calls.check_activity()
             )
+        if self._is_draining and self.calls.drained and self._stop_at == NEVER and not self._stopped:
+            effects = self.on_stop(now)  # with all that was in `_out`
+            self._out += effects
         self._settle(now)
         return self.flush()
 
@@ -296,7 +300,7 @@ class Peer(MonitoredNode):
         """Give leases back, say goodbye, emit `Stopped`: within a second, acknowledged or not."""
         self._stop_at = min(self._stop_at, now + SECOND)
         self._absorb(now, self.tasks.on_rest(now))
-        self._absorb(now, self.calls.on_pause(now, "it is stopping"))
+        self._absorb(now, self.calls.on_stop(now))
         self._absorb(now, self.worker.on_stop(now))
         self._absorb(now, self.coordinators.on_stop(now))
         if self._measuring is not None:
@@ -306,24 +310,40 @@ class Peer(MonitoredNode):
 
     def on_rest(self, now: int, why: str) -> list[Effect]:
         """Give leases back, and take none until `on_resume`: the owner of the machine needs it."""
-        self.rest_reason = why
-        if not self.worker.resting:
+        if not self.rest_reason:
             self._emit(Notice(f"resting: {why}"))
-            self._absorb(now, self.tasks.on_rest(now))
             self._absorb(now, self.calls.on_pause(now, f"it is resting: {why}"))
-            self._absorb(now, self.worker.on_rest(now))
+            self._return_work(now)
+        self.rest_reason = why
         self._settle(now)
         return self.flush()
 
     def on_resume(self, now: int) -> list[Effect]:
         """Take leases again."""
-        if self.worker.resting and self._stop_at == NEVER:
+        if self.rest_reason and self._stop_at == NEVER:
+            self.rest_reason = ""
             self._emit(Notice("working again"))
-            self._absorb(now, self.tasks.on_resume(now))
             self._absorb(now, self.calls.on_pause(now, ""))
-            self._absorb(now, self.worker.on_resume(now))
+            if not self._is_draining:
+                self._absorb(now, self.tasks.on_resume(now))
+                self._absorb(now, self.worker.on_resume(now))
         self._settle(now)
         return self.flush()
+
+    def on_drain(self, now: int) -> list[Effect]:
+        """Take no more work, and stop once the calls that have started are finished and delivered."""
+        self._is_draining = True
+        self._emit(Notice("draining: running calls finish, and then the peer exits"))
+        self._absorb(now, self.calls.on_drain(now))
+        self._return_work(now)
+        self._settle(now)
+        return self.flush()
+
+    def _return_work(self, now: int) -> None:
+        """Give leases and tasks back, which loses little, and take no others."""
+        if not self.worker.resting:
+            self._absorb(now, self.tasks.on_rest(now))
+            self._absorb(now, self.worker.on_rest(now))
 
     def on_mentioned(self, now: int, endpoint: Endpoint) -> list[Effect]:
         """Link with a peer that may listen there, if more links are needed."""
@@ -334,7 +354,7 @@ class Peer(MonitoredNode):
         return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
 
     def _describe(self, now: int) -> NodeStatus:
-        reason = self.rest_reason if self.worker.resting else self.worker.explain_idleness()
+        reason = (self.rest_reason or "draining") if self.worker.resting else self.worker.explain_idleness()
         submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
         roster = self.registration.roster
         linked = filter(self.neighbours.is_linked, self.tracker_client.trackers)

@@ -329,7 +329,7 @@ def _rest_when_due(
 
     def rest(why: str) -> None:
         def step(now: int) -> list[Effect]:
-            if peer.worker.resting:  # then the node has nothing to say, but the reason is another one
+            if peer.rest_reason:  # then the node has nothing to say, but the reason is another one
                 peer.rest_reason = why
                 return [Emit(Notice(f"still resting: {why}"))]
             return peer.on_rest(now, why)

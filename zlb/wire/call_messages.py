@@ -20,6 +20,9 @@ TOO_MANY_RUNS = "it is serving too many programs"
 FETCHING_PYTHON = "it is still fetching this version of Python"
 TEMPORARY_REFUSALS = TOO_MANY_RUNS, FETCHING_PYTHON
 """After these a submitter keeps asking. The texts are part of the protocol."""
+PEER_LEFT = "the loss of its peer"
+PEER_PAUSED = f"{PEER_LEFT} (it is resting"
+"""`Died.how` begins with these if the machine has left, or has paused. They are part of the protocol too."""
 TOKEN_BYTES = 16
 Token = Annotated[bytes, Meta(min_length=TOKEN_BYTES, max_length=TOKEN_BYTES)]
 BlobIds = tuple[Count, ...]
@@ -105,6 +108,9 @@ class RunStatus(CallItem, frozen=True, tag=6):
     """Its slots when it is not paused. 0 from a peer before 0.3.0, which ignores `cores`, `files` and reservations."""
     memory: Count = 0
     """The bytes that batches can reserve."""
+    is_frozen: bool = False
+    is_draining: bool = False
+    """Without slots, its started batches are frozen, or run to their end. If neither, it has interrupted them."""
 
 
 class CallOutput(CallItem, frozen=True, tag=7):
@@ -242,6 +248,8 @@ class RunOpen(Message, frozen=True):
     signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
     keeps_results: bool = False
     """Asks the peer to keep large results until `ReleaseResult`."""
+    moves_frozen: bool = False
+    """Whether the submitter moves batches that stay frozen. If not, a pause interrupts them."""
 
 
 class RunOpened(Message, frozen=True):

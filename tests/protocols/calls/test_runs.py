@@ -12,7 +12,6 @@ from zlb.core.events import FunctionsAnswered
 from zlb.core.limits import (
     CALL_BYTES_IN_FLIGHT_MAX,
     MS,
-    PEER_GRACE_NS,
     RUN_BACKLOG_BYTES_MAX,
     RUN_GRACE_NS,
     SECOND,
@@ -57,7 +56,9 @@ def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
 
 def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
     monkeypatch.setattr(
-        CallScheduler, "_end", lambda self, attempt, *_: self.unplaced.update({attempt.batch.number: attempt})
+        CallScheduler,
+        "_lose",
+        lambda self, _now, _session, attempt, _: self.unplaced.update({attempt.batch.number: attempt}),
     )
     with pytest.raises(AssertionError, match="started twice"):
         list(map(run, range(25)))
@@ -70,7 +71,7 @@ def test_a_submitter_reattaches(retries, is_suspended):
     if is_suspended:
         scenario.world.machines["s"].paused_until = 200 * SECOND
     scenario.isolate("s")
-    scenario.world.run((205 if is_suspended else 90) * SECOND)
+    scenario.world.run((205 if is_suspended else 590) * SECOND)
     finish_without_repeats(scenario)
 
 
@@ -165,28 +166,18 @@ def test_a_full_peer_says_so_and_accepts_the_run_later(monkeypatch):
     finish_without_repeats(scenario)
 
 
-@pytest.mark.parametrize("step", [lambda node, now: node.on_rest(now, "in use"), Peer.on_stop])
-def test_a_peer_that_rests_or_stops_gives_up_its_calls(step):
+def test_a_peer_that_stops_gives_up_its_calls():
     scenario = start(2 * SLOTS, 100 * SECOND, 1, peers=2)
-    scenario.world.call(SECOND, "p0", step)
+    scenario.world.call(SECOND, "p0", Peer.on_stop)
     scenario.world.run(2 * SECOND)
     assert not scenario.pools["p0"].running
     assert sum(call.attempts for call in scenario.calls) == SLOTS
 
 
-def test_a_last_attempt_waits_for_its_silent_peer_although_another_is_free():
+def test_a_call_without_retries_waits_for_its_silent_peer_although_another_is_free():
     scenario = start(1, 10 * SECOND, peers=2)
     scenario.isolate(next(name for name, pool in scenario.pools.items() if pool.running))
-    scenario.world.run(PEER_GRACE_NS - 10 * SECOND)
-    finish_without_repeats(scenario)
-
-
-def test_the_time_that_a_submitter_was_suspended_is_not_part_of_the_grace_period():
-    scenario = start(1, 30 * SECOND, peers=1)
-    scenario.isolate("s")
-    scenario.world.run(20 * SECOND)
-    scenario.world.machines["s"].paused_until = 2 * PEER_GRACE_NS
-    scenario.world.run(2 * PEER_GRACE_NS + 10 * SECOND)
+    scenario.world.run(RUN_GRACE_NS - 10 * SECOND)
     finish_without_repeats(scenario)
 
 

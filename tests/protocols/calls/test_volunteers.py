@@ -10,16 +10,9 @@ from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import SECOND
 from zlb.protocols.calls.channel import CallChannel
+from zlb.protocols.calls.events import AttemptEnded, CallsNotice, DataReceived, ResultsDropped
 from zlb.protocols.calls.session import CallAttempt, Eligibility
-from zlb.protocols.calls.submitter import (
-    NO_ELIGIBLE_PEER,
-    AttemptEnded,
-    CallScheduler,
-    CallsNotice,
-    DataReceived,
-    ResultsDropped,
-    RunSigner,
-)
+from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, CallScheduler, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.wire import call_messages as wire
 
@@ -39,7 +32,7 @@ class Program:
             self.link(name)
 
     def link(self, name, status=STATUS):
-        self.scheduler.set_volunteer(name, not name.endswith("!"))
+        self.scheduler.set_volunteer(self.now, name, not name.endswith("!"))
         self.scheduler.on_linked(self.now, name)
         for effect in self.scheduler.flush():
             if isinstance(effect, Send) and isinstance(request := effect.message, wire.RunOpen):
@@ -104,7 +97,7 @@ def test_only_volunteers_are_asked_for_data_and_their_results_are_marked():
 def test_a_run_ends_when_its_peer_is_no_longer_trusted():
     program = Program("ann!")
     program.submit(1)
-    program.scheduler.set_volunteer("ann!", True)
+    program.scheduler.set_volunteer(program.now, "ann!", True)
     program.send("ann!", wire.BatchEnded(1, wire.Finished(b"x", 1)))
     assert list(map(type, program.list_outcomes())) == [wire.Died]
 

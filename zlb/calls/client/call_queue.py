@@ -11,6 +11,8 @@ callbacks of futures run there. The queues are deques, which need no lock for th
 
 from __future__ import annotations
 
+import logging
+import math
 import os
 import sys
 import threading
@@ -18,6 +20,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.printed_output import show_output
 from zlb.calls.client.tally import ProgramTallies
 from zlb.calls.packing.blobs import RecentBlobs
@@ -32,7 +35,7 @@ from zlb.drivers.system.signals import limit_wait
 if TYPE_CHECKING:
     from zlb.calls.client.verification import Check, Referee
 
-_live: dict[CallQueue, None] = {}
+_live: dict[CallQueue, bool] = {}
 """Those that have processes."""
 _ended = threading.Event()
 """Set when the interpreter is about to end."""
@@ -68,6 +71,8 @@ class Options(NamedTuple):
     """How often a call runs that raises or times out, for `zlb run`. These do not use up its `retries`."""
     check: Check | None = None
     """What `verify` means for a function on this grid."""
+    wait: float | None = None
+    """How many seconds a call waits when the peers that suit it are gone. None means `NO_PEER_NS_MAX`."""
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -93,6 +98,7 @@ DEFAULT_OPTIONS = Options()
 RULES: dict[str, tuple[type, float, float, str]] = {
     "timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
     "retries": (int, 0, sys.maxsize, "a number of at least 0"),
+    "wait": (float, 0, math.inf, "a number of seconds, at least 0"),
     "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),
     "memory": (int, 1, 1 << 50, "a number of bytes above 0"),
     "cores": (int, 1, SLOTS_MAX, f"a number from 1 to {SLOTS_MAX}"),
@@ -153,6 +159,7 @@ class CallQueue:
     def __init__(self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker) -> None:
         self.program, self.tallies = program, ProgramTallies()
         self.functions, self.recent = FunctionCache(), RecentBlobs()
+        self.attempts = AttemptLog()
         self.durations_ns: dict[str, int] = {}
         """How long recent calls took, by the name of the function."""
         self._start, self._pid = start, os.getpid()
@@ -278,14 +285,16 @@ class CallQueue:
         if self._output_writer is not None:
             self._output_writer.close()
         self.functions, self.recent = FunctionCache(), RecentBlobs()
-        _live.pop(self, None)
+        was_live = _live.pop(self, False)
+        if was_live and self.is_remote and (summary := self.attempts.describe()):
+            logging.getLogger("zlb").warning("%s", summary)
 
     def _start_runner(self) -> Runner:
         """Return the runner, which is started when it is first needed."""
         with self._lock:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
-            _live[self] = None
+            _live[self] = True
             return self._runner
 
     def _feed(self, ahead_ns: int) -> Batch | None:

@@ -4,7 +4,7 @@ A call can be cancelled by one thread while a second sends it and a third report
 each of these would have to agree in every order of events, so a call has one state instead:
 
 ```
-                       ┌───────── died, and has retries left ─────────┐
+                       ┌─────────── failed, and is repeated ──────────┐
                        ▼                                              │
  WAITING ──────────► QUEUED ────────────► SENT ───────────────────────┴─────► ENDED
     │  its futures     │   a runner takes   ├─ shutdown ──► WITHDRAWN ───────►  ▲
@@ -19,13 +19,15 @@ Results that are data, those of volunteers and verified ones, pass through two m
    └───────────────────────────────────────────────────────────►  └─ its machine was banned meanwhile ──► UNCONFIRMED
 ```
 
-This is also the only place that counts attempts. Runners start a batch at most once, and never retry by themselves.
+Runners start a batch at most once, and never retry by themselves. `Call._conclude` records how each attempt has ended,
+and `protocols/calls/attempts.py` decides whether another follows.
 The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
 and errors concern single calls. Calls with a timeout, a memory limit or cores never share a batch.
 """
 
 from __future__ import annotations
 
+import errno
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
@@ -36,6 +38,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
 
 from zlb.calls.client.call_queue import CallQueue, Options
 from zlb.calls.client.map_delivery import MapDelivery
+from zlb.calls.client.tally import format_error
 from zlb.calls.input_files import CallFiles
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
@@ -49,8 +52,21 @@ from zlb.calls.packing.pickled_calls import (
     name_of,
 )
 from zlb.calls.packing.volunteer_setup import ask_for_data
+from zlb.core.call_progress import summarize_traceback
 from zlb.core.grid_errors import JobFailed, WorkerLost
-from zlb.wire.call_messages import Died, NotRun, Recalled
+from zlb.protocols.calls.attempts import (
+    CRASHED,
+    MACHINE_LEFT,
+    RAISED,
+    RETURNED,
+    TIMED_OUT,
+    AttemptRecord,
+    History,
+    count_retries_left,
+    may_move,
+    should_repeat,
+)
+from zlb.wire.call_messages import PEER_LEFT, Died, NotRun, Recalled
 
 if TYPE_CHECKING:  # most programs need none of what these import
     from zlb.calls.client.answer_comparison import PeerAnswer
@@ -62,10 +78,11 @@ LAST_LINES = 5
 OVERHEAD_NS = 30_000
 """What a batch costs besides its calls."""
 NO_ARGUMENTS = PackedArguments((), b"", ())
-
-Deaths = tuple[tuple[str, Died], ...]
-"""On which peer, and how, each earlier attempt has ended."""
 NO_SNAPSHOTS: Mapping[int, ResultSnapshot] = MappingProxyType({})
+
+
+class DiskFull(JobFailed):
+    """The submitter has no room for output files."""
 
 
 class CallState(Enum):
@@ -126,15 +143,13 @@ class Call(ABC):
     """Subclasses say where a call queues and where its result goes. Their methods are called without a lock."""
 
     state = QUEUED
-    deaths: Deaths = ()
+    history: History = ()
     count = 1
     """How many calls of a `map` travel together."""
     where = ""
     """The peer of its latest attempt."""
     outputs: Sequence[str] = ()
     """The names of the files that it has delivered."""
-    _tried = 0
-    """How many of the `deaths` are exceptions or timeouts."""
     _batch: Batch | None = None
     _files: tuple[Blob, ...] = ()
     _patterns: tuple[str, ...] = ()
@@ -179,7 +194,7 @@ class Call(ABC):
         """Name the call in an error."""
 
     def _separate(self) -> None:
-        """Queue each of the calls on its own, with the `deaths` so far. Called only if `count` exceeds 1."""
+        """Queue each of the calls on its own, with the `history` so far. Called only if `count` exceeds 1."""
         raise AssertionError(self)
 
     def start(self) -> None:
@@ -202,16 +217,16 @@ class Call(ABC):
 
     def has_started(self) -> bool:
         batch = self._batch
-        return bool(self.deaths or self.where) or (batch is not None and batch.started)
+        return bool(self.history or self.where) or (batch is not None and batch.started)
 
     def make_batch(self, expected_ns: float) -> Batch | None:
         """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
         if self._inputs and not self._insert_inputs():
             return None
-        _, function, program, options, _ = self._spec
-        deaths = self.deaths
+        name, function, program, options, _ = self._spec
+        history = self.history
         cost_ns = (
-            int(expected_ns) + OVERHEAD_NS if expected_ns and not deaths and may_prefetch(options) else 0
+            int(expected_ns) + OVERHEAD_NS if expected_ns and not history and may_prefetch(options) else 0
         )
         batch = Batch(
             program,
@@ -219,18 +234,19 @@ class Call(ABC):
             self._arguments,
             self._on_end,
             options.memory,
-            options.timeout_ns,
+            0 if options.timeout is None else options.timeout_ns,
             cost_ns,
-            options.retries - len(deaths) + self._tried,
+            count_retries_left(history, options.retries) if history else options.retries,
             "a call with files" if self._files else "" if options.retries else "retries=0",
         )
-        if deaths or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
-            batch.calls, batch.cores, batch.deaths, batch.files = (
-                self.count,
-                options.cores,
-                deaths,
-                self._files,
-            )
+        batch.name = name
+        batch.wait_s = options.wait
+        batch.may_move = may_move(history, options.retries) if history else options.retries > 0
+        if history or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
+            batch.calls = self.count
+            batch.cores = options.cores
+            batch.history = history
+            batch.files = self._files
         if poll := self._poll:
             batch.program, batch.needs = ask_for_data(program), "verify="
             batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)
@@ -298,10 +314,14 @@ class Call(ABC):
                 end.results, self._directory, self._patterns, lambda: self.state is not INTERRUPTED
             )
         except Exception as error:  # noqa: BLE001 - the call fails
-            text = f"the output files of {self._describe()} cannot be stored: {error}"
-            self._conclude(batch, end, JobFailed(text))
+            self._conclude(batch, end, self._explain_unstored(error))
         else:
             self._conclude(batch, end._replace(results=results))
+
+    def _explain_unstored(self, error: Exception) -> JobFailed:
+        is_full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
+        text = f"the output files of {self._describe()} cannot be stored"
+        return DiskFull(f"{text} on this machine: {error}") if is_full else JobFailed(f"{text}: {error}")
 
     def _read_answer(self, batch: Batch, end: Returned) -> PeerAnswer:
         from zlb.calls.client.answer_comparison import read_answer
@@ -317,16 +337,17 @@ class Call(ABC):
     def _conclude(
         self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
     ) -> None:
-        returned = end if _has_results(end, batch) else None
-        if error:
-            is_repeated = False
-        elif self._tried + 1 < self._spec.options.tries and (batch.expired or _has_raised(end)):
-            self._tried, self.deaths = self._tried + 1, (*self.deaths, (batch.where, Died("an error")))
-            is_repeated = True
-        elif returned:
-            is_repeated = returned.load_failed and self.count > 1  # perhaps for one argument only
+        """Decide what follows a batch. An `error` is a failure in this process, and `answer` its results as data."""
+        attempt = _record_attempt(batch, end, answer)
+        if attempt is None:
+            is_repeated = not error and self._may_start_later(batch, end)
         else:
-            is_repeated = self._should_repeat(batch, end)
+            is_repeated = (
+                attempt.outcome is not RETURNED and not error and self._may_repeat(batch, end, attempt)
+            )
+            self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
+            if is_repeated:
+                self.history += (attempt,)
         if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
             if answer or batch.where:
                 self._weigh(batch, answer or self._make_failure(batch, end))
@@ -334,7 +355,11 @@ class Call(ABC):
             if self._poll and end == NONE_ELIGIBLE:
                 error = JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
         with self._queue.state_lock:
-            state, self._batch, self.where = self.state, None, batch.where
+            state = self.state
+            self._batch = None
+            self.where = (
+                "" if error or batch.dropped_bytes else batch.where
+            )  # the peer is not to blame for those
             self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
         if state is INTERRUPTED or type(end) is Recalled or (is_repeated and state is WITHDRAWN):
             self._on_cancelled()
@@ -343,8 +368,8 @@ class Call(ABC):
             return
         elif is_repeated:
             self._separate()
-        elif returned and not error:
-            self._on_returned(batch, returned)
+        elif not error and _has_results(end, batch):
+            self._on_returned(batch, end)
         else:
             self._on_failed(error or self._explain(batch, end))
         self._release()
@@ -399,7 +424,7 @@ class Call(ABC):
                     answer.container, self._directory, self._patterns, lambda: self.state is ACCEPTED
                 )
         except Exception as raised:  # noqa: BLE001 - the call fails
-            error = JobFailed(f"the output files of {self._describe()} cannot be stored: {raised}")
+            error = self._explain_unstored(raised)
         if self._move(ACCEPTED, ENDED):
             if error:
                 self._on_failed(error)
@@ -407,15 +432,20 @@ class Call(ABC):
                 self._on_answered(answer, is_unchecked)
             self._release()
 
-    def _should_repeat(self, batch: Batch, end: BatchEnd) -> bool:
-        if isinstance(end, Died) and batch.retries_left > 0 and not batch.expired:
-            self.deaths += ((batch.where, end),)
-            return True
-        # A call that has not started loses no attempt. Perhaps its data did not fit beside that of earlier calls.
+    def _may_repeat(self, batch: Batch, end: BatchEnd, attempt: AttemptRecord) -> bool:
+        if type(end) is Returned and end.interrupted and not batch.expired:  # somebody wants it to stop
+            return False
+        return should_repeat(self.history, attempt, self._spec.options.retries, self._spec.options.tries)
+
+    def _may_start_later(self, batch: Batch, end: BatchEnd) -> bool:
+        """Return whether to queue calls again that have not started, which is not an attempt."""
+        if type(end) is Returned:
+            return self.count > 1  # perhaps only one argument has failed to load
         if not isinstance(end, NotRun):
             return False
         if end == NONE_ELIGIBLE:  # machines may disagree on one call only
             return self.count > 1
+        # Perhaps its data did not fit beside that of earlier calls.
         needed = {*batch.function.blobs, *batch.arguments.head, *batch.arguments.buffers, *batch.files}
         return self._queue.recent.shrink(needed) or self.count > 1
 
@@ -449,8 +479,35 @@ def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
     return type(end) is Returned and not (end.interrupted or batch.expired)
 
 
-def _has_raised(end: BatchEnd) -> bool:
-    return type(end) is Returned and end.failed > 0 and not (end.interrupted or end.load_failed)
+def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> AttemptRecord | None:
+    """Return how an attempt has ended; None if no call has started."""
+    duration_ns = batch.ran_ns
+    peak_bytes = 0
+    if type(end) is Returned:
+        duration_ns = end.busy_ns or duration_ns
+        if batch.expired:
+            outcome, cause = TIMED_OUT, "a timeout"
+        elif end.load_failed:
+            return None
+        elif end.store_failed:
+            outcome, cause = RAISED, "a full temporary directory"
+        elif answer and answer.errors:
+            outcome, cause = RAISED, format_error(answer.errors[max(answer.errors)])
+        elif end.failed or end.interrupted:
+            outcome, cause = RAISED, summarize_traceback(end.last_error)
+        else:
+            outcome, cause = RETURNED, ""
+    elif type(end) is Died:
+        peak_bytes = end.peak_bytes
+        if batch.expired:
+            outcome, cause = TIMED_OUT, "a timeout"
+        else:
+            outcome, cause = MACHINE_LEFT if end.how.startswith(PEER_LEFT) else CRASHED, end.how
+    else:
+        return None
+    return AttemptRecord(
+        outcome, batch.where, batch.started_at, duration_ns, peak_bytes, cause, batch.blames_peer
+    )
 
 
 def _find_damaged(batch: Batch) -> str:
@@ -469,7 +526,7 @@ def _explain_failure(call: str, options: Options, batch: Batch, end: BatchEnd) -
     if isinstance(end, NotRun):
         return JobFailed(f"{call} was not run: {end.why}", end.why)
     if isinstance(end, Died):
-        times = f"{options.retries + 1} times, the last time " if options.retries else ""
+        times = f"{len(batch.history) + 1} times, the last time " if batch.history else ""
         return WorkerLost(f"{call} ended its process {times}{_describe_death(end, batch)}")
     return CancelledError(f"{call} was interrupted by SIGINT")
 

@@ -51,7 +51,7 @@ class SingleCall(Call):
 
     def can_wait(self, ahead_ns: int) -> bool:
         expected_ns = self._queue.durations_ns.get(self._spec.name, 0)
-        return 0 < expected_ns <= ahead_ns and not self.deaths and may_prefetch(self.options)
+        return 0 < expected_ns <= ahead_ns and not self.history and may_prefetch(self.options)
 
     def take(self) -> Batch | None:
         return self.make_batch(self._queue.durations_ns.get(self._spec.name, 0))

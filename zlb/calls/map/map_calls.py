@@ -10,7 +10,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.client.call_queue import CallQueue, Options
-from zlb.calls.client.lifecycle import Call, Deaths, may_prefetch, pack_spec
+from zlb.calls.client.lifecycle import Call, DiskFull, may_prefetch, pack_spec
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
 from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
@@ -20,6 +20,7 @@ from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
+from zlb.protocols.calls.attempts import History
 
 if TYPE_CHECKING:
     from zlb.calls.client.answer_comparison import PeerAnswer
@@ -57,6 +58,8 @@ class MapCalls:
         self._has_shared_outputs = False
         self._cancels_running: bool | None = None
         """The argument of `cancel`, once that was called."""
+        self._failure: BaseException | None = None
+        """Why it was aborted."""
         self.mapping.is_alone = bool(
             not may_prefetch(options) or self.spec.files or queue.program.setup.max_tasks_per_child
         )
@@ -138,9 +141,9 @@ class MapCalls:
 
     # -- for its calls
 
-    def add_call(self, rows: CallRows, deaths: Deaths = ()) -> None:
+    def add_call(self, rows: CallRows, history: History = ()) -> None:
         try:
-            call = _MapCall(self, rows, deaths)
+            call = _MapCall(self, rows, history)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
             self.deliver(rows.first, MapDelivery(len(rows.rows), error))
             return
@@ -148,6 +151,13 @@ class MapCalls:
         call.start()
         if self._cancels_running is not None:  # `cancel` may have missed it
             call.cancel(self._cancels_running)
+
+    def abort(self, error: BaseException) -> None:
+        """Stop all calls. The consumer gets `error`, once the checkpoint has saved the results so far."""
+        self._failure = self._failure or error
+        if not self._checkpoint:
+            self.mapping.end_saving(self._failure)
+        self.cancel(running=True)
 
     def deliver(self, first: int, delivery: MapDelivery, outputs: Sequence[str] = ()) -> None:
         shared = self._find_shared(outputs) if outputs else ()
@@ -204,7 +214,7 @@ class MapCalls:
         self._end_if_over()
 
     def _on_saved(self, error: BaseException | None) -> None:
-        self.mapping.end_saving(error)
+        self.mapping.end_saving(error or self._failure)
         if error:  # further results would be lost
             self.cancel(running=True)
         self._end_if_over()
@@ -213,11 +223,11 @@ class MapCalls:
 class _MapCall(Call):
     """One call of a map, or several short ones."""
 
-    def __init__(self, owner: MapCalls, rows: CallRows, deaths: Deaths) -> None:
+    def __init__(self, owner: MapCalls, rows: CallRows, history: History) -> None:
         arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
         owner.spec = owner.spec._replace(program=owner.queue.program.extend(owner.spec.program, arguments))
         super().__init__(owner.queue, owner.spec, arguments, inputs)
-        self._owner, self._rows, self.count, self.deaths = owner, rows, len(rows.rows), deaths
+        self._owner, self._rows, self.count, self.history = owner, rows, len(rows.rows), history
         owner.queue.recent.keep(self._arguments.buffers)
         files = row.files if isinstance(row := rows.rows[0], PackedRow) else None
         if files := owner.spec.files.merge(files) if owner.spec.files else files:
@@ -231,7 +241,7 @@ class _MapCall(Call):
 
     def _separate(self) -> None:
         for number, row in enumerate(self._rows.rows, self._rows.first):
-            self._owner.add_call(CallRows(number, [row]), self.deaths)
+            self._owner.add_call(CallRows(number, [row]), self.history)
         self._owner.remove(self)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
@@ -274,6 +284,10 @@ class _MapCall(Call):
             mapping.put_back(CallRows(first + count, rows[count:]))
 
     def _on_failed(self, error: BaseException) -> None:
+        if isinstance(error, DiskFull):  # every further call would be computed and dropped
+            self._owner.abort(error)
+            self._on_cancelled()
+            return
         self._owner.deliver(self._rows.first, MapDelivery(self.count, error, self.where))
         self._owner.remove(self)
 

@@ -13,6 +13,7 @@ from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
 
 if TYPE_CHECKING:
     from zlb.calls.packing.volunteer_results import DataResults
+    from zlb.protocols.calls.attempts import History
     from zlb.protocols.calls.session import Eligibility
 
 OUTPUT_KEPT = 64 * 1024
@@ -76,8 +77,16 @@ class Batch:
     """About how many calls waited behind it when it left the queue."""
     cores = 0
     """The slots that its only call has asked for; 0 if it has not."""
-    deaths: tuple[tuple[str, Died], ...] = ()
-    """On which peer, and how, the earlier attempts of its only call have ended."""
+    name = ""
+    """Of its function."""
+    history: History = ()
+    may_move = False
+    """Whether its calls run again if their machine leaves."""
+    wait_s: float | None = None
+    """See `Options.wait`."""
+    started_at = ran_ns = 0
+    blames_peer = False
+    """The runner sets these three before the end, if it knows them. See `AttemptRecord`."""
     number = ticket = 0
     """Its ids between submitter and peer, and between pool and worker."""
     data: DataResults | None = None

@@ -13,7 +13,8 @@ from zlb.calls.pool.environments import RunEnvironment
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
 from zlb.core.limits import SECOND
-from zlb.protocols.calls.admission import choose_slots_percent, find_needs
+from zlb.protocols.calls.admission import find_needs
+from zlb.protocols.calls.attempts import choose_slots_percent
 
 SLOW_START_NS = 5 * SECOND
 _get_batches = attrgetter("batches")
@@ -61,8 +62,8 @@ class WorkerGroup:
         if (capacity := self.capacity) is None:
             return True
         needs = ONE_SLOT
-        if batch.cores or batch.memory or batch.deaths:
-            percent = choose_slots_percent((died for _, died in batch.deaths), not batch.retries_left)
+        if batch.cores or batch.memory or batch.history:
+            percent = choose_slots_percent(batch.history, not batch.retries_left)
             needs = find_needs(capacity.slots, batch.cores, percent, batch.memory)
         elif self._held.get(worker) is ONE_SLOT:  # from its last batch
             return True

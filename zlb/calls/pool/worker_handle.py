@@ -212,6 +212,11 @@ class WorkerHandle(WorkerProcess):
             if flags & loop.IN_FILE:
                 results = self._take_result(batch, size)
                 results.is_streamed = flags & loop.HAS_OUTPUTS > 0
+            if self.kill_at != NEVER and not flags & loop.INTERRUPTED:
+                # The call has caught the interrupt, or `os.system` has, and returned what it had so far.
+                flags |= loop.INTERRUPTED
+                results = b""
+            batch.started_at = self.since
             on_end(
                 batch,
                 Returned(

@@ -396,6 +396,9 @@ class WorkerPool:
         died = Died(*worker.reap(), memory_here())
         worker.remove_files()
         worker.end_excess(self._end)
+        if worker.batches:
+            worker.batches[0].started_at = worker.since
+            worker.batches[0].ran_ns = time.monotonic_ns() - worker.since
         while worker.batches:
             self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
         self._check_at = 0

@@ -37,6 +37,7 @@ from zlb.calls.runners.local_runner import SpareRunner
 from zlb.calls.runners.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
+from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
@@ -59,21 +60,20 @@ from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
-from zlb.protocols.calls.admission import choose_slots_percent
-from zlb.protocols.calls.session import CallAttempt
-from zlb.protocols.calls.submitter import (
-    NO_ELIGIBLE_PEER,
+from zlb.protocols.calls.attempts import choose_slots_percent
+from zlb.protocols.calls.events import (
     AttemptEnded,
     AttemptStarted,
     CallsNotice,
     CallsWait,
     DataReceived,
     ResultsDropped,
-    RunSigner,
     SendToLegacy,
 )
+from zlb.protocols.calls.session import CallAttempt
+from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
-from zlb.wire.call_messages import BatchEnded, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
+from zlb.wire.call_messages import PEER_LEFT, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
 
 if TYPE_CHECKING:
     from zlb.calls.client.verification import Referee
@@ -185,11 +185,9 @@ class PeerRunner:
                     self._discover_until = 0
 
     def explain_misfit(self, cores: int, memory: int) -> str:
-        return (
-            ""
-            if self._calls.expects_peers(time.monotonic_ns())
-            else self._calls.explain_misfit(cores, memory)
-        )
+        if self._calls.may_fit_later(time.monotonic_ns(), cores, memory):
+            return ""
+        return self._calls.explain_misfit(cores, memory)
 
     def kick(self) -> None:
         if self._failure:
@@ -230,7 +228,7 @@ class PeerRunner:
             self._context.term()  # delivers the goodbyes
             self._dismiss_watchdog()
             while self._batches:
-                self._batches.popitem()[1].end(Died(f"the loss of its peer ({self._failure})"))
+                self._batches.popitem()[1].end(Died(f"{PEER_LEFT} ({self._failure})"))
             if self._accepted:
                 self.kick()
 
@@ -272,10 +270,8 @@ class PeerRunner:
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
-        is_last, died_on, percent = not batch.retries_left, (), 0
-        if batch.deaths:
-            died_on, deaths = zip(*batch.deaths, strict=True)
-            percent = choose_slots_percent(deaths, is_last)
+        is_last = not batch.retries_left
+        percent = choose_slots_percent(batch.history, is_last) if batch.history else 0
         sent = CallBatch(
             number,
             key,
@@ -292,7 +288,12 @@ class PeerRunner:
         )
         needs = "cores=" if batch.cores else batch.needs
         attempt = CallAttempt(
-            sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, died_on
+            sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, batch.history
+        )
+        attempt.name = batch.name
+        attempt.may_move = batch.may_move
+        attempt.wait_ns = (
+            limits.NO_PEER_NS_MAX if batch.wait_s is None else int(min(batch.wait_s * limits.SECOND, NEVER))
         )
         attempt.eligibility, attempt.data_setup = batch.eligibility, for_volunteers.setup
         if buffers:
@@ -337,7 +338,7 @@ class PeerRunner:
     def _on_event(self, event: Event) -> None:
         match event:
             case AttemptEnded():
-                self._on_ended(event.node, event.ended)
+                self._on_ended(event)
             case AttemptStarted(number):
                 self._batches[number].started = True
             case DataReceived(node, BlobPiece() as piece):
@@ -390,15 +391,19 @@ class PeerRunner:
 
         def give_up(now: int) -> list[Effect]:
             if not self._node.neighbours.is_linked(node):
-                self._calls.on_gone(node)
+                self._calls.on_gone(now, node)
             return self._node.dispatch(now)
 
         if _refuses_connections(self._accepted[node]):
             self._reactor.call(give_up)
 
-    def _on_ended(self, node: NodeId, ended: BatchEnded) -> None:
+    def _on_ended(self, event: AttemptEnded) -> None:
+        node, ended = event.node, event.ended
         batch, outcome = self._batches.pop(ended.number), ended.outcome
         batch.where, batch.expired = node, ended.expired
+        batch.started_at = event.started_at
+        batch.ran_ns = event.ran_ns
+        batch.blames_peer = event.blames_peer
         if (session := self._calls.sessions.get(node)) and session.has_advanced and session.attempts:
             session.has_advanced = False  # once for all the ends in a message
             for attempt in session.list_running():

@@ -3,23 +3,13 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
 
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
-from zlb.wire.call_messages import CallBatch, Died, RunSetup
+from zlb.wire.call_messages import CallBatch, RunSetup
 
 STALL_NS = SECOND
 """After this time without a turn, the submitter is told that other work has the slots, and may take batches back."""
-
-
-def choose_slots_percent(deaths: Iterable[Died], is_last: bool) -> int:
-    """Return `CallBatch.slots_percent` for a retry: half the neighbours after an out-of-memory kill, then none.
-
-    The kernel does not say why it has killed a process, so any SIGKILL counts.
-    """
-    kills = sum(died.how == "SIGKILL" for died in deaths)
-    return 0 if not kills else 100 if kills > 1 or is_last else 50
 
 
 def find_needs(slots: int, cores: int, slots_percent: int, memory: int, level: int = 0) -> Needs:

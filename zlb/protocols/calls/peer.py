@@ -7,6 +7,9 @@
 A batch waits for its blobs, then for the peer's `Capacity`, and then goes to the driver, which has the workers and
 stores the blobs: see `HostEvent`. A detached run goes on, and its results and output are kept. But its submitter may
 never return, so its calls are suspended while calls of other programs need their slots.
+
+A peer starts no batches while it pauses, drains or stops. Those that have started are then frozen, run to their end, or
+are interrupted.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ from zlb.protocols.calls.channel import BlobData, CallChannel
 from zlb.protocols.calls.kept_results import KeptResults
 from zlb.protocols.calls.progress import ProgressStore
 from zlb.wire.call_messages import (
+    PEER_LEFT,
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     BatchEnded,
@@ -71,6 +75,7 @@ Report = tuple[int, Reported, BlobData | None]
 """From the driver: a run, what has happened, and the blob with the results."""
 BlobChange = SmallBlob | BlobPiece | BlobNearby | ReleaseBlobs
 SLOTS_TAKEN = "its slots are busy with other programs"
+DRAINING = "it is finishing its calls, and will then exit"
 
 
 class HostEvent(CallEvent, frozen=True):
@@ -120,6 +125,7 @@ class _HostedRun:
     python: str
     key: bytes
     keeps_results: bool
+    moves_frozen: bool
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -155,7 +161,10 @@ class CallHost(Core):
         self._numbers = itertools.count(1)
         self._runs: dict[int, _HostedRun] = {}
         self._by_token: dict[bytes, _HostedRun] = {}
-        self._pause_reason = ""
+        self._pause_reason = self._stop_reason = ""
+        self._is_draining = False
+        self._closed_reason = ""
+        """Why no batches start, which follows from the three above."""
         self._was_active = False
         self._check_stalls_at = NEVER
         self._unwanted: set[bytes] = set()
@@ -247,15 +256,34 @@ class CallHost(Core):
         return self.flush()
 
     def on_pause(self, now: int, reason: str) -> list[Effect]:
-        """Return or interrupt all batches, and take none until this is called with an empty reason."""
+        """Freeze started batches and return the others, until this is called with an empty reason."""
         self._pause_reason = reason
+        return self._update_runs(now)
+
+    def on_drain(self, now: int) -> list[Effect]:
+        """Let started batches finish, and return the others."""
+        self._is_draining = True
+        return self._update_runs(now)
+
+    def on_stop(self, now: int) -> list[Effect]:
+        """Interrupt started batches, and return the others."""
+        self._stop_reason = "it is stopping"
+        return self._update_runs(now)
+
+    def _update_runs(self, now: int) -> list[Effect]:
+        self._closed_reason = (
+            self._stop_reason or self._pause_reason or (DRAINING if self._is_draining else "")
+        )
         for run in self._runs.values():
             self._send_status(run)
-            if reason:
-                run.started = dict.fromkeys(run.started, reason)
-                self._recall(
-                    run, RecallBatches((*run.waiting, *run.admission.ready, *run.started), running=True)
-                )
+            if not self._closed_reason:
+                continue
+            # An older submitter would wait for frozen batches however long the pause lasts.
+            interruption = self._stop_reason or ("" if run.moves_frozen else self._pause_reason)
+            if interruption:
+                run.started = dict.fromkeys(run.started, interruption)
+            numbers = *run.waiting, *run.admission.ready, *run.started
+            self._recall(run, RecallBatches(numbers, running=bool(interruption)))
         return self._transmit(now)
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
@@ -317,6 +345,7 @@ class CallHost(Core):
                 request.python,
                 request.key,
                 request.keeps_results and not self.is_confined(request.key),
+                request.moves_frozen,
             )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
@@ -327,7 +356,10 @@ class CallHost(Core):
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory
-        return RunStatus(0 if self._pause_reason else slots, self._pause_reason or wait_reason, slots, memory)
+        if not self._closed_reason:
+            return RunStatus(slots, wait_reason, slots, memory)
+        is_frozen = bool(self._pause_reason) and not self._stop_reason
+        return RunStatus(0, self._closed_reason, slots, memory, is_frozen, self._closed_reason == DRAINING)
 
     def _send_status(self, run: _HostedRun) -> None:
         status = self._describe(run.told_reason)
@@ -384,7 +416,7 @@ class CallHost(Core):
         number = batch.number
         if number in run.started or number in run.admission.ready:
             return  # a faulty submitter: it must not acquire twice
-        if self._pause_reason:
+        if self._closed_reason:
             run.channel.put(BatchEnded(number, Recalled()))
         elif (batch.cores or batch.memory) and (why := self._explain_misfit(batch)):
             run.channel.put(BatchEnded(number, NotRun(why)), len(why))
@@ -464,8 +496,14 @@ class CallHost(Core):
         self._was_active = True
         reason, outcome = run.started.pop(ended.number), ended.outcome
         run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
-        if reason and (outcome.interrupted if isinstance(outcome, Finished) else isinstance(outcome, Died)):
-            run.channel.put(BatchEnded(ended.number, Died(f"the loss of its peer ({reason})")), len(reason))
+        if isinstance(outcome, Died) and not ended.expired:
+            reason = (
+                reason or self._pause_reason
+            )  # a frozen process cannot crash: it was killed for its memory
+        if reason and isinstance(
+            outcome, Finished | Died
+        ):  # a call may catch the interrupt, and return early
+            run.channel.put(BatchEnded(ended.number, Died(f"{PEER_LEFT} ({reason})")), len(reason))
             return
         self._tally(run.submitter, ended)
         if blob is not None:
@@ -520,7 +558,8 @@ class CallHost(Core):
                 self._send_status(run)
             for message in run.channel.poll(now) if run.expires_at == NEVER else ():
                 self._send(run.submitter, message)
-            throttle = run.admission.is_suspended, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
+            is_frozen = run.admission.is_suspended or self._pause_reason != ""
+            throttle = is_frozen, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
             if throttle != run.throttle:
                 run.throttle = throttle
                 self._emit(ThrottleRun(run.number, *throttle))

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from zlb.core.limits import MS, SECOND
+from zlb.protocols.calls.attempts import list_failed_peers
 from zlb.protocols.calls.session import CallAttempt, PeerSession
 
 AVOID_NS = 30 * SECOND
-"""A retry waits this long for a peer on which it has not died. The last one waits as long as there is such a peer."""
+"""A retry waits this long for a peer on which it has not failed. The last one waits as long as there is such a peer."""
 
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
@@ -26,8 +27,8 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
             if not session.explain_misfit(batch.cores, batch.memory, attempt.has_files)
         ]
     able = [session for session in able if batch.function_key not in session.unloadable] or able
-    if attempt.died_on and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
-        deaths = attempt.died_on.count
+    if attempt.history and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
+        deaths = list_failed_peers(attempt.history).count
         fewest = min((deaths(session.node) for session in able if session.slots), default=0)
         return [session for session in able if deaths(session.node) <= fewest] or able
     return able

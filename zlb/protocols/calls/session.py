@@ -14,6 +14,7 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import find_needs
+from zlb.protocols.calls.attempts import History
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
@@ -29,6 +30,7 @@ from zlb.wire.call_messages import (
     ReleaseResult,
     RunOpened,
     RunSetup,
+    RunStatus,
     SmallBlob,
 )
 
@@ -68,14 +70,26 @@ class CallAttempt:
     setup: RunSetup
     setup_blobs: Collection[BlobData]
     is_last: bool
+    """Whether its calls have no retries left."""
     needs: str = ""
     """The feature, if any, that legacy peers lack."""
     calls: int = 1
     backlog: int = 0
     """About how many calls of the program waited behind it when it was taken."""
-    died_on: tuple[str, ...] = ()
-    """The peers of its earlier attempts."""
+    history: History = ()
+    name: str = ""
+    """Of its function."""
+    may_move: bool = False
+    """Whether its calls run again if their machine leaves."""
+    wait_ns: int = limits.NO_PEER_NS_MAX
+    """How long it waits when the peers that suit it are gone."""
     taken_at: int = 0
+    started_at: int = 0
+    """When it was sent to its present peer."""
+    frozen_ns: int = 0
+    """How long it has spent there in pauses that are over."""
+    is_interrupted: bool = False
+    """Whether its peer has interrupted it, so that whatever it returns may be partial."""
     share: Needs = ONE_SLOT
     """What it occupies on its present peer."""
     sent_at: int = 0
@@ -127,7 +141,10 @@ class PeerSession:
         """Whether an attempt has left, so that others may have started. Whoever acts on that resets it."""
         self.times: dict[int, CallTimes] = {}
         """By function key."""
-        self.detached_at = NEVER
+        self.detached_at = self.frozen_at = NEVER
+        """Since when the peer is silent, and since when it has frozen its batches."""
+        self.proven: dict[str, bool] = {}
+        """The names of the functions that have succeeded here."""
         self.ended_at = 0
         """When a batch last ended."""
         self.slots = self.status.slots
@@ -150,6 +167,35 @@ class PeerSession:
         self.filter, self.machine = VolunteerFilter(self.attempts), b""
         self.status = replace(self.status, reason=clean_text(self.status.reason))
         self._offer, self._sessions, self.keeps_results = lambda now, blob, is_common: b"", {}, False
+
+    @property
+    def stalled_at(self) -> int:
+        """Since when its batches are not known to make progress; NEVER if they are."""
+        return min(self.detached_at, self.frozen_at)
+
+    def measure_run(self, now: int, attempt: CallAttempt) -> int:
+        """Return how long a batch is known to have run."""
+        return max(0, min(now, self.stalled_at) - attempt.started_at - attempt.frozen_ns)
+
+    def update_status(self, now: int, status: RunStatus) -> None:
+        self.status = status
+        if status.is_frozen:
+            self.frozen_at = min(self.frozen_at, now)
+        elif self.frozen_at != NEVER:
+            for attempt in self.attempts.values():
+                attempt.frozen_ns += now - self.frozen_at
+            self.frozen_at = NEVER
+
+    def note_interruption(self, number: int) -> None:
+        """Called when the end of a batch arrives while the peer has no slots."""
+        if number in self.attempts and not (self.status.is_frozen or self.status.is_draining):
+            self.attempts[number].is_interrupted = True
+
+    def close(self) -> None:
+        """Free its batches and their data. What is left says which calls the peer could run."""
+        self.attempts.clear()
+        self.awaited.clear()
+        self.channel = CallChannel(self.channel.token)
 
     @property
     def has_room(self) -> bool:
@@ -195,7 +241,9 @@ class PeerSession:
         self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs))
         attempt.sent_at = now if self.used_slots < self.slots else 0
         attempt.weight_ns = batch.cost_ns and batch.cost_ns + NS_PER_BYTE * size
-        attempt.is_recalled = False
+        attempt.is_recalled = attempt.is_interrupted = False
+        attempt.started_at = now
+        attempt.frozen_ns = 0
         self.attempts[batch.number] = attempt
         attempt.share = self._find_share(batch)
         self._count(attempt, 1)

@@ -3,7 +3,8 @@
 A call may have side effects, so only the program may decide to repeat it. That rules out the task balancer, where peers
 pass work on and repeat it when in doubt. Here the submitter places every batch itself: each `CallAttempt` gets one
 `AttemptEnded` and starts at most once. It moves to another peer only after the first has said that it did not start.
-Without such an answer it ends as `Died`, and the program decides whether to try again.
+Without such an answer it ends as `Died`, and the program decides whether to try again. `absences.py` says how
+long it waits for a peer that is silent, paused or gone, and `quarantine.py` which peers are broken.
 
 Sending a batch only when a slot is free would idle that slot for a round trip per call, and sending all at once would
 bind work to peers that turn out to be slow or busy. So batches are taken from the program as late as possible:
@@ -24,16 +25,30 @@ from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.core.effects import Effect
-from zlb.core.events import CallEvent, FunctionsAnswered
+from zlb.core.events import FunctionsAnswered
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
+from zlb.protocols.calls.absences import SILENT_NS_MIN, Absences, list_movable
+from zlb.protocols.calls.attempts import list_failed_peers
+from zlb.protocols.calls.events import (
+    AttemptEnded,
+    AttemptStarted,
+    CallsNotice,
+    CallsWait,
+    DataReceived,
+    ResultsDropped,
+    SendToLegacy,
+)
 from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
+from zlb.protocols.calls.quarantine import Quarantine
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.protocols.calls.volunteer import VolunteerViolation, clean_text
 from zlb.wire.call_messages import (
+    PEER_LEFT,
+    PEER_PAUSED,
     TEMPORARY_REFUSALS,
     TOKEN_BYTES,
     BatchEnded,
@@ -62,59 +77,16 @@ DISCOVERY_NS = 2 * SECOND
 """After the first peer has answered, a batch that suits no known peer waits this long for others to be found."""
 DISCOVERY_MORE_NS = 6 * SECOND
 """It waits this much longer for peers that are known to exist."""
-REATTACH_NS = 5 * SECOND
-"""After a link is lost, batches that may be retried wait this long before they move. It covers one redial."""
 EXPLAIN_TICKS = 7
 """A reason for waiting is reported once it has lasted this long."""
 MISFITS_NAMED = 3
-PEER_LOST = Died("the loss of its peer")
+PEER_LOST = Died(PEER_LEFT)
 NO_ELIGIBLE_PEER = NotRun("no peer is eligible")
 NOWHERE = NodeId("")
 _get_slots, _get_has_room = attrgetter("slots"), attrgetter("has_room")
 
 NextAttempt = Callable[[int], CallAttempt | None]
 """Returns the program's next batch: any for 0, else one that may be prefetched and takes at most so many ns."""
-
-
-class AttemptStarted(CallEvent, frozen=True):
-    """It was sent to a free slot."""
-
-    number: int
-
-
-class AttemptEnded(CallEvent, frozen=True):
-    node: NodeId
-    ended: BatchEnded
-
-
-class DataReceived(CallEvent, frozen=True):
-    """Output, or a piece of the results that a later `AttemptEnded` or `ResultsDropped` names."""
-
-    node: NodeId
-    data: CallOutput | BlobPiece
-
-
-class ResultsDropped(CallEvent, frozen=True):
-    """Forget a blob of that peer, or all of them if `blob` is 0."""
-
-    node: NodeId
-    blob: int
-
-
-class SendToLegacy(CallEvent, frozen=True):
-    """Run this batch on a legacy peer. The submitter core is done with it."""
-
-    number: int
-
-
-class CallsWait(CallEvent, frozen=True):
-    reason: str
-
-
-class CallsNotice(CallEvent, frozen=True):
-    """A warning for the user."""
-
-    text: str
 
 
 class RunSigner(NamedTuple):
@@ -146,9 +118,15 @@ class CallScheduler(Core):
         self._discovered_at = NEVER
         self._wait_ticks: dict[str, int] = {}
         self._backlog = 0
+        self._drained_at = 0
+        """When the program last had no batch for a free slot."""
         self._held_since = NEVER
         """Since when there have always been unplaced batches."""
         self._has_warned_of_memory = False
+        self._absences = Absences(self)
+        self._quarantine = Quarantine(self, self.sessions)
+        self._stalled: list[PeerSession] = []
+        """The sessions that had silent or frozen batches at the last tick."""
 
     def deadline(self) -> int:
         at = self._tick_at
@@ -177,12 +155,14 @@ class CallScheduler(Core):
         if was_suspended:
             self._restart_grace(now)
         for session in list(self.sessions.values()):
-            if now - session.detached_at >= limits.PEER_GRACE_NS:
-                self.on_gone(session.node)
-            elif now - session.detached_at >= REATTACH_NS:
-                self._abandon_repeatable(session)
+            if now - session.detached_at >= limits.RUN_GRACE_NS:
+                self.on_gone(now, session.node)
+            elif now - session.detached_at >= SILENT_NS_MIN:
+                self._absences.on_silent(session)
             elif session.slots != session.status.slots or (session.attempts and now >= self._probe_at):
                 session.channel.probe(now)
+        self._stalled = [one for one in self.sessions.values() if one.attempts and one.stalled_at != NEVER]
+        self._absences.report_returns(self.sessions)
         if now >= self._probe_at:
             self._probe_at = now + PROBE_NS
         self._wait_ticks = {
@@ -192,10 +172,10 @@ class CallScheduler(Core):
             if ticks == EXPLAIN_TICKS:
                 self._emit(CallsWait(reason))
 
-    def set_volunteer(self, node: NodeId, is_volunteer: bool) -> None:
+    def set_volunteer(self, now: int, node: NodeId, is_volunteer: bool) -> None:
         """Called before `on_linked`. A run does not outlive the trust with which it was opened."""
         if is_volunteer != (node in self.volunteers):
-            self.on_gone(node)
+            self._close_session(now, node)
             self.volunteers ^= {node}
 
     def expel(self, now: int, machine: str, why: str) -> None:
@@ -211,8 +191,8 @@ class CallScheduler(Core):
                     if attempt.eligibility and not attempt.is_withdrawn:
                         self.unplaced[attempt.batch.number] = attempt
                     else:
-                        self._end(attempt, Died(f"the loss of its peer ({why})"), node)
-            self.on_gone(node)
+                        self._lose(now, session, attempt, Died(f"{PEER_LEFT} ({why})"))
+            self._close_session(now, node)
 
     def on_linked(self, now: int, node: NodeId) -> None:
         if find_machine(node) in self._expelled:
@@ -221,8 +201,9 @@ class CallScheduler(Core):
         if session is None:
             secret = self._rng.randbytes(TOKEN_BYTES)
             signature = self._signer.sign(describe_opening(secret, self._me, node))
+            is_trusted = node not in self.volunteers
             request = RunOpen(
-                secret, self._signer.key, self._signer.python, signature, node not in self.volunteers
+                secret, self._signer.key, self._signer.python, signature, is_trusted, moves_frozen=True
             )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return
@@ -236,8 +217,14 @@ class CallScheduler(Core):
         if session := self.sessions.get(node):
             session.detached_at, session.slots = now, 0
 
-    def on_gone(self, node: NodeId) -> None:
+    def on_gone(self, now: int, node: NodeId) -> None:
         """Give up the run on a peer that has exited, or has forgotten it."""
+        if session := self.sessions.get(node):
+            has_work = bool(self.unplaced) or any(other.attempts for other in self.sessions.values())
+            self._absences.on_gone(now, session, has_work)
+        self._close_session(now, node)
+
+    def _close_session(self, now: int, node: NodeId) -> None:
         self._opening.pop(node, None)
         if session := self.sessions.pop(node, None):
             del self._peer_tokens[node]
@@ -245,7 +232,8 @@ class CallScheduler(Core):
                 sibling.siblings.remove(session)
             self._emit(ResultsDropped(node, 0))
             for attempt in session.attempts.values():
-                self._end(attempt, PEER_LOST, node)
+                self._lose(now, session, attempt, PEER_LOST)
+            session.close()
 
     def on_message(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, RunOpened):
@@ -257,18 +245,20 @@ class CallScheduler(Core):
             items = session.channel.receive(now, message)
             for item in self._filter(now, session, items) if session.filter else items:
                 if isinstance(item, BatchEnded):
+                    if not session.status.slots:
+                        session.note_interruption(item.number)
                     self._on_ended(now, session, item)
                 elif isinstance(item, BlobStored):
                     session.on_stored(item)
                 elif isinstance(item, BlobWanted):
                     session.resend_blob(now, item.blob)
                 elif isinstance(item, RunStatus):
-                    session.status = item
+                    session.update_status(now, item)
                 elif isinstance(item, CallOutput | BlobPiece):
                     self._on_data(now, session, item)
             session.slots = session.status.slots
         else:
-            self.on_gone(src)
+            self.on_gone(now, src)
             self.on_linked(now, src)
 
     def _filter(
@@ -304,6 +294,7 @@ class CallScheduler(Core):
                     session.siblings.append(other)
                     other.siblings.append(session)
             self.sessions[src] = session
+            self._absences.on_opened(src)
             self._peer_tokens[src] = derive_token(token)
         self._emit(FunctionsAnswered(src, 0 if refusal else reply.status.slots, refusal))
 
@@ -312,15 +303,31 @@ class CallScheduler(Core):
             if session.detached_at != NEVER:
                 session.detached_at = now
 
-    def _abandon_repeatable(self, session: PeerSession) -> None:
-        """Stop waiting for a silent peer's batches if another peer could retry them."""
-        has_others = self.legacy_slots or any(other.slots for other in self.sessions.values())
-        attempts = session.attempts.values()
-        if lost := [attempt for attempt in attempts if has_others and not attempt.is_last]:
-            session.recall(lost, running=True)
-            for attempt in lost:
+    def _move_stalled(self, now: int, overtakes: bool) -> bool:
+        """Give up silent or frozen batches whose repeats can start at once. Return whether there were any.
+
+        With `overtakes`, the free slots have not been offered to the program's other calls yet.
+        """
+        free = {session: session.slots - session.used_slots for session in self.sessions.values()}
+        thieves = {session for session in free if session.has_room and not session.status.reason}
+        legacy_room = sum(self.legacy_slots.values()) - self.legacy_batches
+        has_moved = False
+        for session in self._stalled if thieves or legacy_room > 0 else ():
+            for attempt in list_movable(now, session, overtakes):
+                if thief := self._find_thief(now, attempt, thieves):
+                    free[thief] -= attempt.share.slots
+                    if free[thief] <= 0:
+                        thieves.remove(thief)
+                elif legacy_room > 0 and not attempt.needs:
+                    legacy_room -= 1
+                else:
+                    continue
+                session.recall([attempt], running=True)
                 session.remove(attempt)
-                self._end(attempt, PEER_LOST, session.node)
+                is_paused = session.detached_at == NEVER
+                self._lose(now, session, attempt, Died(f"{PEER_PAUSED})") if is_paused else PEER_LOST)
+                has_moved = True
+        return has_moved
 
     # -- results
 
@@ -352,39 +359,78 @@ class CallScheduler(Core):
         self, now: int, session: PeerSession, attempt: CallAttempt, ended: BatchEnded, is_inline: bool
     ) -> None:
         outcome, key = ended.outcome, attempt.batch.function_key
-        is_unstarted = not isinstance(outcome, Died)
-        if isinstance(outcome, Finished):
-            is_unstarted = outcome.load_failed and is_inline
-            if attempt.sent_at:
-                session.measure_rtt(now - attempt.sent_at - outcome.busy_ns)
-            if outcome.done and len(self.sessions) > 1:
-                session.measure_calls(now, key, outcome.done + outcome.failed, outcome.busy_ns)
-            if outcome.import_failed or outcome.store_failed:
-                ended = self._retry_elsewhere(session, attempt, outcome) or ended
+        if not isinstance(outcome, Finished):
+            if not isinstance(outcome, Died):
+                self._place_again(session, attempt, ended)
+            elif outcome.how.startswith(PEER_LEFT):
+                self._lose(now, session, attempt, outcome)
             else:
-                session.unloadable.discard(key)
-        if not is_unstarted or attempt.is_withdrawn:
+                self._on_failed(now, session, attempt, ended, is_inline)
+            return
+        if (
+            attempt.is_interrupted
+        ):  # peers before 0.4.0 pass on what a call returns after catching the interrupt
+            self._lose(now, session, attempt, Died(f"{PEER_LEFT} ({session.status.reason})"))
+            return
+        if attempt.sent_at:
+            session.measure_rtt(now - attempt.sent_at - outcome.busy_ns)
+        if outcome.done and len(self.sessions) > 1:
+            session.measure_calls(now, key, outcome.done + outcome.failed, outcome.busy_ns)
+        if outcome.import_failed:
+            session.unloadable.add(key)
+        elif session.unloadable:
+            session.unloadable.discard(key)
+        if outcome.load_failed and is_inline:
+            self._place_again(session, attempt, ended)
+        elif (
+            ended.expired
+            or outcome.import_failed
+            or outcome.store_failed
+            or (outcome.failed and not outcome.done)
+        ):
+            self._on_failed(now, session, attempt, ended, is_inline)
+        else:
+            if outcome.done:
+                session.proven[attempt.name] = True
+                if self._quarantine.streaks:
+                    self._quarantine.on_success(session.node, attempt)
+            self._emit(AttemptEnded(session.node, ended, attempt.started_at))
+
+    def _place_again(self, session: PeerSession, attempt: CallAttempt, ended: BatchEnded) -> None:
+        """Handle a batch that has not started."""
+        if attempt.is_withdrawn:
             self._emit(AttemptEnded(session.node, ended))
             return
-        if not isinstance(outcome, Recalled):
-            session.unloadable.add(key)
+        if not isinstance(ended.outcome, Recalled):
+            session.unloadable.add(attempt.batch.function_key)
             attempt.failures += ((session.node, ended),)
         self.unplaced[ended.number] = attempt
 
-    def _retry_elsewhere(
-        self, session: PeerSession, attempt: CallAttempt, outcome: Finished
-    ) -> BatchEnded | None:
-        """Return a death in place of an error that is this peer's, if the call can be repeated on another one."""
-        key = attempt.batch.function_key
+    def _on_failed(
+        self, now: int, session: PeerSession, attempt: CallAttempt, ended: BatchEnded, is_inline: bool
+    ) -> None:
+        blames_peer = self._is_fault_of_peer(session, attempt, ended.outcome)
+        ran_ns = session.measure_run(now, attempt)
+        event = AttemptEnded(session.node, ended, attempt.started_at, ran_ns, blames_peer)
+        self._quarantine.on_failure(now, attempt, event, may_hold=is_inline)
+
+    def _is_fault_of_peer(self, session: PeerSession, attempt: CallAttempt, outcome: BatchOutcome) -> bool:
+        """Return whether a peer lacks a module or disk space, and the call can be repeated on another one."""
+        if attempt.is_last or not isinstance(outcome, Finished):
+            return False
         if outcome.import_failed:
-            session.unloadable.add(key)
-            how, others = "an ImportError", [key not in other.unloadable for other in self.sessions.values()]
+            others = [attempt.batch.function_key not in other.unloadable for other in self.sessions.values()]
+        elif outcome.store_failed:
+            tried = session.node, *list_failed_peers(attempt.history)
+            others = [node not in tried for node in self.sessions]
         else:
-            tried = session.node, *attempt.died_on
-            how, others = "a full temporary directory", [node not in tried for node in self.sessions]
-        if attempt.is_last or not (self._opening or any(others)):
-            return None
-        return BatchEnded(attempt.batch.number, Died(how))
+            return False
+        return bool(self._opening) or any(others)
+
+    def _lose(self, now: int, session: PeerSession, attempt: CallAttempt, died: Died) -> None:
+        """End a batch whose machine has left."""
+        ended = BatchEnded(attempt.batch.number, died)
+        self._emit(AttemptEnded(session.node, ended, attempt.started_at, session.measure_run(now, attempt)))
 
     def _end(self, attempt: CallAttempt, outcome: BatchOutcome, node: NodeId = NOWHERE) -> None:
         self._emit(AttemptEnded(node, BatchEnded(attempt.batch.number, outcome)))
@@ -395,6 +441,7 @@ class CallScheduler(Core):
         """End a batch as `Recalled` if it has not started. With `running`, interrupt it otherwise."""
         if attempt := self.unplaced.pop(number, None):
             self._end(attempt, Recalled())
+        self._quarantine.withdraw(number)
         for session in self.sessions.values():
             if attempt := session.attempts.get(number):
                 attempt.is_withdrawn = True
@@ -407,10 +454,16 @@ class CallScheduler(Core):
         """Fill free slots, prefetch, and return all effects since the last call."""
         if self._discovered_at == NEVER and (self.sessions or self.legacy_slots):
             self._discovered_at = now + DISCOVERY_NS
-        for number, attempt in list(self.unplaced.items()) if self.unplaced else ():
-            if self._place(now, attempt):
-                del self.unplaced[number]
-        self._fill(now, feed)
+        # The repeats of moved batches are queued only after this returns, so their slots stay free until then.
+        if not (self._stalled and self._move_stalled(now, overtakes=True)):
+            for number, attempt in list(self.unplaced.items()) if self.unplaced else ():
+                if self._place(now, attempt):
+                    del self.unplaced[number]
+            self._fill(now, feed)
+            if self._stalled:
+                self._move_stalled(now, overtakes=False)
+        if self._quarantine.holding:
+            self._quarantine.review(now, self.unplaced.values(), self._drained_at)
         self._held_since = min(self._held_since, now) if self.unplaced else NEVER
         for session in self.sessions.values():
             if session.awaited:
@@ -420,10 +473,16 @@ class CallScheduler(Core):
         return self.flush()
 
     def _fill(self, now: int, feed: NextAttempt) -> None:
-        sessions = self.sessions.values()
+        sessions: Collection[PeerSession] = self.sessions.values()
+        is_limited = self.batches_max != NEVER
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
-        while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not self._is_capped():
-            has_room = any(map(_get_has_room, sessions))
+        while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not (is_limited and self._is_capped()):
+            usable = sessions
+            if (
+                self.unplaced and self._quarantine.suspects
+            ):  # their free slots would draw in ever more batches
+                usable = self._quarantine.list_admitted(now, next(reversed(self.unplaced.values())))
+            has_room = any(map(_get_has_room, usable))
             if not (has_room or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
                 break
             if (attempt := self._take(now, feed, 0)) is None:
@@ -431,15 +490,16 @@ class CallScheduler(Core):
                 return
             if not self._place(now, attempt):
                 self.unplaced[attempt.batch.number] = attempt
-        hungry = [] if self.unplaced or self.batches_max != NEVER else list(sessions)
+        hungry = [] if self.unplaced or is_limited else list(sessions)
         while hungry:
             session = hungry.pop(0)
             if (ahead_ns := session.prefetch_ns) and (attempt := self._take(now, feed, ahead_ns)):
                 if (
                     attempt.batch.function_key not in session.unloadable
                     and not attempt.reused
+                    and (session.node, attempt.name) not in self._quarantine.suspects
                     and (attempt.eligibility is None or attempt.eligibility.admits(session))
-                    and not self._is_straggler(now, session, sessions, attempt)
+                    and not (session.times and self._is_straggler(now, session, sessions, attempt))
                 ):
                     session.send(now, attempt)
                     hungry.append(session)
@@ -452,7 +512,12 @@ class CallScheduler(Core):
             attempt.taken_at, self._backlog = now, attempt.backlog
         elif not ahead_ns:
             self._backlog = 0
+            self._drained_at = now
         return attempt
+
+    def may_fit_later(self, now: int, cores: int, memory: int) -> bool:
+        """Return whether a peer that suits these options may still be found, or return. For any thread."""
+        return self.expects_peers(now) or self._absences.has_fitting(cores, memory)
 
     def explain_misfit(self, cores: int, memory: int, has_files: bool = False) -> str:
         """Return why no known peer can ever run a call with these options; empty if one can. For any thread."""
@@ -477,8 +542,6 @@ class CallScheduler(Core):
         return min(slots, self.batches_max)
 
     def _is_capped(self) -> bool:
-        if self.batches_max == NEVER:
-            return False
         return (
             self.legacy_batches + sum(len(session.attempts) for session in self.sessions.values())
             >= self.batches_max
@@ -503,22 +566,26 @@ class CallScheduler(Core):
         if len(candidates) > 1:
             candidates.sort(key=lambda session: rank(session, attempt))
         for session in candidates:
-            if not self._is_straggler(now, session, suitable, attempt):
+            if not (session.times and self._is_straggler(now, session, suitable, attempt)):
                 return session
         return None
 
     def _place(self, now: int, attempt: CallAttempt) -> bool:
         """Send a batch to the least loaded peer that suits it, or fail it. Return False if it has to wait."""
-        if self._is_capped():
+        if self.batches_max != NEVER and self._is_capped():
             return False
-        batch, suitable = attempt.batch, list_suitable(now, self.sessions.values(), attempt)
+        batch = attempt.batch
+        if self._quarantine.suspects:
+            suitable = self._quarantine.list_suitable(now, attempt)
+        else:
+            suitable = list_suitable(now, self.sessions.values(), attempt)
         suits_legacy = bool(self.legacy_slots) and not attempt.needs
         if session := self._choose(now, list(filter(_get_has_room, suitable)), suitable, attempt):
             if session.can_start(attempt):
                 self._emit(AttemptStarted(batch.number))
             if batch.memory and not session.status.slots_max:
                 self._warn_of_memory(session.node)
-            session.send(now, attempt)
+            self._send_attempt(now, session, attempt)
         elif suits_legacy and self._has_legacy_room():
             if batch.memory:
                 self._warn_of_memory(", ".join(self.legacy_slots))
@@ -528,9 +595,11 @@ class CallScheduler(Core):
         elif session := self._choose(
             now, [busy for busy in suitable if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
         ):
-            session.send(now, attempt)
-        elif suitable or suits_legacy or self.expects_peers(now):
+            self._send_attempt(now, session, attempt)
+        elif suitable or suits_legacy or self.expects_peers(now) or self._absences.list_awaited(now, attempt):
             return False
+        elif self._quarantine.readmit(now, attempt):
+            return self._place(now, attempt)
         elif attempt.failures:
             self._emit(AttemptEnded(*attempt.failures[-1]))
         elif why := self.explain_misfit(batch.cores, batch.memory, attempt.has_files):
@@ -542,11 +611,16 @@ class CallScheduler(Core):
         elif self.legacy_slots:
             peers = ", ".join(self.legacy_slots)
             self._end(attempt, NotRun(f"{attempt.needs} needs a newer peer: upgrade zlb on {peers}"))
-        elif self._alone_ns >= limits.NO_PEER_NS_MAX:
-            self._end(attempt, NotRun(f"all peers have been gone for {limits.NO_PEER_NS_MAX / SECOND:g} s"))
+        elif self._alone_ns >= attempt.wait_ns:
+            self._end(attempt, NotRun(f"all peers have been gone for {attempt.wait_ns / SECOND:g} s"))
         else:
             return False
         return True
+
+    def _send_attempt(self, now: int, session: PeerSession, attempt: CallAttempt) -> None:
+        session.send(now, attempt)
+        if self._quarantine.suspects:
+            self._quarantine.on_sent(now, session.node, attempt)
 
     def _warn_of_memory(self, peers: str) -> None:
         if not self._has_warned_of_memory:
@@ -575,19 +649,16 @@ class CallScheduler(Core):
             wanted = [
                 attempt
                 for attempt in queued
-                if not attempt.is_recalled and self._has_thief(now, attempt, thieves)
+                if not attempt.is_recalled and self._find_thief(now, attempt, thieves)
             ]
             if wanted:
                 session.recall(wanted, running=False)
 
-    def _has_thief(self, now: int, attempt: CallAttempt, thieves: set[PeerSession]) -> bool:
-        suitable = list_suitable(now, self.sessions.values(), attempt)
-        return any(
-            session in thieves
-            and session.can_start(attempt)
-            and not self._is_straggler(now, session, suitable, attempt)
-            for session in suitable
-        )
+    def _find_thief(self, now: int, attempt: CallAttempt, thieves: set[PeerSession]) -> PeerSession | None:
+        """Return one of these peers that would start a batch at once."""
+        suitable = self._quarantine.list_suitable(now, attempt, may_probe=False) if thieves else []
+        able = [session for session in suitable if session in thieves and session.can_start(attempt)]
+        return self._choose(now, able, suitable, attempt)
 
     def _explain_waits(self, now: int) -> list[str]:
         """Return why batches are not running, other than that this program's own calls fill the slots."""
@@ -597,7 +668,7 @@ class CallScheduler(Core):
                 continue
             if session.detached_at != NEVER:
                 reasons.append(
-                    f"{node}: it does not answer, and has {limits.PEER_GRACE_NS // SECOND} s to return"
+                    f"{node}: it does not answer, and has {limits.RUN_GRACE_NS // SECOND} s to return"
                 )
             elif session.status.reason:
                 reasons.append(f"{node}: {session.status.reason}")
@@ -605,6 +676,12 @@ class CallScheduler(Core):
                 session.channel.is_sending_blobs or session.awaited or session.results
             ) and session.ended_at < now - TICK_NS:
                 reasons.append(f"{node}: data is still being transferred")
-        if self.unplaced and not (self.sessions or self.legacy_slots):
-            reasons.append("a peer: none is connected")
+        for attempt in self.unplaced.values():
+            limit = "without limit" if attempt.wait_ns == NEVER else f"up to {attempt.wait_ns / SECOND:g} s"
+            if not (self.sessions or self.legacy_slots):
+                reasons.append(f"a peer: none is connected, and they wait {limit}")
+            elif (
+                awaited := self._absences.list_awaited(now, attempt)
+            ) and not self._quarantine.list_suitable(now, attempt, may_probe=False):
+                reasons.append(f"{', '.join(awaited)}: no other peer suits them, and they wait {limit}")
         return reasons

@@ -1,0 +1,89 @@
+"""How long a submitter waits for a peer that is silent, paused or gone, and what it tells the user about that.
+
+A silent or frozen batch is *stalled*. It keeps its place, and its result counts, until a repeat can start at once on
+another peer. Even then, moving it throws away all that it has computed, and most outages and pauses are short. So the
+longer a batch has run, the longer it waits:
+
+    for a slot that would be idle        half as long as it has run
+    for a slot that other calls want     ten times as long, so that moving wastes little
+
+Whatever is still on a silent peer after `RUN_GRACE_NS` is lost, because the peer forgets it then too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from zlb.core import limits
+from zlb.core.ids import NodeId
+from zlb.core.limits import SECOND
+from zlb.core.node import Core, Subcore
+from zlb.core.timers import NEVER
+from zlb.protocols.calls.events import CallsNotice
+from zlb.protocols.calls.placement import list_suitable
+from zlb.protocols.calls.session import CallAttempt, PeerSession
+
+SILENT_NS_MIN = 5 * SECOND
+"""After a link is lost, no batch moves before this time. It covers one redial."""
+FROZEN_NS_MIN = 10 * SECOND
+"""The same after a pause has begun. Noticing a lost link takes the difference."""
+IDLE_SLOT_FACTOR, WANTED_SLOT_FACTOR = 0.5, 10
+
+
+def list_movable(now: int, session: PeerSession, overtakes: bool) -> list[CallAttempt]:
+    """Return the stalled batches that have waited long enough. With `overtakes`, other calls may want the slot."""
+    if now - session.detached_at < SILENT_NS_MIN and now - session.frozen_at < FROZEN_NS_MIN:
+        return []
+    stalled_ns = now - session.stalled_at
+    factor = WANTED_SLOT_FACTOR if overtakes else IDLE_SLOT_FACTOR
+    return [
+        attempt
+        for attempt in session.attempts.values()
+        if attempt.may_move and stalled_ns >= factor * session.measure_run(now, attempt)
+    ]
+
+
+class Absences(Subcore):
+    """Remembers the peers that are gone, because calls that suit no other peer wait for them."""
+
+    def __init__(self, owner: Core) -> None:
+        super().__init__(owner)
+        self._gone: dict[NodeId, tuple[PeerSession, int]] = {}
+        """Each with the time at which it left, the latest last."""
+        self._missed: dict[NodeId, None] = {}
+        """Those whose return is reported."""
+
+    def on_silent(self, session: PeerSession) -> None:
+        if session.attempts:
+            self._missed[session.node] = None
+
+    def on_gone(self, now: int, session: PeerSession, has_work: bool) -> None:
+        self._gone[session.node] = session, now
+        if len(self._gone) > limits.PEERS_KNOWN_MAX:
+            oldest = next(iter(self._gone))
+            del self._gone[oldest]
+            self._missed.pop(oldest, None)
+        if has_work:
+            self._missed[session.node] = None
+            self._emit(CallsNotice(f"{session.node} has left"))
+
+    def on_opened(self, node: NodeId) -> None:
+        self._gone.pop(node, None)
+
+    def report_returns(self, sessions: Mapping[NodeId, PeerSession]) -> None:
+        for node in [node for node in self._missed if node in sessions]:
+            if sessions[node].detached_at == NEVER:
+                del self._missed[node]
+                self._emit(CallsNotice(f"{node} is back"))
+
+    def list_awaited(self, now: int, attempt: CallAttempt) -> list[NodeId]:
+        """Return the peers that suit a batch, and have been gone for less time than it waits."""
+        if attempt.eligibility and attempt.eligibility.needs_trust:  # the submitter can run that itself
+            return []
+        recent = [session for session, left_at in self._gone.values() if now - left_at < attempt.wait_ns]
+        return [session.node for session in list_suitable(now, recent, attempt)] if recent else []
+
+    def has_fitting(self, cores: int, memory: int) -> bool:
+        """Return whether a peer that is gone could run a call with these options. For any thread."""
+        gone = list(self._gone.values())
+        return any(not session.explain_misfit(cores, memory, has_files=False) for session, _ in gone)

@@ -1,0 +1,53 @@
+"""What `CallScheduler` tells its driver."""
+
+from __future__ import annotations
+
+from zlb.core.events import CallEvent
+from zlb.core.ids import NodeId
+from zlb.wire.call_messages import BatchEnded, BlobPiece, CallOutput
+
+
+class AttemptStarted(CallEvent, frozen=True):
+    """It was sent to a free slot."""
+
+    number: int
+
+
+class AttemptEnded(CallEvent, frozen=True):
+    node: NodeId
+    ended: BatchEnded
+    started_at: int = 0
+    ran_ns: int = 0
+    """How long it ran, if its outcome does not say."""
+    blames_peer: bool = False
+    """Whether its calls have failed, but may well succeed on another peer."""
+
+
+class DataReceived(CallEvent, frozen=True):
+    """Output, or a piece of the results that a later `AttemptEnded` or `ResultsDropped` names."""
+
+    node: NodeId
+    data: CallOutput | BlobPiece
+
+
+class ResultsDropped(CallEvent, frozen=True):
+    """Forget a blob of that peer, or all of them if `blob` is 0."""
+
+    node: NodeId
+    blob: int
+
+
+class SendToLegacy(CallEvent, frozen=True):
+    """Run this batch on a legacy peer. The submitter core is done with it."""
+
+    number: int
+
+
+class CallsWait(CallEvent, frozen=True):
+    reason: str
+
+
+class CallsNotice(CallEvent, frozen=True):
+    """A warning for the user."""
+
+    text: str
