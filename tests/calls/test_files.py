@@ -17,7 +17,8 @@ import pytest
 import zlb
 from tests.support.nodes import RunningNode
 from zlb.calls import input_files
-from zlb.calls.packing import pickled_calls
+from zlb.calls.packing import file_memory, pickled_calls
+from zlb.calls.packing.file_memory import sign_file
 from zlb.calls.packing.output_files import write_outputs
 from zlb.calls.worker import work_directory
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
@@ -30,10 +31,11 @@ slow = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
-def directory(tmp_path, monkeypatch):
+def directory(tmp_path, tmp_path_factory, monkeypatch):
     (path := tmp_path / "work").mkdir()
     monkeypatch.chdir(path)
     monkeypatch.setattr(pickled_calls, "_warned", set())
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.mktemp("cache")))
     return path
 
 
@@ -212,30 +214,43 @@ def test_only_the_attempt_that_counts_delivers(tmp_path):
 
 
 @slow
-def test_calls_share_a_huge_file_unless_it_is_writable(monkeypatch):
-    def append(path):
-        with path.open("ab") as file:
-            return file.write(b"!")
+@pytest.mark.parametrize("restores_time", [False, True])
+def test_calls_share_one_copy_of_a_huge_file_and_the_original_stays_untouched(monkeypatch, restores_time):
+    def overwrite(path):
+        before = path.stat()
+        path.chmod(0o600)
+        with path.open("r+b") as file:
+            file.write(b"!")
+        if restores_time:
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def look(path):
+        return path.stat().st_ino, stat.S_IMODE(path.stat().st_mode), path.read_bytes()[:1]
 
     monkeypatch.setattr(input_files, "SHARED_FILE_BYTES_MIN", LARGE)
     file = write("huge", bytes(LARGE))
-    with zlb.Grid(1) as grid:
-        assert grid.submit(append, zlb.File("huge", writable=True)).result() == 1
-        assert grid.submit(os.stat, file).result().st_ino == Path(file).stat().st_ino
+    before = os.stat(file)
+    with zlb.Grid(2) as grid:
+        grid.submit(overwrite, zlb.File("huge", writable=True)).result()
+        ((inode, mode, start),) = set(grid.map(look, [file] * 6))
+        assert (inode == before.st_ino, mode, start) == (False, 0o444, b"\0")
         with pytest.raises(PermissionError, match="writable=True"):
-            grid.submit(append, file).result()
+            grid.submit(overwrite, file).result()
+        assert grid.submit(look, file).result()[1:] == (0o444, b"\0")
+    assert sign_file(os.stat(file)) == sign_file(before)
 
 
 def test_a_large_file_that_changes_while_it_is_sent_is_marked():
-    (blob,) = write("large", b"1" * LARGE).snapshot().blobs
+    (blob,) = write("large", b"1" * LARGE).snapshot().load().blobs
     assert (blob.read(0, 1), blob.is_damaged) == (b"1", False)
     write("large", b"2" * (LARGE + 1))
     assert (blob.read(1, 1), blob.is_damaged) == (b"\0", True)
 
 
 def test_a_write_that_leaves_the_times_unchanged_is_noticed(monkeypatch):
-    monkeypatch.setattr(input_files, "_sign", lambda status: ())
-    first = write("a", b"1").snapshot()
+    monkeypatch.setattr(input_files, "sign_file", lambda status: ())
+    monkeypatch.setattr(file_memory.time, "time_ns", lambda: 0)  # no time passes
+    first = write("a", b"1").snapshot().load()
     assert write("a", b"2").snapshot().digest != first.digest
 
 
@@ -254,15 +269,17 @@ def test_equal_contents_are_one_blob():
     content = os.urandom(LARGE)
     other = content[: LARGE // 2] + bytes(8) + content[LARGE // 2 + 8 :]
     snapshots = [
-        write(name, data).snapshot() for name, data in (("a", content), ("b", content), ("c", other))
+        write(name, data).snapshot().load() for name, data in (("a", content), ("b", content), ("c", other))
     ]
     assert snapshots[0].blobs == snapshots[1].blobs != snapshots[2].blobs
+    write("a", b"changed")
+    assert snapshots[1].blobs[0].read(0, LARGE) == content
 
 
 def test_small_files_of_a_directory_are_bundled():
     for n in range(9):
         write(f"many/{n}", bytes([n]) * (LARGE // 3))
-    snapshot = zlb.File("many").snapshot()
+    snapshot = zlb.File("many").snapshot().load()
     assert len(snapshot.blobs) == 3
     for entry in snapshot.entries[1:]:
         assert snapshot.blobs[entry.blob - 1].read(entry.offset, entry.size) == Path(entry.name).read_bytes()
@@ -271,10 +288,10 @@ def test_small_files_of_a_directory_are_bundled():
 def test_bad_files_and_patterns_are_refused_at_once(tmp_path):
     with pytest.raises(FileNotFoundError):
         zlb.File("missing")
-    with pytest.raises(ValueError, match="inside the working directory"):
+    with pytest.raises(ValueError, match="must be a relative path"):
         zlb.Grid(1, files=[tmp_path])
     with zlb.Grid(1) as grid:
-        for pattern in ("../x", "/etc/*", "a/../../x", "", 5):
+        for pattern in ("/etc/*", "../" * 9 + "x", "", 5):
             with pytest.raises(ValueError, match="output"):
                 grid.options(outputs=pattern)
         with pytest.raises(TypeError, match="cannot take"):
@@ -294,6 +311,12 @@ def test_bad_files_and_patterns_are_refused_at_once(tmp_path):
         ("x/y/a.png", "**/*.png", True),
         ("out", "out/*", False),
         ("a.PNG", "*.png", False),
+        ("../a.png", "../*.png", True),
+        ("../a.png", "**", False),
+        ("../a.png", "*/a.png", False),
+        ("../../a.png", "../**", False),
+        (".zlb-root/etc/a", "**", False),
+        (".zlb-root/etc/a", ".zlb-root/etc/*", True),
     ],
 )
 def test_patterns_match_as_globs_do(name, pattern, expected):
@@ -304,8 +327,8 @@ def test_a_full_temporary_directory_is_named(tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left")
 
-    monkeypatch.setattr(work_directory, "_copy", fail)
-    blobs = input_files.CallFiles((write("big").snapshot(),)).pack("")
+    monkeypatch.setattr(work_directory.PlacedFile, "_copy", fail)
+    blobs = input_files.CallFiles((write("big").snapshot().load(),)).pack("")
     with pytest.raises(OSError, match="big does not fit into TMPDIR"):
         work_directory.WorkDirectory(str(tmp_path / "call")).enter(
             [bytes(blob.read(0, blob.size)) for blob in blobs]
@@ -320,7 +343,8 @@ def make_container(*names):
 
 
 @pytest.mark.parametrize(
-    "name", ["../x.txt", "/tmp/x.txt", "a/../../x.txt", "link/x.txt", "a//x.txt", "run.sh"]
+    "name",
+    ["../x.txt", "/tmp/x.txt", ".zlb-root/tmp/x.txt", "a/../../x.txt", "link/x.txt", "a//x.txt", "run.sh"],
 )
 def test_names_from_a_peer_never_lead_outside_or_beyond_the_patterns(directory, tmp_path, name):
     Path("link").symlink_to(tmp_path)

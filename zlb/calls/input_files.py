@@ -12,7 +12,6 @@ import os
 import pickle
 import stat
 import threading
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -23,11 +22,18 @@ from weakref import WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.file_blobs import FileBlob, open_file_blob, spool_bundle
-from zlb.calls.worker.work_directory import RECENT_NS, FileEntry
+from zlb.calls.packing.file_memory import find_digest, is_settled, sign_file
+from zlb.calls.packing.pickled_calls import warn_once
+from zlb.calls.packing.places import check_destination, list_fixed_names, normalize, place_path, to_local
+from zlb.calls.worker.file_patterns import ROOT, split_anchor
+from zlb.calls.worker.placed_files import FileEntry
 from zlb.core.limits import CALL_FILE_BLOBS_MAX, READ_FILE_BYTES_MAX, SHARED_FILE_BYTES_MIN
 
 OUTSIDE = ".zlb-inputs"
 """Where a call finds files that are not below the submitter's working directory."""
+
+REMEMBERED_BYTES_MIN = 16 * 1024
+"""Less is read as fast as its digest is looked up."""
 
 T = TypeVar("T")
 _snapshots: WeakValueDictionary[object, FileSnapshot] = WeakValueDictionary()
@@ -44,7 +50,7 @@ class File(os.PathLike[str]):
 
     def __init__(self, path: str | os.PathLike[str], *, writable: bool = False) -> None:
         self.path, self.writable = os.fsdecode(path), writable
-        self._absolute = os.path.abspath(self.path)
+        self._absolute = os.path.abspath(normalize(self.path))
         os.stat(self.path)
         relative = to_relative(self.path)
         if relative is None and PurePath(self._absolute).is_relative_to(here := os.getcwd()):
@@ -56,21 +62,23 @@ class File(os.PathLike[str]):
         """Its path in a call's working directory."""
 
     def snapshot(self) -> FileSnapshot:
-        """Return its contents as they are now. Raise `OSError`."""
+        """Return its contents as they are now. They are read on first use. Raise `OSError`."""
         found = list(_walk(self._absolute, self.name, ()))
-        signature = [(name, _sign(status)) for _, name, status in found]
+        signature = [(name, sign_file(status)) for _, name, status in found]
         known = _snapshots.get(key := (self._absolute, self.name, self.writable))
         if known is None or not known.is_settled or known.signature != signature:
             known = _snapshots[key] = FileSnapshot(found, signature, self.writable)
         return known
 
     def includes(self, name: str) -> bool:
-        """Return whether a path in a call's working directory is this file, or is in this directory."""
-        return self.name in ("", name, *_list_parents(name))
+        """Return whether an output, as `write_outputs` names it, is this file or is in this directory."""
+        name = place_path(name)
+        return self.name in (name, *_list_parents(name)) or not (self.name or split_anchor(name)[0])
 
     def renew(self, old: FileSnapshot, written: Collection[str]) -> FileSnapshot:
         """Return a new snapshot if it differs from `old` only in the files `written`; otherwise `old`."""
         if any(map(self.includes, written)):
+            written = list(map(place_path, written))
             with suppress(OSError):  # then it has changed in other ways too
                 if (new := self.snapshot()).sign_others(written) == old.sign_others(written):
                     return new
@@ -98,6 +106,13 @@ class File(os.PathLike[str]):
         return Path, (self.name,)
 
 
+def open_placed(path: str, writable: bool = False) -> File:
+    """Return a `File` that calls find at `place_path(path)`. Raise `OSError` or `ValueError`."""
+    file = File(path, writable=writable)
+    file.name = place_path(path)
+    return file
+
+
 class OutputPatterns(NamedTuple):
     """As an argument it declares output files of that one call, which receives the patterns."""
 
@@ -121,10 +136,17 @@ class CallFiles(NamedTuple):
     @property
     def size(self) -> int:
         """The bytes that are held in memory or in temporary files."""
-        return sum(blob.size for snapshot in self.inputs for blob in snapshot.blobs if type(blob) is Blob)
+        return sum(blob.size for blob in self.blobs if type(blob) is Blob)
 
-    def pack(self, directory: str) -> tuple[Blob, ...]:
-        """Return the manifest and the blobs. The directories that outputs go to exist for the call if they do here."""
+    @property
+    def blobs(self) -> list[Blob]:
+        return [blob for snapshot in self.inputs for blob in snapshot.blobs]
+
+    def pack(self, directory: str, keeps_failed: bool = False) -> tuple[Blob, ...]:
+        """Return the manifest and the blobs. Raise `ValueError`.
+
+        The directories that outputs go to exist for the call if they do here.
+        """
         entries: dict[str, FileEntry] = {}
         blobs: dict[Blob, int] = {}
         for snapshot in self.inputs:
@@ -133,18 +155,20 @@ class CallFiles(NamedTuple):
         if len(blobs) > CALL_FILE_BLOBS_MAX:
             raise ValueError(f"cannot send more than {CALL_FILE_BLOBS_MAX:,} large files with one call")
         folders = {parent for name in entries for parent in _list_parents(name)}
-        folders |= {
-            parent
-            for pattern in self.outputs
-            for parent in _list_parents(f"{pattern}/")
-            if os.path.isdir(os.path.join(directory, parent))
-        }
+        for pattern in self.outputs:
+            check_destination(pattern, directory)
+            names = list_fixed_names(pattern)
+            folders.update(name for name in names if os.path.isdir(os.path.join(directory, to_local(name))))
         rows = sorted(map(tuple, ({name: FileEntry(name) for name in folders} | entries).values()))
-        return intern(pickle.dumps((rows, self.outputs))), *blobs
+        rules = {"directory": directory, "keeps_failed": keeps_failed}  # see `work_directory.OutputRules`
+        return intern(pickle.dumps((rows, self.outputs)) + pickle.dumps(rules)), *blobs
 
 
 class FileSnapshot:
-    """The contents of one `File`. Small files share blobs, as a directory may have more than a message can list."""
+    """The contents of one `File`. Small files share blobs, as a directory may have more than a message can list.
+
+    `entries` and `blobs` are empty until `load`, which a checkpoint that knows the digest never needs.
+    """
 
     def __init__(
         self,
@@ -152,21 +176,33 @@ class FileSnapshot:
         signature: Sequence[tuple[str, object]],
         writable: bool,
     ) -> None:
-        self.signature = signature
-        newest_ns = max((max(status.st_mtime_ns, status.st_ctime_ns) for *_, status in found), default=0)
-        self.is_settled = time.time_ns() - newest_ns > RECENT_NS
+        self._found, self.signature, self._writable = found, signature, writable
+        self.is_settled = all(is_settled(status) for *_, status in found)
         """Else a change in the same tick of the file system's clock would leave the signature as it is."""
         self.entries: list[FileEntry] = []
         self.blobs: list[Blob] = []
+        self._is_loaded = False
+        self._lock = threading.Lock()
+
+    def load(self) -> FileSnapshot:
+        """Read the small files, open the large ones, and return this snapshot. Raise `OSError`."""
+        with self._lock:
+            if not self._is_loaded:
+                self.entries, self.blobs = [], []
+                self._read()
+                self._is_loaded = True
+        return self
+
+    def _read(self) -> None:
         small: list[tuple[FileEntry, bytes]] = []
         size = 0
-        for path, name, status in found:
+        for path, name, status in self._found:
             entry = FileEntry(name, status.st_mode & 0o777, status.st_mtime_ns)
             if stat.S_ISDIR(status.st_mode):
                 self.entries += [FileEntry(name)] if name else []
             elif status.st_size > READ_FILE_BYTES_MAX:
                 self.blobs.append(blob := open_file_blob(path))
-                is_shared = blob.size >= SHARED_FILE_BYTES_MIN and not writable
+                is_shared = blob.size >= SHARED_FILE_BYTES_MIN and not self._writable
                 self.entries.append(entry._replace(blob=len(self.blobs), size=blob.size, is_shared=is_shared))
             else:
                 small.append((entry, data := Path(path).read_bytes()))
@@ -185,12 +221,18 @@ class FileSnapshot:
 
     def sign_others(self, names: Collection[str]) -> list[tuple[str, object]]:
         """Return the signature without these files, and without directories, which change with their entries."""
-        others = {entry.name for entry in self.entries if entry.blob}.difference(names)
+        others = {name for _, name, status in self._found if stat.S_ISREG(status.st_mode)}.difference(names)
         return [pair for pair in self.signature if pair[0] in others]
 
     @cached_property
     def digest(self) -> bytes:
-        """Of names and contents, but not of times."""
+        """Of names and contents, but not of times. Unchanged files are not read again, even in a later run."""
+        if not self.is_settled or sum(status.st_size for *_, status in self._found) < REMEMBERED_BYTES_MIN:
+            return self._compute_digest()
+        return find_digest((self._found[0][0], self.signature), self._compute_digest)
+
+    def _compute_digest(self) -> bytes:
+        self.load()
         digest = sha256(ascii([(entry.name, entry.size) for entry in self.entries]).encode())
         for blob in self.blobs:
             digest.update(
@@ -211,7 +253,7 @@ def collect_files(pack: Callable[..., T], *arguments: object) -> tuple[T, CallFi
         return packed, None
     files = dict.fromkeys(marker for marker in found if isinstance(marker, File))
     patterns = (pattern for marker in found if not isinstance(marker, File) for pattern in marker.patterns)
-    return packed, CallFiles(tuple(file.snapshot() for file in files), tuple(dict.fromkeys(patterns)))
+    return packed, CallFiles(tuple(file.snapshot().load() for file in files), tuple(dict.fromkeys(patterns)))
 
 
 class CommonFiles:
@@ -219,23 +261,35 @@ class CommonFiles:
 
     def __init__(self, paths: Iterable[str | os.PathLike[str]] | str | os.PathLike[str]) -> None:
         paths = [paths] if isinstance(paths, str | os.PathLike) else paths
-        self.files = [path if isinstance(path, File) else File(path) for path in paths]
-        for file in self.files:
-            check_relative(file.path, "an entry of files")
+        self.files = list(map(_open_common, paths))
         self._snapshots: list[FileSnapshot] = []
         self._blobs: tuple[Blob, ...] = ()
 
     def pack(self) -> tuple[Blob, ...]:
         """Return equal blobs for as long as nothing changes."""
-        snapshots = [file.snapshot() for file in self.files]
+        snapshots = [file.snapshot().load() for file in self.files]
         if snapshots != self._snapshots:
             self._blobs, self._snapshots = CallFiles(tuple(snapshots)).pack(""), snapshots
         return self._blobs
 
 
+def _open_common(path: str | os.PathLike[str]) -> File:
+    """Calls open it by the same path, so that must be relative, unless the caller has chosen a place for it."""
+    file = path if isinstance(path, File) else File(path)
+    if split_anchor(file.name)[0] or _check_reachable(file.path, "an entry of files") == file.name:
+        return file
+    return open_placed(file.path, file.writable)
+
+
+def _check_reachable(path: str, what: str) -> str:
+    if split_anchor(name := place_path(path))[0] == [ROOT]:
+        raise ValueError(f"{what} must be a relative path, which calls can use on any machine, not {path!r}")
+    return name
+
+
 def to_relative(path: str) -> str | None:
     """Return a path below the working directory in its shortest form with slashes; None for any other."""
-    parts = PurePath(os.path.normpath(path))
+    parts = PurePath(normalize(path))
     return None if parts.anchor or ".." in parts.parts else "/".join(parts.parts)
 
 
@@ -253,17 +307,14 @@ def read_patterns(outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[
         texts = [""]
     if not all(texts):
         raise ValueError(f"outputs must be a glob pattern or a list of them, not {outputs!r}")
-    return tuple(check_relative(text, "an output pattern") or "**" for text in texts)
+    patterns = tuple(_check_reachable(text, "an output pattern") or "**" for text in texts)
+    for pattern in patterns:
+        check_destination(pattern)
+    return patterns
 
 
 def _list_parents(name: str) -> Iterator[str]:
     return (name[:end] for end, character in enumerate(name) if character == "/")
-
-
-def _sign(status: os.stat_result) -> tuple[int, ...]:
-    # A shared file gets hard links, which change its ctime too.
-    changed_ns = status.st_ctime_ns * (status.st_size < SHARED_FILE_BYTES_MIN)
-    return status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns, changed_ns
 
 
 def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str, str, os.stat_result]]:
@@ -274,7 +325,12 @@ def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str
             raise OSError(errno.ELOOP, "this link leads to a directory that contains it", path)
         yield path, name, status
         for child in sorted(os.listdir(path)):
-            yield from _walk(os.path.join(path, child), f"{name}/{child}".lstrip("/"), (*above, identity))
+            if os.path.islink(inner := os.path.join(path, child)) and not os.path.exists(inner):
+                warn_once(
+                    "dangling links", f"links that lead nowhere, such as {inner}, are not sent to calls"
+                )
+            else:
+                yield from _walk(inner, f"{name}/{child}".lstrip("/"), (*above, identity))
     elif stat.S_ISREG(status.st_mode):
         yield path, name, status
     else:

@@ -243,6 +243,14 @@ READ_FILE_BYTES_MAX = 1 << 20
 """An input file up to this size is read at `submit`. A larger one is read while it is sent."""
 SHARED_FILE_BYTES_MIN = 64 << 20
 """Calls get a read-only link to an input file of this size, as a copy for each would cost more than sending it."""
+CACHED_FILE_BYTES_MIN = 8 << 20
+"""From this size on, peers keep a file that all calls read between runs. Asking for it costs a round trip."""
+CACHED_FILES_BYTES_MAX = 32 << 30
+"""Their total size for one user, or half of the disk's room if that is less. It holds the index of a genome."""
+EARLIER_VERSIONS_BYTES_MAX = 1 << 30
+"""What one program saves of the files that outputs replace, if a call may have meant to add to them."""
+EARLIER_VERSIONS_PROGRAMS_MAX = 8
+"""The programs whose saved files are kept."""
 CALL_FILE_BLOBS_MAX = 32_768
 """Large files, and bundles of small ones, of one call or grid. Their ids must fit a frame."""
 OUTPUT_MANIFEST_BYTES_MAX = 16 << 20

@@ -66,7 +66,8 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
         raised.add_note(f"raised on {where}{ADVICE.get(type(raised), '')}")
     size = len(packed) if isinstance(packed, bytes) else packed.size
     answer = PeerAnswer(where, values, errors, size, busy_ns)
-    return answer._replace(files=files, container=packed) if files and not errors else answer
+    # The files of failed commands, such as logs, are delivered, but may differ between honest machines.
+    return answer._replace(files={} if errors else files, container=packed) if files else answer
 
 
 def agree(first: PeerAnswer, second: PeerAnswer) -> bool:

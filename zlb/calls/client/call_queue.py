@@ -34,6 +34,7 @@ from zlb.drivers.system.signals import limit_wait
 
 if TYPE_CHECKING:
     from zlb.calls.client.verification import Check, Referee
+    from zlb.calls.packing.spool import Spool
 
 _live: dict[CallQueue, bool] = {}
 """Those that have processes."""
@@ -73,6 +74,10 @@ class Options(NamedTuple):
     """What `verify` means for a function on this grid."""
     wait: float | None = None
     """How many seconds a call waits when the peers that suit it are gone. None means `NO_PEER_NS_MAX`."""
+    keeps_failed_outputs: bool = False
+    """For `zlb run`: a call that raises or times out delivers its files too, but replaces none."""
+    spool: Spool | None = None
+    """For `zlb run`: where large output goes."""
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""

@@ -28,8 +28,9 @@ and errors concern single calls. Calls with a timeout, a memory limit or cores n
 from __future__ import annotations
 
 import errno
+import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import CancelledError, Future
 from enum import Enum, auto
 from functools import partial
@@ -42,8 +43,8 @@ from zlb.calls.client.tally import format_error
 from zlb.calls.input_files import CallFiles
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
-from zlb.calls.packing.file_blobs import FileBlob
-from zlb.calls.packing.output_files import has_outputs, write_outputs
+from zlb.calls.packing.file_blobs import FileBlob, name_for_caches
+from zlb.calls.packing.output_files import Written, has_outputs, write_outputs
 from zlb.calls.packing.pickled_calls import (
     PackedArguments,
     PackedFunction,
@@ -124,7 +125,10 @@ def pack_spec(
     packed, files = queue.functions.pack(function)
     if options.outputs:
         files = CallFiles(outputs=options.outputs).merge(files)
-    return CallSpec(name_of(function), packed, queue.capture(packed, arguments), options, files)
+    program = queue.capture(packed, arguments)
+    if (files or program.setup.files) and queue.is_remote:  # all calls read these
+        name_for_caches((*program.blobs.values(), *(files.blobs if files else ())))
+    return CallSpec(name_of(function), packed, program, options, files)
 
 
 def may_prefetch(options: Options) -> bool:
@@ -148,11 +152,11 @@ class Call(ABC):
     """How many calls of a `map` travel together."""
     where = ""
     """The peer of its latest attempt."""
-    outputs: Sequence[str] = ()
-    """The names of the files that it has delivered."""
+    outputs = Written()
     _batch: Batch | None = None
     _files: tuple[Blob, ...] = ()
     _patterns: tuple[str, ...] = ()
+    _directory = ""
     _poll: Poll | None = None
     _snapshots: Mapping[int, ResultSnapshot] = NO_SNAPSHOTS
     """For `_inputs`. A `map` takes none, as it reads its input only when it needs it."""
@@ -166,7 +170,8 @@ class Call(ABC):
 
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
-        self._files, self._patterns, self._directory = files.pack(directory), files.outputs, directory
+        self._files = files.pack(directory, self._spec.options.keeps_failed_outputs)
+        self._patterns, self._directory = files.outputs, directory
         self._queue.recent.keep_files(self._files)
         if files.outputs:
             self._queue.open_output_writer()
@@ -302,17 +307,29 @@ class Call(ABC):
                 self._queue.open_output_writer().submit(partial(self._read_data, batch, end))
             else:
                 self._read_data(batch, end)
-        elif self._patterns and _has_results(end, batch) and has_outputs(end.results):
+        elif self._takes_files and _may_have_files(end, batch) and has_outputs(end.results):
             self._queue.open_output_writer().submit(partial(self._write_outputs, batch, end))
         else:
             self._conclude(batch, end)
 
+    @property
+    def _takes_files(self) -> bool:
+        return bool(self._patterns or self._spec.options.spool)
+
+    def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
+        """Return the results without the files."""
+        options = self._spec.options
+        patterns = self._patterns if options.keeps_failed_outputs or not has_failed else ()
+        results, self.outputs = write_outputs(
+            container, self._directory or os.getcwd(), patterns, is_wanted, has_failed, options.spool
+        )
+        return results
+
     def _write_outputs(self, batch: Batch, end: Returned) -> None:
         """The call stays `SENT` meanwhile, so its future completes only after this, and it can still be cancelled."""
         try:
-            results, self.outputs = write_outputs(
-                end.results, self._directory, self._patterns, lambda: self.state is not INTERRUPTED
-            )
+            has_failed = end.failed > 0 or batch.expired
+            results = self._store_files(end.results, has_failed, lambda: self.state is not INTERRUPTED)
         except Exception as error:  # noqa: BLE001 - the call fails
             self._conclude(batch, end, self._explain_unstored(error))
         else:
@@ -328,7 +345,7 @@ class Call(ABC):
         from zlb.calls.packing.volunteer_results import DataResults
 
         data = batch.data or DataResults(end.results)
-        return read_answer(batch.where, data, self.count, end.busy_ns, bool(self._patterns))
+        return read_answer(batch.where, data, self.count, end.busy_ns, self._takes_files)
 
     def _read_data(self, batch: Batch, end: Returned) -> None:
         answer = self._read_answer(batch, end)
@@ -406,7 +423,7 @@ class Call(ABC):
             self._accept(verdict)
 
     def _accept(self, answer: PeerAnswer) -> None:
-        if answer.files:
+        if answer.container:
             self._queue.open_output_writer().submit(partial(self._deliver, answer))
         else:
             self._deliver(answer)
@@ -419,10 +436,8 @@ class Call(ABC):
                 self._enqueue(is_retry=True)
             return
         try:
-            if answer.files:
-                _, self.outputs = write_outputs(
-                    answer.container, self._directory, self._patterns, lambda: self.state is ACCEPTED
-                )
+            if answer.container:
+                self._store_files(answer.container, bool(answer.errors), lambda: self.state is ACCEPTED)
         except Exception as raised:  # noqa: BLE001 - the call fails
             error = self._explain_unstored(raised)
         if self._move(ACCEPTED, ENDED):
@@ -508,6 +523,11 @@ def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> A
     return AttemptRecord(
         outcome, batch.where, batch.started_at, duration_ns, peak_bytes, cause, batch.blames_peer
     )
+
+
+def _may_have_files(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
+    """A command that has timed out still returns its files."""
+    return type(end) is Returned and (not end.interrupted or batch.expired) and not batch.eligibility
 
 
 def _find_damaged(batch: Batch) -> str:

@@ -12,6 +12,7 @@ from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.future import Future, snapshot_result
 from zlb.calls.input_files import collect_files
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
+from zlb.calls.packing.expected_outputs import ExpectedOutputs
 from zlb.calls.packing.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 from zlb.calls.worker.results import SCALARS
 
@@ -41,6 +42,7 @@ class SingleCall(Call):
         super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
         if files := spec.files.merge(files) if spec.files else files:
             self.add_files(files, os.getcwd())
+            self._expected = ExpectedOutputs(options.outputs, self._directory, spec.name)
         if inputs:
             self._snapshots = {index: snapshot_result(future) for index, future in inputs.items()}
         self.future: Future[Any] = Future(self._interrupt, self.has_started)
@@ -97,6 +99,9 @@ class SingleCall(Call):
         if self._tally:
             trace = "" if failure is None else trace or format_error(failure)
             self._tally.add(1, self.where, failure is not None, trace)
+        if self.options.outputs and failure is None:
+            self._expected.add(self.outputs.names)
+            self._expected.report_missing()
         self.future.finish(values[0] if failure is None else None, failure)
         self._queue.end(self)
 

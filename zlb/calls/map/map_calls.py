@@ -17,6 +17,9 @@ from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
 from zlb.calls.map.map_buffer import CallRows, MapBuffer
 from zlb.calls.map.result_iterator import Results
 from zlb.calls.packing.call_batch import Batch, Returned
+from zlb.calls.packing.expected_outputs import ExpectedOutputs
+from zlb.calls.packing.output_files import Written
+from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
@@ -25,6 +28,9 @@ from zlb.protocols.calls.attempts import History
 if TYPE_CHECKING:
     from zlb.calls.client.answer_comparison import PeerAnswer
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.packing.blobs import Blob
+
+NO_OUTPUTS = Written()
 
 
 class MapCalls:
@@ -45,6 +51,9 @@ class MapCalls:
         packed = self.spec.function
         self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
         self.directory = DirectoryReader().read()
+        self._expected = ExpectedOutputs(options.outputs, self.directory, self.spec.name, is_map=True)
+        if options.spool:
+            queue.open_output_writer()
         source = self.source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
         tally = queue.tallies.add_map(self.spec.name, source.size)
         self.mapping = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
@@ -159,22 +168,24 @@ class MapCalls:
             self.mapping.end_saving(self._failure)
         self.cancel(running=True)
 
-    def deliver(self, first: int, delivery: MapDelivery, outputs: Sequence[str] = ()) -> None:
-        shared = self._find_shared(outputs) if outputs else ()
+    def deliver(self, first: int, delivery: MapDelivery, outputs: Written = NO_OUTPUTS) -> None:
+        shared = self._find_shared(outputs) if outputs.names else ()
+        if self.options.outputs and not (delivery.failed or isinstance(delivery.results, BaseException)):
+            self._expected.add(outputs.names)
         if self._checkpoint:
-            self._checkpoint.add(first, delivery, outputs, shared)
+            self._checkpoint.add(first, delivery, outputs.names, shared)
         else:
             self.mapping.deliver(first, delivery)
 
-    def _find_shared(self, outputs: Sequence[str]) -> Sequence[str]:
-        """Return the outputs of a call that have replaced those of another."""
-        shared = [name for name in outputs if name in self._written]
-        self._written.update(outputs)
+    def _find_shared(self, outputs: Written) -> Sequence[str]:
+        """Return the outputs of a call that other calls write too."""
+        shared = [name for name in outputs.names if name in self._written and name not in outputs.joint]
+        self._written.update(outputs.names)
         if shared and not self._has_shared_outputs:
             self._has_shared_outputs = True
             text = "several calls have written %r, and only the last version is kept: give each call its own file"
             logging.getLogger("zlb").warning(text, shared[0])
-        return shared
+        return [*shared, *outputs.joint]
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)
@@ -201,6 +212,8 @@ class MapCalls:
     def _end_if_over(self) -> None:
         if not self.mapping.is_over:
             return
+        if self.options.outputs and not self.is_cancelled:
+            self._expected.report_missing()
         if self._checkpoint and self.mapping.is_saving:
             self._checkpoint.finish()
         else:
@@ -229,6 +242,7 @@ class _MapCall(Call):
         super().__init__(owner.queue, owner.spec, arguments, inputs)
         self._owner, self._rows, self.count, self.history = owner, rows, len(rows.rows), history
         owner.queue.recent.keep(self._arguments.buffers)
+        self._directory = owner.directory
         files = row.files if isinstance(row := rows.rows[0], PackedRow) else None
         if files := owner.spec.files.merge(files) if owner.spec.files else files:
             self.add_files(files, owner.directory)
@@ -254,7 +268,7 @@ class _MapCall(Call):
         if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
-        if isinstance(returned.results, bytes) and DISCARDED_TOPIC.encode() in returned.results:
+        if _tells_of_discarded(returned.results):
             delivery = delivery._replace(
                 results=delivery.unpack()
             )  # which warns, also if nobody takes the results
@@ -297,3 +311,10 @@ class _MapCall(Call):
             self._owner.remove(self)
         else:  # a future among its arguments was cancelled
             self._on_failed(CancelledError())
+
+
+def _tells_of_discarded(results: bytes | Blob) -> bool:
+    """Results that came with output files are a blob even if they are small."""
+    if not isinstance(results, bytes):
+        results = bytes(results.view()) if results.size < BUFFER_BYTES_MIN else b""
+    return DISCARDED_TOPIC.encode() in results

@@ -39,6 +39,9 @@ class Blob:
 
     __slots__ = ("__weakref__", "_data", "_path", "id", "is_lent", "is_streamed", "origin", "remote", "size")
 
+    cache_name = b""
+    """See `BlobData`."""
+
     def __init__(self, data: bytes | memoryview) -> None:
         self.id, self.size = next(_ids), len(data)
         self._data: bytes | memoryview | None = data
@@ -124,6 +127,14 @@ class Blob:
 def create_file_blob(size: int) -> Blob:
     """Return a blob that the caller must fill in order with `write`."""
     return Blob.from_file(_new_path(), size)
+
+
+def reserve_path(owner: Blob, *suffixes: str) -> str:
+    """Return a path for a file that is removed with `owner`, as are those with these suffixes."""
+    path = _new_path()
+    for suffix in ("", *suffixes):
+        weakref.finalize(owner, _remove, os.getpid(), path + suffix)
+    return path
 
 
 def link_file_blob(location: str) -> Blob:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import filecmp
 import hashlib
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
-from pathlib import Path
 from weakref import WeakValueDictionary
 
-from zlb.calls.packing.blobs import Blob, create_file_blob
+from zlb.calls.packing.blobs import Blob, create_file_blob, reserve_path
+from zlb.calls.packing.file_memory import find_digest, is_settled, sign_file
 from zlb.calls.worker.buffers import Source
+from zlb.calls.worker.placed_files import SEAL, UserFile
+from zlb.core import limits
+from zlb.drivers.system.raw_files import has_range
 
 SAMPLE_BYTES = 4096
 
@@ -21,50 +24,82 @@ _by_sample: WeakValueDictionary[object, FileBlob] = WeakValueDictionary()
 
 
 class FileBlob(Blob):
-    """The content that a file had when it had `status`."""
+    """The content that a file had when it had `status`. Equal files share it, and any of them can supply it."""
 
     def __init__(self, path: str, status: os.stat_result) -> None:
         super().__init__(b"")
-        self.size, self.original, self._identity = status.st_size, path, _identify(status)
+        self.size, self.original = status.st_size, path
+        self.places = {path: status}
         self.is_streamed = True
         self.is_damaged = False
         """The file has changed while it was being read. The sender cannot stop there, so it has sent zeros, and the
         results of all calls with this blob are void."""
 
-    def is_current(self) -> bool:
-        with suppress(OSError):
-            return _identify(os.stat(self.original)) == self._identity
+    def find_current(self) -> tuple[str, os.stat_result] | None:
+        """Return a file that still has this content, and its status when it was added."""
+        for path, status in list(self.places.items()):
+            with suppress(OSError):
+                if _identify(os.stat(path)) == _identify(status):
+                    return path, status
+        return None
+
+    def has_content_of(self, path: str) -> bool:
+        if self.is_damaged or not (current := self.find_current()):
+            return False
+        with suppress(OSError), open(current[0], "rb") as own, open(path, "rb") as other:
+            # Only the ctime shows a change whose author has restored the time.
+            is_intact = sign_file(os.fstat(own.fileno())) == sign_file(current[1])
+            return is_intact and has_range(own, 0, self.size, other)
         return False
 
     def read(self, offset: int, size: int) -> memoryview:
         size = min(size, self.size - offset)
-        with suppress(OSError), open(self.original, "rb", buffering=0) as file:
-            file.seek(offset)
-            data = file.read(size)
-            if len(data) == size and _identify(os.fstat(file.fileno())) == self._identity:
-                return memoryview(data)
+        for path, status in list(self.places.items()):
+            with suppress(OSError), open(path, "rb") as file:
+                file.seek(offset)
+                data = file.read(size)
+                if len(data) == size and _identify(os.fstat(file.fileno())) == _identify(status):
+                    return memoryview(data)
         self.is_damaged = True
         return memoryview(bytes(size))
 
     def to_bytes(self) -> bytes:
         """Only engines need the whole."""
-        with suppress(OSError):
-            data = Path(self.original).read_bytes()
-            if self.is_current():
-                return data
-        self.is_damaged = True
-        return bytes(self.size)
+        data = self.read(0, self.size).obj
+        assert isinstance(data, bytes)
+        return data
 
     def to_source(self) -> Source:
-        if not self.is_current():
+        if not (current := self.find_current()):
             self.is_damaged = True
             raise OSError(f"{self.original} has changed")
-        return self.original
+        return UserFile(current[0], current[1].st_mtime_ns, self._shared_copy).to_source()
+
+    @cached_property
+    def _shared_copy(self) -> str:
+        return reserve_path(self, f".{SEAL}")
 
     @cached_property
     def digest(self) -> bytes:
-        with open(self.original, "rb") as file:
-            return hashlib.file_digest(file, "sha256").digest()
+        """Raise `OSError`."""
+        path, status = self.find_current() or (self.original, self.places[self.original])
+
+        def compute() -> bytes:
+            with open(path, "rb") as file:
+                digest = hashlib.file_digest(file, "sha256").digest()
+                if _identify(os.fstat(file.fileno())) != _identify(status):
+                    raise OSError(f"{path} has changed while it was being read")
+            return digest
+
+        return find_digest((path, sign_file(status)), compute) if is_settled(status) else compute()
+
+
+def name_for_caches(blobs: Iterable[Blob]) -> None:
+    """Let peers keep these between runs if they are large files. This reads them, unless an earlier run has."""
+    for blob in blobs:
+        if isinstance(blob, FileBlob) and blob.size >= limits.CACHED_FILE_BYTES_MIN:
+            with suppress(OSError):  # sending it fails too, which is reported
+                blob.cache_name = blob.digest
 
 
 def spool_bundle(data: bytes) -> Blob:
@@ -84,12 +119,17 @@ def open_file_blob(path: str) -> FileBlob:
         sample = status.st_size, file.read(SAMPLE_BYTES)
         file.seek(-min(SAMPLE_BYTES, status.st_size), os.SEEK_END)
         sample_end = file.read(SAMPLE_BYTES)
-    identity = _identify(status), sample, sample_end  # two writes may fall into one tick of the clock
-    if (blob := _by_identity.get(identity)) and blob.is_current() and not blob.is_damaged:
+    # Two writes may fall into one tick of the clock.
+    identity = status.st_dev, sign_file(status), sample, sample_end
+    if (blob := _by_identity.get(identity)) and blob.find_current() and not blob.is_damaged:
         return blob
-    blob = _by_sample.get((sample, sample_end))
-    if not (blob and blob.is_current() and not blob.is_damaged and filecmp.cmp(blob.original, path, False)):
-        blob = _by_sample[sample, sample_end] = FileBlob(path, status)
+    # Calls may get a link to a very large one, and links cannot differ in mode or time.
+    is_linked = status.st_size >= limits.SHARED_FILE_BYTES_MIN
+    key = sample, sample_end, (status.st_mode, status.st_mtime_ns) if is_linked else None
+    if (blob := _by_sample.get(key)) and blob.has_content_of(path):
+        blob.places[path] = status
+    else:
+        blob = _by_sample[key] = FileBlob(path, status)
     _by_identity[identity] = blob
     return blob
 

@@ -3,6 +3,10 @@
 The worker appends them to the container of its results (`worker/buffers.py`), followed by a manifest. So they arrive
 exactly if the results do, and an attempt that was given up delivers nothing. The names come from another machine, and
 are checked like any other input.
+
+A call does not see the user's version of an output, unless that was sent. So what happens to an existing file depends
+on what the call did: its lines are added if it appended, and the file is replaced if it overwrote it. Where that is
+unknown, the file is replaced, but its earlier version is saved.
 """
 
 from __future__ import annotations
@@ -23,20 +27,45 @@ from typing import NamedTuple
 import msgspec
 
 from zlb.calls.packing.blobs import Blob, concatenate
+from zlb.calls.packing.earlier_versions import save_earlier_version
+from zlb.calls.packing.file_memory import recall, remember, sign_file
+from zlb.calls.packing.pickled_calls import warn_once
+from zlb.calls.packing.places import prepare_target, to_local
+from zlb.calls.packing.spool import SPOOLED_NAME, Spool
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts, locate_parts
-from zlb.calls.worker.file_patterns import matches
+from zlb.calls.worker.call_files import Writing
 from zlb.core.limits import BULK_DATA_BYTES_MAX, OUTPUT_MANIFEST_BYTES_MAX
-from zlb.drivers.file_names import check_name, decode_name, encode_name, partial_name
+from zlb.core.message import Count
+from zlb.drivers.file_names import decode_name, partial_name
 from zlb.drivers.system.durable_files import move_into_place, sync_file, sync_folder
 from zlb.drivers.system.private_files import create_file
-from zlb.drivers.system.raw_files import O_BINARY, file_type
+from zlb.drivers.system.raw_files import O_BINARY, copy_range, file_type, has_range
+
+FAILED_SUFFIX = ".failed"
 
 
-class _Output(NamedTuple):
+class _Row(msgspec.Struct, array_like=True):
+    """An entry of the manifest. Workers of release 0.3.0 send only the first three fields."""
+
     name: str
     mode: int
     mtime_ns: int
+    writing: Writing = Writing.UNKNOWN
+    sent: tuple[Count, int] | None = None
+    """The size and time of the version that the call started with."""
+
+
+class _Output(NamedTuple):
+    row: _Row
     content: slice
+
+
+class Written(NamedTuple):
+    """The files that a call has delivered, as paths that are absolute or relative to its directory."""
+
+    names: Sequence[str] = ()
+    joint: Sequence[str] = ()
+    """Those of them that other calls may write too without harm."""
 
 
 def has_outputs(results: bytes | Blob) -> bool:
@@ -44,27 +73,110 @@ def has_outputs(results: bytes | Blob) -> bool:
 
 
 def write_outputs(
-    container: bytes | Blob, directory: str, patterns: Sequence[str], is_wanted: Callable[[], bool]
-) -> tuple[Blob, list[str]]:
+    container: bytes | Blob,
+    directory: str,
+    patterns: Sequence[str],
+    is_wanted: Callable[[], bool],
+    has_failed: bool = False,
+    spool: Spool | None = None,
+) -> tuple[Blob, Written]:
     """Return the results without the files, and the names of these. Raise `OSError` or `ValueError`.
 
-    All files are written under temporary names first, and then renamed if they are still wanted.
+    All files are written under temporary names first, and then put in place if they are still wanted.
     """
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
-    drafts: dict[Path, Path] = {}
+    drafts: dict[Path, tuple[Path, _Row]] = {}
+    names, joint = [], []
     try:
         for output in outputs:
-            target = _prepare_target(directory, output.name, patterns)
+            row = output.row
+            if spool and SPOOLED_NAME.fullmatch(row.name):
+                target = _prepare_spooled(results, output, spool)
+            else:
+                target = prepare_target(directory, row.name, patterns, row.writing is Writing.APPENDED)
             draft = target.with_name(decode_name(partial_name()))
-            drafts[draft] = target
+            drafts[draft] = target, row
             _write_draft(results, output, draft, target)
-        for draft, target in drafts.items() if is_wanted() else ():
-            move_into_place(draft, target)
+        for draft, (target, row) in drafts.items() if is_wanted() else ():
+            if spool and SPOOLED_NAME.fullmatch(row.name):
+                spool.add(draft, target)
+                name = str(target.relative_to(directory) if target.is_relative_to(directory) else target)
+                joint.append(name)
+            elif row.writing is Writing.APPENDED:
+                _append(draft, target, row)
+                joint.append(name := to_local(row.name))
+            elif has_failed:
+                name = to_local(row.name) + _put_failed(draft, target)
+            else:
+                _replace(draft, target, row)
+                name = to_local(row.name)
+            names.append(name)
     finally:
         for draft in drafts:
             draft.unlink(missing_ok=True)
-    return _join(results, parts), [output.name for output in outputs]
+    return _join(results, parts), Written(names, joint)
+
+
+def _prepare_spooled(results: Blob, output: _Output, spool: Spool) -> Path:
+    target = spool.locate(output.row.name)
+    if _digest(results, output, b"").hex() != target.name:
+        raise ValueError("its spooled output does not match its digest")
+    target.parent.mkdir(exist_ok=True)
+    return target
+
+
+def _find_existing(target: Path) -> os.stat_result | None:
+    """Return the status of a regular file that has something to lose."""
+    with suppress(FileNotFoundError):
+        if file_type(status := target.lstat()) == stat.S_IFREG and status.st_size:
+            return status
+    return None
+
+
+def _was_sent(existing: os.stat_result, row: _Row) -> bool:
+    return row.sent == (existing.st_size, existing.st_mtime_ns)
+
+
+def _replace(draft: Path, target: Path, row: _Row) -> None:
+    existing = _find_existing(target)
+    is_meant = row.writing is Writing.REPLACED and row.sent is None
+    if existing and not (
+        is_meant or _was_sent(existing, row) or recall((FAILED_SUFFIX, sign_file(existing)))
+    ):
+        with target.open("rb") as old, draft.open("rb") as new:
+            is_contained = has_range(old, 0, existing.st_size, new)
+        if not is_contained:
+            save_earlier_version(target, to_local(row.name))
+    move_into_place(draft, target)
+
+
+def _append(draft: Path, target: Path, row: _Row) -> None:
+    """Add what the call has added. If that fails, the file stays as it was."""
+    existing = _find_existing(target)
+    if not existing or _was_sent(existing, row):
+        move_into_place(draft, target)
+        return
+    start = row.sent[0] if row.sent else 0
+    with draft.open("rb") as source:
+        try:
+            with target.open("ab") as file:
+                copy_range(source, start, max(0, draft.stat().st_size - start), file)
+        except OSError:
+            os.truncate(target, existing.st_size)
+            raise
+    rule = "their lines are added to yours in the order in which they end, and they do not see each other's"
+    warn_once("appended outputs", f"calls append to {to_local(row.name)}: {rule}")
+
+
+def _put_failed(draft: Path, target: Path) -> str:
+    """Store a file of a failed call, but replace only what another failure has left. Return the suffix it needed."""
+    is_taken = os.path.lexists(target) and not recall((FAILED_SUFFIX, sign_file(target.lstat())))
+    suffix = FAILED_SUFFIX if is_taken else ""
+    target = target.with_name(target.name + suffix)
+    move_into_place(draft, target)
+    remember((FAILED_SUFFIX, sign_file(target.lstat())))
+    return suffix
 
 
 def digest_outputs(container: bytes | Blob) -> tuple[Blob, dict[str, bytes]]:
@@ -73,13 +185,20 @@ def digest_outputs(container: bytes | Blob) -> tuple[Blob, dict[str, bytes]]:
     parts, outputs = _read_container(results)
     digests = {}
     for output in outputs:
-        digest = hashlib.sha256(b"x" if output.mode & stat.S_IXUSR else b"-")
-        for piece in _read_pieces(results, output.content):
-            digest.update(piece)
-        digests[output.name] = digest.digest()
+        kind = b"x" if output.row.mode & stat.S_IXUSR else b"-"
+        if output.row.writing is Writing.APPENDED:
+            kind = f"+{output.row.sent}".encode() + kind
+        digests[output.row.name] = _digest(results, output, kind)
     if len(digests) < len(outputs):
         raise ValueError("it lists a file twice")
     return _join(results, parts), digests
+
+
+def _digest(results: Blob, output: _Output, prefix: bytes) -> bytes:
+    digest = hashlib.sha256(prefix)
+    for piece in _read_pieces(results, output.content):
+        digest.update(piece)
+    return digest.digest()
 
 
 def _join(results: Blob, parts: list[slice]) -> Blob:
@@ -102,42 +221,25 @@ def _read_container(results: Blob) -> tuple[list[slice], list[_Output]]:
         if manifest.stop > min(results.size, manifest.start + OUTPUT_MANIFEST_BYTES_MAX):
             raise ValueError("its size is wrong")
         # Only `json` reads the escapes that stand for bytes of a name which are not UTF-8.
-        rows = msgspec.convert(json.loads(bytes(_read(results, manifest))), list[tuple[str, int, int]])
+        rows = msgspec.convert(json.loads(bytes(_read(results, manifest))), list[_Row])
         if not 0 < len(rows) < len(parts):
             raise ValueError("it does not match the contents")
     except (struct.error, ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise ValueError(f"the list of files is invalid: {error}") from None
     return parts[: -len(rows)], [
-        _Output(*row, part) for row, part in zip(rows, parts[-len(rows) :], strict=True)
+        _Output(row, part) for row, part in zip(rows, parts[-len(rows) :], strict=True)
     ]
 
 
-def _prepare_target(directory: str, name: str, patterns: Sequence[str]) -> Path:
-    """Create the directories for a file, and return its path, which is certain to be inside `directory`."""
-    *folders, last = parts = name.split("/")
-    for part in parts:
-        check_name(encode_name(part))
-    if not matches(name, patterns):
-        raise ValueError(f"{name!r} is not among the declared outputs")
-    root = path = Path(directory).resolve()
-    for folder in folders:
-        path /= folder
-        with suppress(FileExistsError):
-            path.mkdir()
-        if not (path := path.resolve()).is_relative_to(root):
-            raise ValueError(f"{name!r} leads out of the working directory through the link {folder!r}")
-    return path / last
-
-
 def _write_draft(results: Blob, output: _Output, draft: Path, target: Path) -> None:
-    mode = output.mode & 0o777 | stat.S_IRUSR
+    mode = output.row.mode & 0o777 | stat.S_IRUSR
     with suppress(FileNotFoundError):  # like a file that is overwritten, it never becomes more accessible
         if file_type(existing := target.lstat()) == stat.S_IFREG:
             mode &= existing.st_mode | stat.S_IRWXU
     with open(create_file(draft, mode), "wb") as file:
         file.writelines(_read_pieces(results, output.content))
     with suppress(OverflowError):  # a time that cannot be
-        os.utime(draft, ns=(output.mtime_ns, output.mtime_ns))
+        os.utime(draft, ns=(output.row.mtime_ns, output.row.mtime_ns))
 
 
 def sync_outputs(directory: str, names: Iterable[str]) -> None:
@@ -153,7 +255,8 @@ def sync_outputs(directory: str, names: Iterable[str]) -> None:
                 os.close(descriptor)
             folders.update(path.parents[: name.count("/") + 1])
     for folder in folders:
-        sync_folder(folder)
+        with suppress(PermissionError):  # above an absolute path; we have not changed it either
+            sync_folder(folder)
 
 
 class OutputWriter:

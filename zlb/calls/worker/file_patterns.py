@@ -1,15 +1,33 @@
-"""Glob patterns for output files. A worker selects files by them, and the submitter checks what it is sent."""
+"""Glob patterns for output files. A worker selects files by them, and the submitter checks what it is sent.
+
+Names and patterns are relative to the working directory, with slashes. One that lies outside it begins with an anchor:
+some `..`, or `ROOT`. Wildcards never match an anchor, so a name leads outside only where a pattern says so.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
+ROOT = ".zlb-root"
+"""Stands for the root of the submitter's file system."""
+PARENTS_MAX = 4
+"""A call's working directory has this many private parents, so that names can begin with as many `..`."""
+
+
+def split_anchor(name: str) -> tuple[list[str], list[str]]:
+    """Return the parts of a name's anchor, and the other parts."""
+    parts = name.split("/")
+    count = int(parts[0] == ROOT)
+    while count < len(parts) and parts[0] == parts[count] == "..":
+        count += 1
+    return parts[:count], parts[count:]
+
 
 def matches(name: str, patterns: Iterable[str]) -> bool:
-    """Return whether a relative path, or a directory that it lies in, matches a pattern. `**` spans directories."""
-    parts = name.split("/")
-    return any(_begins_with(parts, pattern.split("/")) for pattern in patterns)
+    """Return whether a name, or a directory that it lies in, matches a pattern. `**` spans directories."""
+    anchor, parts = split_anchor(name)
+    return any(start == anchor and _begins_with(parts, rest) for start, rest in map(split_anchor, patterns))
 
 
 def _begins_with(parts: Sequence[str], pattern: Sequence[str]) -> bool:

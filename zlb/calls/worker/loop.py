@@ -20,16 +20,18 @@ from types import FrameType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
+from zlb.calls.worker.call_files import OutputFile, running, write_container
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
+from zlb.calls.worker.stray_files import StrayFiles
 from zlb.drivers.system.memory import is_memory_short, measure_memory
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.raw_files import COPIED_BYTES, write_reserved
 from zlb.drivers.system.workers.child import ParentLink
 
 if TYPE_CHECKING:
-    from zlb.calls.worker.work_directory import Outputs, WorkDirectory
+    from zlb.calls.worker.work_directory import WorkDirectory
 
 LENGTH = struct.Struct("<Q")
 """Precedes each marshalled request."""
@@ -76,7 +78,9 @@ class WorkerLoop:
         self._has_common_files = False
         self._directory: WorkDirectory | None = None
         """Set from the start of a batch with files until its outputs have been written."""
-        self._outputs: Outputs | None = None
+        self._outputs: list[OutputFile] = []
+        self._strays = StrayFiles(os.path.realpath(self._scratch))
+        self._has_modules = False
         self._pid = os.getpid()
         self._running = False
         self._check_memory_at = self._began = 0
@@ -111,7 +115,9 @@ class WorkerLoop:
             os._exit(0)
         summary = _shorten(errors[max(errors)][1]) if errors else b""
         size = len(results)
-        outputs, self._outputs = None if errors else self._outputs, None
+        if errors and not (self._directory and self._directory.rules.keeps_failed):
+            self._outputs = []
+        outputs, self._outputs = self._outputs + running.spooled, []
         is_large = large is not None and bool(large or outputs or size >= BUFFER_BYTES_MIN)
         piped: list[bytes | memoryview] = []
         if is_large and self._is_confined and not outputs:  # their size is known, so they need no file here
@@ -127,6 +133,8 @@ class WorkerLoop:
                 error.add_note(f"the result could not be stored in {self._scratch}: set TMPDIR")
                 flags, results = flags | STORE_FAILED, pack_values([], {-1: describe_error(error)})
                 size = len(results)
+        if outputs:
+            running.drop_spooled()
         self._leave_directory()
         spent = time.perf_counter_ns() - self._began
         if began > self._check_memory_at:
@@ -179,6 +187,8 @@ class WorkerLoop:
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
             function, rows, keywords = self._loader.load_calls(*arguments)
             call, read_clock = partial(function, **keywords) if keywords else function, time.monotonic
+            if self._directory and len(rows) > 1:
+                call = self._directory.isolate(call)
             if memory:
                 from zlb.calls.worker.memory_limit import limit_calls
 
@@ -200,6 +210,8 @@ class WorkerLoop:
         except BaseException as error:  # noqa: BLE001 - raised in the submitter
             flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
             errors[-1] = describe_error(error)
+            if flags == INTERRUPTED and self._directory and self._directory.rules.keeps_failed:
+                self._collect_files(values, errors)  # a log may say why it has timed out
         if getattr(function, "returns_packed", False) is True:
             return flags, values[0] if values and not errors else b"", int(not errors), errors
         results = pack_values(values, errors, large)  # which may add errors
@@ -212,6 +224,7 @@ class WorkerLoop:
         self, settings: Source, modules: list[Source], initializer: list[Source], files: list[Source]
     ) -> None:
         self._program.apply(settings, modules)
+        self._has_modules = bool(modules)
         if files and not self._has_common_files:  # other files mean another generation of workers
             self._work_directory.set_common(files)
             self._enter_directory(())
@@ -232,6 +245,7 @@ class WorkerLoop:
     def _enter_directory(self, files: Sequence[Source]) -> None:
         self._directory = self._work_directory
         self._directory.enter(files)
+        self._strays.patterns.update(self._directory.patterns)
 
     def _leave_directory(self) -> None:
         if self._directory is not None:
@@ -239,6 +253,8 @@ class WorkerLoop:
             self._directory = None
 
     def _collect_files(self, values: list[Any], errors: dict[int, tuple[bytes, str]]) -> None:
+        if self._has_modules:
+            self._strays.report()
         if self._directory is None:
             self._program.report_written()
             return
@@ -248,12 +264,12 @@ class WorkerLoop:
             errors |= {index: describe_error(error) for index in range(len(values)) if index not in errors}
 
 
-def _store(path: str, parts: list[bytes | memoryview], outputs: Outputs | None) -> int:
+def _store(path: str, parts: list[bytes | memoryview], outputs: list[OutputFile]) -> int:
     """Write large results, and any output files, to a file. Return its size."""
     with open(path, "wb") as file:
-        if outputs is None:
+        if not outputs:
             return sum(write_reserved(file, part) for part in join_parts(parts))
-        outputs.write(file, parts)
+        write_container(file, parts, outputs)
         return file.tell()
 
 

@@ -18,6 +18,7 @@ from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import notices, report_discarded, result_format
+from zlb.calls.worker.stray_files import SHIPPED_TIMES
 from zlb.drivers.system.workers.child import identify_machine
 
 
@@ -139,6 +140,7 @@ class WorkerProgram:
                     extracted = archive.extract(member, f"{self._modules}-{os.getpid()}")
                     if member.external_attr >> 16 & stat.S_IXUSR:
                         os.chmod(extracted, stat.S_IRWXU)
+                    os.utime(extracted, SHIPPED_TIMES)
                     os.replace(extracted, target)
                 except PermissionError:  # Windows: another worker was first, and has it open
                     if not os.path.exists(target):

@@ -1,9 +1,9 @@
 """The private working directory in which a worker runs calls that have input or output files.
 
 Calls of one program run side by side, so in a shared directory nobody could tell which call has written a file, or
-whether an attempt that was given up has. Here each batch finds exactly its inputs and the grid's common files, and what
+whether an attempt that was given up has. Here each call finds exactly its inputs and the grid's common files, and what
 differs afterwards is what it wrote. The same holds on the submitter's own machine, so a script gives the same files
-everywhere.
+everywhere. The directory's parents are private too, so names that begin with `..` work like any other.
 
 A list of files is a manifest followed by the blobs that it points into; `calls/input_files.py` makes it.
 """
@@ -11,79 +11,67 @@ A list of files is a manifest followed by the blobs that it points into; `calls/
 from __future__ import annotations
 
 import errno
-import json
+import io
 import os
 import pickle
 import stat
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import BinaryIO, NamedTuple
+from functools import cached_property
+from typing import Any, NamedTuple
 
-from zlb.calls.worker.buffers import OUTPUTS_MARK, Source, join_parts, open_source
-from zlb.calls.worker.file_patterns import matches
-from zlb.calls.worker.results import report_discarded, result_format
-from zlb.core.limits import DATA_RESULT_BYTES_MAX
+from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.call_files import Opened, OutputFile, Writing, check_data_size, running
+from zlb.calls.worker.file_patterns import PARENTS_MAX, matches, split_anchor
+from zlb.calls.worker.placed_files import FileEntry, PlacedFile
+from zlb.calls.worker.results import DISCARDED_TOPIC, notices, report_discarded
+from zlb.calls.worker.stray_files import name_stray
 from zlb.drivers.file_names import check_name, encode_name
-from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS, copy_range, file_type
+from zlb.drivers.system.directory_watch import DirectoryWatch
+from zlb.drivers.system.raw_files import file_type
 
-RECENT_NS = 2_000_000_000
-"""File systems round times by less than this."""
-
-
-class FileEntry(NamedTuple):
-    """An input file, or a directory if `blob` is 0. `name` is relative, with slashes."""
-
-    name: str
-    mode: int = 0
-    mtime_ns: int = 0
-    blob: int = 0
-    offset: int = 0
-    size: int = 0
-    is_shared: bool = False
-    """Calls may get a hard link instead of a copy, and must not change it."""
+NESTED = ".zlb"
+"""The name of the working directory, and of its private parents."""
+TICK_S = 0.011
+"""The clock of most file systems advances within this time."""
+COMPARED_BYTES_MAX = 8 << 20
+"""Waiting for that clock is faster than comparing a larger file afterwards."""
+NAMED_MAX = 3
+_LEVELS = tuple("../" * count for count in range(PARENTS_MAX + 1))
+_NOT_OPENED = Opened(Writing.UNKNOWN, False)
 
 
-class OutputFile:
-    def __init__(self, path: str, size: int) -> None:
-        self.path, self._size = path, size
+class OutputRules(NamedTuple):
+    """Follows the manifest as a pickled dict, which workers of release 0.3.0 do not read."""
 
-    def __len__(self) -> int:
-        return self._size
-
-
-class Outputs(NamedTuple):
-    files: list[OutputFile]
-    manifest: bytes
-    """JSON: the name, mode and time of each."""
-
-    def write(self, target: BinaryIO, results: Sequence[bytes | memoryview]) -> None:
-        """Write a container with the results, the files and the manifest, for `calls/packing/output_files.py`."""
-        parts: list[bytes | memoryview | OutputFile] = [*results, *self.files, self.manifest]
-        for part in join_parts(parts, OUTPUTS_MARK):
-            if isinstance(part, OutputFile):
-                with open(part.path, "rb") as source:
-                    copy_range(source, 0, len(part), target)
-            else:
-                target.write(part)
+    directory: str = ""
+    """The submitter's. Empty if it is of release 0.3.0, and knows no details about outputs."""
+    keeps_failed: bool = False
 
 
 class WorkDirectory:
-    """For each batch, call `enter`, then `collect` if its calls have succeeded, and `leave` in any case."""
+    """For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case."""
 
     def __init__(self, path: str) -> None:
-        self._root = path
+        self._top = os.path.realpath(path)
+        self._scratch = os.path.dirname(self._top)
+        self._generation = 0
+        self._root = ""
+        """The working directory; empty until it has been created."""
         self._common: dict[str, tuple[FileEntry, Source]] = {}
-        self._placed: dict[str, tuple[object, ...]] = {}
-        """What each file looked like when it was put here."""
+        self._placed: dict[str, PlacedFile] = {}
+        self._folders: dict[str, int] = {}
+        """The directories that were put here, with their modes."""
         self._own: set[str] = set()
         """The names that only this batch has."""
-        self._shared: set[str] = set()
         self._initial: set[str] = set()
         """What the initializer has written. It stays."""
-        self._patterns: Sequence[str] = ()
+        self.patterns: Sequence[str] = ()
+        self.rules = OutputRules()
         self._found: dict[str, os.stat_result] | None = None
+        """What `collect` has seen, for `leave`."""
         self._home: str | None = None
         """The working directory to return to."""
 
@@ -92,16 +80,81 @@ class WorkDirectory:
 
     def enter(self, sources: Sequence[Source]) -> None:
         """Put the files in place and change into the directory. Raise `OSError`."""
-        self._found = None
         self._home = os.getcwd()
         if "" in sys.path and self._home not in sys.path:
             # as in a notebook, whose modules must still be found
             sys.path.insert(sys.path.index(""), self._home)
+        own, self.patterns, self.rules = _read_manifest(sources)
+        self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
+        self._fill(own)
+        running.list_discarded = lambda: self._list_discarded(self._list_written(self._scan()))
+
+    def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
+        """Return `call` for a batch of several, each of which must find the directory as the first one does."""
+        is_dirty = False
+        self._watch_all()
+
+        def isolated(*row: Any) -> Any:
+            nonlocal is_dirty
+            if is_dirty:
+                self._clean()
+                self._fill(())
+                self._watch_all()
+            os.chdir(self._root)
+            try:
+                return call(*row)
+            finally:
+                is_dirty = self._watch.has_changed()
+                if is_dirty:
+                    self.collect()
+
+        return isolated
+
+    def keep_written(self) -> None:
+        """Let all later calls find what has been written since `enter`."""
+        self._initial = self._scan().keys() - self._placed.keys() - self._folders.keys()
+
+    def collect(self) -> list[OutputFile]:
+        """Return the declared files that were written, and report the others. Raise `OSError`."""
+        self._found = self._scan()
+        written = self._list_written(self._found)
+        for name, status in written.items():
+            placed = self._placed.get(name)
+            if (
+                placed
+                and placed.is_shared
+                and (status.st_ino == placed.status.st_ino or stat.S_ISLNK(status.st_mode))
+            ):
+                placed.spoil()
+                remedy = "pass zlb.File(..., writable=True), or let a command change a copy"
+                raise PermissionError(f"the call has changed {name}, which calls share: {remedy}")
+        if discarded := self._list_discarded(written):
+            report_discarded(", ".join(discarded[:NAMED_MAX]))
+        paths = {name: self._locate(name) for name in written if matches(name, self.patterns)}
+        paths = dict(self._list_strays()) | paths
+        files = [file for name, path in paths.items() if (file := self._describe(name, path)) is not None]
+        check_data_size(sum(map(len, files)))
+        return files
+
+    def leave(self) -> None:
+        """Remove all but the unchanged common files."""
+        if self._home is None:
+            return
+        home, self._home = self._home, None
+        with suppress(OSError):  # it was deleted meanwhile; then the next call fails, as it would have anyway
+            os.chdir(home)
+        self._clean()
+        running.opened, running.list_discarded = None, list
+
+    # -- before a call
+
+    def _fill(self, own: Iterable[tuple[FileEntry, Source]]) -> None:
+        running.opened = self._found = None
+        if not self._root:
+            self._root = os.path.join(self._top, str(self._generation), *[NESTED] * PARENTS_MAX)
         os.makedirs(self._root, exist_ok=True)
         os.chdir(self._root)
-        own, self._patterns = _read_manifest(sources)
-        self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
-        missing = [pair for name, pair in self._common.items() if name not in self._placed]
+        missing = [pair for name, pair in self._common.items() if not self._is_in_place(name)]
         for entry, source in (*missing, *own):
             try:
                 self._place(entry, source)
@@ -111,129 +164,170 @@ class WorkDirectory:
                 raise OSError(
                     error.errno, f"{entry.name} does not fit into TMPDIR: {error.strerror}"
                 ) from None
+        self._settle()
+        if self.patterns or any(placed.is_shared for placed in self._placed.values()):
+            running.follow_opened()
 
-    def keep_written(self) -> None:
-        """Let all later calls find what has been written since `enter`."""
-        self._initial = self._scan().keys() - self._placed.keys()
+    def _is_in_place(self, name: str) -> bool:
+        if (placed := self._placed.get(name)) is None:
+            return name in self._folders
+        # A call of another worker may have changed it.
+        return not placed.is_shared or placed.is_unchanged(os.lstat(placed.path))
 
-    def collect(self) -> Outputs | None:
-        """Return the declared files that were written. Raise `OSError`."""
-        files, manifest, discarded = [], [], []
-        for name, status in self._scan().items():
-            kind = file_type(status)
-            if kind == stat.S_IFDIR or name in self._initial or self._placed.get(name) == _sign(status):
-                continue
-            if name in self._shared and self._placed[name][0] == status.st_ino:
-                raise PermissionError(
-                    f"the call has changed {name}, which calls share: pass zlb.File(..., writable=True)"
-                )
-            if not matches(name, self._patterns):
-                discarded += [] if "__pycache__" in name else [name]
-            elif kind == stat.S_IFREG:
-                files.append(OutputFile(os.path.join(self._root, name), status.st_size))
-                manifest.append((name, status.st_mode & 0o777, status.st_mtime_ns))
-            else:
-                raise PermissionError(f"the output {name} is a link or a device, and only files are returned")
-        if result_format.is_data and (size := sum(map(len, files))) > DATA_RESULT_BYTES_MAX:
-            raise OSError(
-                f"with volunteers or verify, output files may have {DATA_RESULT_BYTES_MAX:,} bytes, not {size:,}"
-            )
-        if discarded and not files:
-            report_discarded(discarded[0])
-        return Outputs(files, json.dumps(manifest).encode()) if files else None
-
-    def leave(self) -> None:
-        """Remove all but the unchanged common files."""
-        if self._home is None:
+    def _place(self, entry: FileEntry, source: Source) -> None:
+        anchor, parts = split_anchor(entry.name)
+        for part in parts:
+            check_name(encode_name(part))
+        if len(anchor) > PARENTS_MAX:
+            raise OSError(errno.EINVAL, "this name leads too far up", entry.name)
+        path = self._locate(entry.name)
+        os.makedirs(os.path.dirname(path) if entry.blob else path, exist_ok=True)
+        if not entry.blob:
+            self._folders[entry.name] = os.lstat(path).st_mode
             return
-        home, self._home = self._home, None
-        with suppress(OSError):  # it was deleted meanwhile; then the next call fails, as it would have anyway
-            os.chdir(home)
-        try:
-            self._clean()
-        except OSError:
-            # a call has made something undeletable, which must not pass for the next call's output
-            self._root += "+"
-            self._placed.clear()
+        if self._placed.pop(entry.name, None):
+            _remove(path, os.lstat(path))
+        self._placed[entry.name] = PlacedFile(path, entry, source, self._scratch)
 
-    def _clean(self) -> None:
-        found, kept = self._scan(), {}
-        for name in reversed(found):  # the contents of a directory come first
-            status = found[name]
-            if name in self._common and name not in self._own and self._placed.get(name) == _sign(status):
-                kept[name] = self._placed[name]
-            elif name not in self._initial:
-                _remove(os.path.join(self._root, name), status)
-        self._placed = kept
-        self._shared.intersection_update(kept)
+    def _settle(self) -> None:
+        """Find the files whose ctime will show any write from now on. The others have to be compared."""
+        if not (racy := [placed for placed in self._placed.values() if placed.is_racy]):
+            return
+        if any(placed.entry.size > COMPARED_BYTES_MAX for placed in racy):
+            time.sleep(TICK_S)
+        os.utime(self._top)
+        now_ns = os.stat(self._top).st_mtime_ns
+        for placed in racy:
+            placed.is_racy = placed.status.st_ctime_ns >= now_ns
+
+    @cached_property
+    def _watch(self) -> DirectoryWatch:
+        return DirectoryWatch()
+
+    def _watch_all(self) -> None:
+        initial = filter(os.path.isdir, map(self._locate, self._initial))
+        self._watch.restart([*map(self._locate, (*_LEVELS, *self._folders)), *initial])
+
+    # -- after a call
+
+    def _locate(self, name: str) -> str:
+        return os.path.normpath(os.path.join(self._root, name))
 
     def _scan(self) -> dict[str, os.stat_result]:
         """Return all entries, each directory before its contents. Links are not followed."""
-        if self._found is None:
-            found, folders = {}, [""]
-            for folder in folders:
-                for name in os.listdir(os.path.join(self._root, folder)):
-                    status = found[folder + name] = os.lstat(os.path.join(self._root, folder + name))
+        found, folders = {}, list(_LEVELS)
+        for folder in folders:
+            path = os.path.join(self._root, folder)
+            for name in os.listdir(path):
+                if name != NESTED or folder not in _LEVELS[1:]:
+                    status = found[folder + name] = os.lstat(path + name)
                     if file_type(status) == stat.S_IFDIR:
                         folders.append(f"{folder}{name}/")
-            self._found = found
-        return self._found
+        return found
 
-    def _place(self, entry: FileEntry, source: Source) -> None:
-        for part in encode_name(entry.name).split(b"/"):
-            check_name(part)
-        path = os.path.join(self._root, entry.name)
-        os.makedirs(os.path.dirname(path) if entry.blob else path, exist_ok=True)
-        if entry.name in self._placed and entry.blob:
-            _remove(path, os.lstat(path))
-        if entry.is_shared and _link(source, path, entry):
-            self._shared.add(entry.name)
-        elif entry.blob:
-            _copy(source, path, entry)
-        self._placed[entry.name] = _sign(os.lstat(path))
+    def _is_as_sent(self, name: str, status: os.stat_result) -> bool:
+        placed = self._placed.get(name)
+        return placed is not None and placed.is_unchanged(status, _find_opened(placed.path).is_written)
+
+    def _list_written(self, found: dict[str, os.stat_result]) -> dict[str, os.stat_result]:
+        return {
+            name: status
+            for name, status in found.items()
+            if not (
+                file_type(status) == stat.S_IFDIR or name in self._initial or self._is_as_sent(name, status)
+            )
+        }
+
+    def _list_discarded(self, written: Iterable[str]) -> list[str]:
+        return sorted(name for name in written if not ("__pycache__" in name or matches(name, self.patterns)))
+
+    def _list_strays(self) -> Iterator[tuple[str, str]]:
+        """Yield the name and path of declared files that Python code has written through `__file__`.
+
+        That leads to the modules that were sent, or to where the script is on the submitter's machine.
+        """
+        directory = self.rules.directory
+        if not directory or directory == self._home:
+            return
+        for path, opened in list((running.opened or {}).items()):
+            if not opened.is_written or path.startswith(self._top + os.sep):
+                continue
+            name = name_stray(self._scratch, path)
+            if name is None and path.startswith(directory + os.sep):
+                name = os.path.relpath(path, directory).replace(os.sep, "/")
+            # One that was only added to may have the lines of other calls, or be the submitter's own file.
+            if (
+                name
+                and opened.writing is Writing.REPLACED
+                and matches(name, self.patterns)
+                and os.path.isfile(path)
+            ):
+                yield name, path
+
+    def _describe(self, name: str, path: str) -> OutputFile | None:
+        """A link to a file of this directory is returned as a copy. Return None for another link in a directory."""
+        status = os.lstat(path)
+        if stat.S_ISLNK(status.st_mode) and os.path.realpath(path).startswith(self._top + os.sep):
+            with suppress(OSError):
+                status = os.stat(path)
+        if file_type(status) != stat.S_IFREG:
+            text = f"the output {name} is a link or a device, and only files are returned"
+            if "/" not in name or not matches(name.rpartition("/")[0], self.patterns):
+                raise PermissionError(text)
+            notices.add(text, f"{DISCARDED_TOPIC}: links")
+            return None
+        row = name, status.st_mode & 0o777, status.st_mtime_ns
+        if not self.rules.directory:
+            return OutputFile(path, status.st_size, row)
+        writing, placed = _find_opened(path).writing, self._placed.get(name)
+        if placed is None:
+            return OutputFile(path, status.st_size, (*row, writing))
+        if writing is not Writing.REPLACED:
+            may_have_grown = writing is Writing.APPENDED or 0 < placed.entry.size < status.st_size
+            writing = Writing.APPENDED if may_have_grown and placed.begins_as_sent() else Writing.UNKNOWN
+        return OutputFile(path, status.st_size, (*row, writing, (placed.entry.size, placed.entry.mtime_ns)))
+
+    def _clean(self) -> None:
+        try:
+            self._restore(self._scan() if self._found is None else self._found)
+        except OSError:
+            # A call has made something undeletable, which must not pass for the next call's output.
+            self._generation += 1
+            self._root, self._placed, self._folders = "", {}, {}
+        self._found = None
+
+    def _restore(self, found: dict[str, os.stat_result]) -> None:
+        files, folders = {}, {}
+        for name, status in reversed(found.items()):  # the contents of a directory come first
+            is_common = name in self._common and name not in self._own
+            if is_common and name in self._folders and file_type(status) == stat.S_IFDIR:
+                mode = folders[name] = self._folders[name]
+                if status.st_mode != mode:
+                    os.chmod(self._locate(name), stat.S_IMODE(mode))
+            elif is_common and self._is_as_sent(name, status) and self._has_its_mode(name, status):
+                files[name] = self._placed[name]
+            elif name not in self._initial:
+                _remove(self._locate(name), status)
+        self._placed, self._folders = files, folders
+
+    def _has_its_mode(self, name: str, status: os.stat_result) -> bool:
+        return stat.S_ISLNK(status.st_mode) or status.st_mode == self._placed[name].status.st_mode
 
 
-def _read_manifest(sources: Sequence[Source]) -> tuple[list[tuple[FileEntry, Source]], Sequence[str]]:
+def _read_manifest(
+    sources: Sequence[Source],
+) -> tuple[list[tuple[FileEntry, Source]], Sequence[str], OutputRules]:
     if not sources:
-        return [], ()
-    rows, patterns = pickle.loads(open_source(sources[0]))
-    return [(entry := FileEntry(*row), sources[entry.blob]) for row in rows], patterns
+        return [], (), OutputRules()
+    file = io.BytesIO(open_source(sources[0]))
+    rows, patterns = pickle.load(file)
+    fields = pickle.loads(rest) if (rest := file.read()) else {}
+    rules = OutputRules(**{name: fields[name] for name in OutputRules._fields if name in fields})
+    return [(entry := FileEntry(*row), sources[entry.blob]) for row in rows], patterns, rules
 
 
-def _sign(status: os.stat_result) -> tuple[object, ...]:
-    """Return what changes when a file is written or replaced."""
-    if file_type(status) == stat.S_IFDIR:
-        return (stat.S_IFDIR,)
-    return status.st_ino, status.st_size, status.st_mtime_ns
-
-
-def _link(source: Source, path: str, entry: FileEntry) -> bool:
-    if isinstance(source, bytes) or os.name == "nt":  # on Windows, a read-only link cannot be removed
-        return False
-    try:
-        os.link(source, path)
-    except OSError:  # another file system
-        return False
-    status = os.stat(path)
-    if status.st_mtime_ns != entry.mtime_ns:  # a peer's blob, and not the submitter's original
-        os.chmod(path, 0o400 | (entry.mode | status.st_mode) & 0o100)
-    return True
-
-
-def _copy(source: Source, path: str, entry: FileEntry) -> None:
-    with open(path, "xb") as target:
-        if isinstance(source, bytes):
-            target.write(memoryview(source)[entry.offset : entry.offset + entry.size])
-        else:
-            with open(source, "rb") as file:
-                before = _sign(os.fstat(file.fileno()))
-                copy_range(file, entry.offset, entry.size, target)
-                if _sign(os.fstat(file.fileno())) != before:
-                    raise OSError(f"{entry.name} has changed while it was being copied for a call")
-    os.chmod(path, entry.mode | stat.S_IRUSR)
-    # A write in the same tick of the clock as the original's would not show, so a recent time is moved off the tick.
-    mtime_ns = entry.mtime_ns + FILE_TIME_STEP_NS * (abs(time.time_ns() - entry.mtime_ns) < RECENT_NS)
-    os.utime(path, ns=(mtime_ns, mtime_ns))
+def _find_opened(path: str) -> Opened:
+    return (running.opened or {}).get(path, _NOT_OPENED)
 
 
 def _remove(path: str, status: os.stat_result) -> None:

@@ -79,6 +79,17 @@ def copy_range(source: BinaryIO, offset: int, size: int, target: BinaryIO) -> No
         size -= write_reserved(target, data)
 
 
+def has_range(source: BinaryIO, offset: int, size: int, other: BinaryIO) -> bool:
+    """Return whether `other` continues with this part of `source`."""
+    source.seek(offset)
+    while size:
+        data = source.read(min(size, COPIED_BYTES))
+        if not data or other.read(len(data)) != data:
+            return False
+        size -= len(data)
+    return True
+
+
 def write_reserved(file: BinaryIO, data: bytes | memoryview) -> int:
     """Like `file.write`. Allocating the blocks first makes a large write to ext4 half again as fast."""
     if sys.platform == "linux" and len(data) >= RESERVED_BYTES_MIN:

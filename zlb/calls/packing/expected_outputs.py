@@ -1,0 +1,58 @@
+"""Warns of an output pattern that no successful call has written a file for."""
+
+from __future__ import annotations
+
+import glob
+import os
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+from zlb.calls.packing.file_memory import FINE_NS
+from zlb.calls.packing.pickled_calls import warn_once
+from zlb.calls.worker.file_patterns import matches
+
+KNOWN_MAX = 1024
+_matched: set[tuple[str, str]] = set()
+"""The functions and patterns that have had a file. After that, a `submit` that writes none is no surprise."""
+
+
+class ExpectedOutputs:
+    """The patterns of one `map` or `submit` of the function `name`."""
+
+    def __init__(self, patterns: Sequence[str], directory: str, name: str, is_map: bool = False) -> None:
+        self._missing = [pattern for pattern in patterns if is_map or (name, pattern) not in _matched]
+        self._directory, self._name = directory, name
+        self._began_ns = time.time_ns() - FINE_NS
+        self._has_succeeded = False
+
+    def add(self, delivered: Sequence[str]) -> None:
+        """Note the files of a call that has succeeded."""
+        for pattern in self._missing:
+            if any(matches(name, [pattern]) for name in delivered):
+                self._missing = [other for other in self._missing if other != pattern]
+                if len(_matched) >= KNOWN_MAX:
+                    _matched.clear()
+                _matched.add((self._name, pattern))
+        self._has_succeeded = True
+
+    def report_missing(self) -> None:
+        if not self._has_succeeded:
+            return
+        missing, self._missing = self._missing, []
+        for pattern in missing:
+            if not self._was_written_here(pattern):
+                text = f"{self._name} has returned no file that matches the output pattern {pattern!r}"
+                warn_once(
+                    f"missing outputs of {self._name}", f"{text}: calls must write it by a relative path"
+                )
+
+    def _was_written_here(self, pattern: str) -> bool:
+        """A call on this machine may have written it directly, by an absolute path."""
+        for each in (pattern, f"{pattern}/**"):
+            for name in glob.iglob(each, root_dir=self._directory, recursive=True, include_hidden=True):
+                with suppress(OSError):
+                    status = os.stat(os.path.join(self._directory, name))
+                    if max(status.st_mtime_ns, status.st_ctime_ns) >= self._began_ns:
+                        return True
+        return False

@@ -1,0 +1,86 @@
+"""Remembers facts about versions of files between runs, such as their digests, so that they need not be read again.
+
+The store is a hash table of fixed size in one sparse file. Each record has its own checksum, so processes share it
+without locks: a torn or displaced record is only forgotten. So is everything if the cache directory is unusable.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable
+from hashlib import sha256
+
+from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.raw_files import O_BINARY, pread, pwrite
+
+TABLE_NAME = "file-digests-v1"
+BUCKETS, RECORDS = 1 << 15, 8
+"""A quarter of a million records, in 16 MiB."""
+RECORD_BYTES = 64
+"""A digest, and a hash of it together with its key."""
+COARSE_NS, FINE_NS = 2_000_000_000, 50_000_000
+"""Within these times a file system's clock advances: one that rounds to hundredths of a second or more, and others."""
+
+
+def sign_file(status: os.stat_result) -> tuple[int, ...]:
+    """Return what differs after any change to a file, provided that it was `is_settled`."""
+    return status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
+def is_settled(status: os.stat_result) -> bool:
+    """Return whether a further change could no longer fall into the same tick of the file system's clock."""
+    changed_ns = max(status.st_mtime_ns, status.st_ctime_ns)
+    return time.time_ns() - changed_ns > (FINE_NS if status.st_ctime_ns % 10_000_000 else COARSE_NS)
+
+
+def find_digest(key: object, compute: Callable[[], bytes]) -> bytes:
+    """Return the digest that was computed for this key before, or compute it now."""
+    if (digest := recall(key)) is None:
+        remember(key, digest := compute())
+    return digest
+
+
+def recall(key: object) -> bytes | None:
+    name = _hash(key)
+    try:
+        with open(cache_directory() / TABLE_NAME, "rb", buffering=0) as table:
+            records = _read_bucket(table.fileno(), name)
+    except OSError:
+        return None
+    return next((record[:32] for record in records if record == _to_record(name, record[:32])), None)
+
+
+def remember(key: object, digest: bytes = bytes(32)) -> None:
+    """`key` is made of numbers, texts, tuples and lists."""
+    name = _hash(key)
+    try:
+        table = os.open(cache_directory() / TABLE_NAME, os.O_RDWR | os.O_CREAT | O_BINARY, 0o600)
+        try:
+            records = _read_bucket(table, name)
+            index = next(
+                (index for index, record in enumerate(records) if not any(record)), name[-1] % RECORDS
+            )
+            pwrite(table, _to_record(name, digest), _locate(name) + index * RECORD_BYTES)
+        finally:
+            os.close(table)
+    except OSError as error:
+        logging.getLogger("zlb").debug("the digests of files are not remembered: %s", error)
+
+
+def _hash(key: object) -> bytes:
+    return sha256(ascii(key).encode()).digest()
+
+
+def _to_record(name: bytes, digest: bytes) -> bytes:
+    return digest + sha256(name + digest).digest()
+
+
+def _locate(name: bytes) -> int:
+    return int.from_bytes(name[:4]) % BUCKETS * RECORDS * RECORD_BYTES
+
+
+def _read_bucket(table: int, name: bytes) -> list[bytes]:
+    bucket = pread(table, RECORDS * RECORD_BYTES, _locate(name))
+    return [bucket[index * RECORD_BYTES : (index + 1) * RECORD_BYTES] for index in range(RECORDS)]
