@@ -1,0 +1,248 @@
+"""No written file, no declared output and no earlier line is lost in silence."""
+
+import os
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+import zlb
+from zlb.calls.input_files import OutputPatterns, open_placed
+from zlb.calls.packing import expected_outputs, pickled_calls
+from zlb.calls.packing.places import place_path
+from zlb.calls.packing.spool import Spool
+from zlb.calls.worker import call_files
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    (path := tmp_path / "work").mkdir()
+    monkeypatch.chdir(path)
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+    monkeypatch.setattr(expected_outputs, "_matched", set())
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    return path
+
+
+@pytest.fixture(scope="module")
+def grid():
+    with zlb.Grid(2) as grid:
+        yield grid
+
+
+def with_options(grid, **options):
+    """Set options that only `zlb run` has."""
+    view = grid.options()
+    view._options = view._options._replace(**options)
+    return view
+
+
+def shell(command, *markers):
+    subprocess.run(command, shell=True, check=True)
+
+
+def read_all(directory="."):
+    return {path.name: path.read_text() for path in Path(directory).rglob("*") if path.is_file()}
+
+
+def add_line(line, *files):
+    with open("log", "a") as file:
+        print(line, file=file)
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_appended_lines_join_the_earlier_ones_once_also_when_resumed(grid, is_sent, caplog):
+    def run(lines):
+        files = [zlb.File("log")] * len(lines) if is_sent else lines
+        options = {} if is_sent else {"checkpoint": "run.db"}
+        list(grid.options(outputs="log").map(add_line, lines, files, **options))
+
+    Path("log").write_text("old\n")
+    run("ab")
+    run("cd" if is_sent else "abcd")
+    first, *others = Path("log").read_text().split()
+    assert (first, sorted(others)) == ("old", [*"abcd"])
+    assert "only the last version" not in caplog.text
+
+
+def test_an_attempt_that_dies_or_raises_appends_nothing(grid, tmp_path):
+    def die_once(marker):
+        add_line("new")
+        if not marker.exists():
+            marker.touch()
+            os._exit(1)
+
+    Path("log").write_text("old\n")
+    grid.options(outputs="log").submit(die_once, tmp_path / "marker").result()
+    assert grid.options(outputs="log").submit(lambda: (add_line("bad"), 1 / 0)).exception()
+    assert Path("log").read_text() == "old\nnew\n"
+
+
+def test_a_shell_that_extends_a_sent_file_loses_no_other_calls_lines(grid):
+    Path("log").write_text("old\n")
+    list(grid.options(outputs="log").map(shell, [f"echo {n} >> log" for n in "abc"], [zlb.File("log")] * 3))
+    assert sorted(Path("log").read_text().split()) == ["a", "b", "c", "old"]
+
+
+def overwrite_then_append():
+    Path("log").write_text("ne")
+    add_line("w")
+
+
+def append_then_rename():
+    add_line("lost")
+    Path("draft").write_text("new\n")
+    os.replace("draft", "log")
+
+
+def read_then_overwrite():
+    with pytest.raises(FileNotFoundError):
+        Path("log").read_text()
+    Path("log").write_text("new\n")
+
+
+@pytest.mark.parametrize(
+    ("call", "is_saved"),
+    [
+        (overwrite_then_append, False),
+        (append_then_rename, False),
+        (lambda: (shell("echo new > log"), call_files.note_opened("log", appends=False)), False),
+        (lambda: shell("echo new >> log"), True),
+        (read_then_overwrite, True),
+    ],
+)
+def test_a_replaced_file_is_saved_unless_the_call_has_plainly_overwritten_it(grid, call, is_saved, caplog):
+    Path("log").write_text("old\n")
+    grid.options(outputs="log").submit(call).result()
+    assert read_all() == {"log": "new\n"}
+    if is_saved:
+        assert "old\n" in read_all(caplog.messages[0].rpartition(" are in ")[2]).values()
+    else:
+        assert not caplog.messages
+
+
+def test_a_change_that_keeps_size_and_time_is_returned(grid):
+    def forge(path):
+        before = path.stat()
+        path.write_text("new")
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    for name in "abcdef":
+        Path(name).write_text("old")
+    list(grid.options(outputs="*").map(forge, map(zlb.File, "abcdef")))
+    assert set(read_all().values()) == {"new"}
+
+
+def test_files_that_are_discarded_beside_outputs_and_above_the_directory_are_named(caplog):
+    with zlb.Grid(1) as grid:
+        grid.options(outputs="a.png").map(shell, ["touch a.png a.csv ../b.csv"])
+    assert "such as ../b.csv, a.csv, are discarded" in caplog.text
+
+
+def test_a_pattern_without_any_file_is_reported(grid, directory, caplog):
+    list(grid.options(outputs="a.*").map(shell, ["true", "touch a.png"]))
+    grid.options(outputs="b.*").submit(Path(directory / "b.png").touch).result()
+    assert not caplog.messages
+    list(grid.options(outputs=["a.*", "figures/*.svg"]).map(shell, ["touch a.png"]))
+    grid.options(outputs="c.*").submit(abs, 1).result()
+    assert ["'figures/*.svg'" in caplog.messages[0], "'c.*'" in caplog.messages[1]] == [True, True]
+
+
+def test_links_in_a_returned_directory_become_copies_or_are_reported(grid, caplog):
+    command = "mkdir out; echo x > out/a; ln -s a out/latest; ln -s /etc/passwd out/users; ln -s gone out/b"
+    grid.options(outputs="out").submit(shell, command).result()
+    assert read_all() == {"a": "x\n", "latest": "x\n"}
+    assert not Path("out/latest").is_symlink() and "is a link" in caplog.text
+
+
+def test_a_dangling_link_in_an_input_directory_is_left_out(grid, caplog):
+    Path("data").mkdir()
+    Path("data/a").touch()
+    Path("data/b").symlink_to("gone")
+    assert grid.submit(os.listdir, zlb.File("data")).result() == ["a"]
+    assert "data/b" in caplog.text
+
+
+def test_the_users_links_parents_and_absolute_paths_work_in_both_directions(grid, tmp_path):
+    for name in ("disk/deep", "data"):
+        (tmp_path / name).mkdir(parents=True)
+    for name in ("disk/ref", "data/in"):
+        (tmp_path / name).write_text(name)
+    Path("results").symlink_to(tmp_path / "disk/deep")
+    absolute = place_path(str(tmp_path / "data/in"))
+    files = open_placed("../data/in"), open_placed(str(tmp_path / "data/in"))
+    patterns = OutputPatterns(("results/*", "../data/up", f"{absolute}.out"))
+    command = f"cat ../data/in {absolute} | tee results/both ../data/up > {absolute}.out"
+    grid.submit(shell, command, patterns, files).result()
+    for name in ("disk/deep/both", "data/up", "data/in.out"):
+        assert (tmp_path / name).read_text() == "data/indata/in"
+    assert os.listdir() == ["results"]
+    assert grid.submit(Path.read_text, zlb.File("results/../ref")).result() == "disk/ref"
+
+
+@pytest.mark.parametrize(
+    ("make", "why"), [("ln -s gone out", "leads nowhere"), ("touch out", "not a directory")]
+)
+def test_outputs_that_cannot_be_stored_are_refused_before_any_call(grid, make, why):
+    shell(make)
+    with pytest.raises(ValueError, match=why):
+        grid.options(outputs="out/*.png")
+
+
+def test_a_failed_command_returns_its_files_and_replaces_only_those_of_failures(grid, caplog):
+    commands = with_options(grid, outputs=("*",), keeps_failed_outputs=True)
+    Path("result").write_text("good\n")
+    for word in ("first", "second"):
+        assert commands.submit(shell, f"echo {word} > log; echo half > result; false").exception()
+    assert read_all() == {"log": "second\n", "result": "good\n", "result.failed": "half\n"}
+    commands.submit(shell, "echo done > log").result()
+    assert Path("log").read_text() == "done\n" and not caplog.messages
+
+
+def test_a_command_that_times_out_returns_its_log(grid):
+    def hang():
+        add_line("waiting")
+        time.sleep(600)
+
+    commands = with_options(grid, outputs=("log",), keeps_failed_outputs=True, timeout=2)
+    assert isinstance(commands.submit(hang).exception(), TimeoutError)
+    assert read_all() == {"log": "waiting\n"}
+
+
+def print_much(letter):
+    with tempfile.TemporaryFile() as file:
+        file.write(letter * (call_files.SPOOLED_BYTES_MIN + 1))
+        return call_files.spool(file)
+
+
+def test_spooled_output_is_deleted_once_all_results_with_it_were_read(grid):
+    spool = Spool()
+    letters = [b"a", b"a", b"", b"b"]
+    values = list(with_options(grid, spool=spool).map(print_much, letters, chunksize=4))
+    assert [type(value) for value in values] == [str, str, bytes, str]
+    for letter, value in zip(letters, values, strict=True):
+        assert b"".join(spool.read(value, keep=False)) == letter * (call_files.SPOOLED_BYTES_MIN + 1)
+    assert not os.listdir(spool.directory)
+
+
+def test_spooled_output_can_be_read_again_from_a_checkpoint(grid, directory):
+    def count_and_print(letter):
+        with open(directory / "calls", "ab") as file:
+            file.write(letter)
+        return print_much(letter)
+
+    def run():
+        spool = Spool("run.db.output")
+        (value,) = with_options(grid, spool=spool).map(count_and_print, [b"a"], checkpoint="run.db")
+        assert set(b"".join(spool.read(value, keep=True))) == set(b"a")
+        return spool.locate(value)
+
+    run()
+    run().unlink()
+    assert Path("calls").read_text() == "a"
+    run()
+    assert Path("calls").read_text() == "aa"
