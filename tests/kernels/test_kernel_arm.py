@@ -1,6 +1,7 @@
 """Search loops as an ARM CPU runs them: cross-compiled for NEON and the SHA-256 instructions, run by qemu."""
 
 import ctypes
+import functools
 import shutil
 import subprocess
 import sys
@@ -162,6 +163,7 @@ def test_arm_finds_what_hashlib_finds(
 ) -> None:
     called = []
 
+    @functools.cache
     def load(spec: LoopSpec) -> EmulatedLoop:
         called.append(spec)
         return EmulatedLoop(spec, tmp_path / sha256(repr(spec).encode()).hexdigest())

@@ -226,6 +226,7 @@ def test_the_fast_loop_is_compiled_only_for_a_long_search_and_then_kept(kernel, 
         ]
 
     called, load = [], compile_cache.load
+    monkeypatch.setattr("zlb.kernels.hashes.loop_proof.find_fault", lambda *_: "")  # it calls the loops too
     monkeypatch.setattr(compile_cache, "load", lambda spec: called.append(spec) or load(spec))
     monkeypatch.setattr(loop_tiers, "QUICK_CALL_NUMBERS", 1001)
     monkeypatch.setitem(VARIANTS, "generic", replace(VARIANTS["generic"], slices=True))

@@ -43,7 +43,7 @@ class CompiledFinder:
 
     def __init__(self, layout: Layout, times: int, variant: CpuVariant, digest: bytes | None = None) -> None:
         self.layout = layout
-        self._times = times
+        self.times = times
         self._variant = variant
         self._arguments = {
             "columns": layout.columns.ctypes.data,
@@ -99,7 +99,7 @@ class CompiledFinder:
         layout = self.layout
         return search_loop.LoopSpec(
             layout.function,
-            min(self._times, 3),
+            min(self.times, 3),
             layout.varying,
             len(layout.tail) > 0,
             test.word * 32 // layout.function.word_bits,

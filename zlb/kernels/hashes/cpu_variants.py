@@ -114,3 +114,9 @@ def choose_for_trials(sha256: bool) -> tuple[CpuVariant, ...]:
     """Return the variants that may be the fastest: the widest vectors, and for SHA-256 also the SHA instructions."""
     widest = next(variant for variant in list_supported() if not variant.sha)
     return (widest, *[variant for variant in list_supported() if variant.sha and sha256][:1])
+
+
+def list_by_preference(sha256: bool) -> tuple[CpuVariant, ...]:
+    """Return all variants that can compute a hash here, beginning with those that may be the fastest."""
+    usable = (variant for variant in list_supported() if sha256 or not variant.sha)
+    return tuple(dict.fromkeys((*choose_for_trials(sha256), *usable)))

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+from msgspec.structs import replace
 
 from zlb.kernels.hashes.encoding import Encoding
 from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
@@ -73,6 +74,7 @@ class Layout:
         self.prefix_count = len(prefixes)
         self._encoding = encoding
         self._digits = digits
+        self._prefixes, self._suffix = prefixes, suffix
         prefix_bytes = len(prefixes[0])
         message_bytes, block_bytes = prefix_bytes + digits + len(suffix), function.block_bytes
         self._low = count_low_digits(encoding, digits, prefix_bytes, block_bytes)
@@ -115,6 +117,29 @@ class Layout:
         if self.looks_up_schedule:
             words, self.columns = make_schedule_columns(function, self.columns_at, self.columns)
             self.varying = (words,)
+
+    @property
+    def capacity(self) -> int:
+        """One more than the largest number that has a message."""
+        return min(self._encoding.capacity, int(self._encoding.base**self._digits))
+
+    def write_messages(self, number: int) -> list[bytes]:
+        """Return a number's message for each prefix, with leading zeros. This uses neither rows nor columns."""
+        digits = replace(self._encoding, width=self._digits).encode(number)
+        return [prefix + digits + self._suffix for prefix in self._prefixes]
+
+    def shorten(self) -> Layout:
+        """Return a layout that needs the same loop, with at most a few blocks in a message.
+
+        Only whole blocks are dropped. The prefix keeps one, in which versions differ. The suffix keeps two, so that the
+        loop over the tail still repeats.
+        """
+        size = self.function.block_bytes
+        prefixes = [prefix[: size + len(prefix) % size] for prefix in self._prefixes]
+        suffix = self._suffix[: 2 * size + len(self._suffix) % size]
+        if (prefixes, suffix) == (self._prefixes, self._suffix):
+            return self
+        return Layout(self.function, prefixes, self._encoding, self._digits, suffix, self.looks_up_schedule)
 
     @cached_property
     def prepared_tail(self) -> Words:

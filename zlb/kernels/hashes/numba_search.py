@@ -18,6 +18,7 @@ from zlb.kernels.hashes import compile_cache
 from zlb.kernels.hashes.candidates_compiled import Candidates, CompiledFinder
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Rows
+from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 
 BATCH_BLOCKS = 2048
@@ -84,6 +85,9 @@ Inlining it would gain nothing at this batch size, and numba would have to compi
 
 
 class NumbaFinder(CompiledFinder):
+    def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> LoopSpec:
+        return replace(super().choose_spec(test), only_hashes=True)
+
     def find(
         self,
         rows: Rows,
@@ -92,10 +96,10 @@ class NumbaFinder(CompiledFinder):
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        layout, spec = self.layout, replace(self.choose_spec(test), only_hashes=True)
+        layout, spec = self.layout, self.choose_spec(test)
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, frame.ctypes.data
-        groups = max(1, BATCH_BLOCKS // (spec.step * (self._times + len(layout.tail))))
+        groups = max(1, BATCH_BLOCKS // (spec.step * (self.times + len(layout.tail))))
         # Words come by group, then by version, then by number; messages count by number, then by version.
         order = (
             np.arange(groups * spec.step * spec.versions)

@@ -2,7 +2,7 @@
 
 Compiled code gets segments of integers that have the same number of digits, and counts from the segment's base, so that
 nothing overflows at 2^63 or 2^64. hashlib hashes every candidate again: a fault in compiled code cannot make a false
-hit.
+hit. Against missed hits, each loop has to pass `loop_proof` before it is used.
 """
 
 from __future__ import annotations
@@ -78,6 +78,18 @@ def warn_of_fallback(implementation: str, function: str) -> None:
     log.warning("%s supports only SHA-256; using %s for %s", implementation, cpu_variants.LLVMLITE, function)
 
 
+@cache
+def warn_of_fault(variant: str, function: str, fault: str, successor: str) -> None:
+    """Warn once per process, like `warn_of_fallback`."""
+    log.warning(
+        "the %s loop for %s failed its self-test (it missed %s); using %s",
+        variant,
+        function,
+        fault,
+        successor,
+    )
+
+
 class HashSearch:
     """Searches for one hash puzzle; implements `SamplingSearch`."""
 
@@ -110,6 +122,8 @@ class HashSearch:
         self._hashed: Counter[int] = Counter()
         """Integers that hashlib has tested, by `Segment.key`."""
         self._finders: dict[int, LoopTiers] = {}
+        self._rejected: set[str] = set()
+        """The variants of which a loop for this puzzle has failed its proof."""
         self._lock = threading.Lock()
         self._is_long = False
 
@@ -185,11 +199,19 @@ class HashSearch:
         found: _Findings,
     ) -> int:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
+        from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
+
         finders, at = self._get_finder(segment), segment.first
         while at < segment.end:
+            rest = range(max(integers.start, self._to_integer(segment, at)), integers.stop)
             if stop_flag[0]:
-                return max(integers.start, self._to_integer(segment, at))
+                return rest.start
             finder, call_numbers = finders.choose(self._test, patterns)
+            if fault := find_fault(finder, self._test, patterns):
+                if not self._reject(finder.choose_spec(self._test).variant, fault):
+                    return self._search_by_hashlib(rest, stop_flag, patterns, found)
+                finders = self._get_finder(segment)
+                continue
             rows = finder.layout.rows(at, min(segment.end, at + call_numbers))
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
             candidates = finder.find(rows, self._test, patterns, stop_flag, enough)
@@ -207,6 +229,21 @@ class HashSearch:
                     return found.hits[found.hits_max - 1].n + 1
             at = candidates.stopped_at
         return integers.stop
+
+    def _reject(self, variant: CpuVariant, fault: str) -> bool:
+        """Replace a variant whose loop is faulty. Return False if none is left, so that hashlib has to search."""
+        with self._lock:
+            self._rejected.add(variant.name)
+            self._finders.clear()
+            usable = cpu_variants.list_by_preference(self._function is SHA256)
+            successor = next((one for one in usable if one.name not in self._rejected), None)
+            if successor is None:
+                self._implementation = cpu_variants.HASHLIB
+            else:
+                self._variant = successor
+            name = cpu_variants.HASHLIB if successor is None else successor.name
+            warn_of_fault(variant.name, self._function.name, fault, name)
+        return successor is not None
 
     def _to_integer(self, segment: Segment, number: int) -> int:
         return segment.base + number * self._prefix_count
