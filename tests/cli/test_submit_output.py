@@ -272,7 +272,7 @@ def test_warns_if_a_hit_is_unlikely(submit: Call, arguments: str, how: str) -> N
             "only 2 of 9 hits found: all of 0 to 1,048,575 was searched, in 0.41 s",
         ),
         ("-n 2", "found", "found 2 hits after 1.05 M tries in 0.41 s"),
-        ("--all", "complete", "complete: 2 hits among 1.05 M integers, in 0.41 s"),
+        ("-r :2^21 --all", "complete", "complete: 2 hits among 1.05 M integers, in 0.41 s"),
         ("-r :2^21", "failed", "failed (why): 2 hits in 50.0 % of the range, in 0.41 s"),
     ],
 )
@@ -479,6 +479,7 @@ def test_dry_run(submit: Call, grid: Any, measured: Measured) -> None:
     assert result.stdout.splitlines() == [
         "range   [0, 4294967296)",
         "size    4294967296 integers",
+        "omitted all integers from 2**32 on; to go on, add a range such as --range 4Gi:1Ti",
         "kernel  sha256, encoding dec, match trailing",
         "goal    20 zero bits: 1.05 M tries for a hit on average",
         "stop    at the lowest hit",
@@ -505,9 +506,9 @@ def test_dry_run_tells_how_the_peers_are_and_the_capacity_of_the_seed(
     seen.append(peer_seen(5, 50 * MS, 2.5e6, left_ns=3 * SECOND))
     at = [word for one in seen for word in ("--peer", one.endpoint)]
     said = submit("-d", "20", "--dry-run", *at).stdout.splitlines()
-    assert said[9] == "peer    p-1 at tcp://127.0.0.1:7001, round trip 50 ms, 1 slot of 2.5 M/s, idle"
-    assert said[13].endswith("1 slot of 2.5 M/s, busy for 3.00 s")
-    assert said[14:] == [
+    assert said[10] == "peer    p-1 at tcp://127.0.0.1:7001, round trip 50 ms, 1 slot of 2.5 M/s, idle"
+    assert said[14].endswith("1 slot of 2.5 M/s, busy for 3.00 s")
+    assert said[15:] == [
         "subjob  500000 integers at first, then up to 25 M",
         "seed    125000 integers each (2.5 M/s x 50 ms x 1), in a tree of height 6, with --scheme round-trip",
         "time    about 84 ms, the whole range 5 min 44 s, at 12.5 M/s (as the peers say)",

@@ -49,6 +49,7 @@ def test_words_equal_those_of_the_clean_file(encoding, end):
         (b"b\rc", "carriage return"),
         (b"caf\xe9", "not UTF-8"),
         (b"", "blank line"),
+        (b"$HEX[6162]", "$HEX[...] is searched as it is written"),
         (b"e\xcc\x81", "NFD"),
     ],
 )

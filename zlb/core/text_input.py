@@ -43,6 +43,9 @@ _SUSPECT_IN_WORDS = {
 }
 _COMBINING = re.compile(rb"\xcc[\x80-\xbf]")
 _DECOMPOSED = "an accent is a separate character (Unicode NFD), which hashes differently from a typed one"
+_HEX_WORD = (
+    "$HEX[...] is searched as it is written, here and in any later line; put the decoded bytes into the list"
+)
 _CODE_FENCE = re.compile(r"```\w*")
 _PEM_BOUNDARY = re.compile(r"(-----(?:BEGIN|END) [A-Z0-9 ]+-----)")
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=\s]")
@@ -187,6 +190,7 @@ def decode_words(chunks: Iterable[bytes], source: str, warn: Warn) -> bytes:
         lines = filter(None, (_find_line(content, pattern) for pattern in patterns))
         report(min(lines, default=None), f"the {name} is part of the word, here and in any later line")
     report(_find_line(content, b"\n\n"), "a blank line is searched as the empty word")
+    report(_find_line(content, b"\n$HEX["), _HEX_WORD)
     report(_find_non_utf8_line(content), "not UTF-8 (Latin-1?); words are searched with the bytes they have")
     if accent := _COMBINING.search(content):
         report(content.count(b"\n", 0, accent.start()) + 1, _DECOMPOSED)

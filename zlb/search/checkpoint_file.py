@@ -28,7 +28,9 @@ from zlb.core.limits import AUTOMATIC_CHECKPOINT_KEPT_NS, HITS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.kernels import load_kernel
+from zlb.kernels.hashes.registry import HASHES
 from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.search.key_space import DEFAULT_SPAN, choose_default_span
 from zlb.wire import values
 
 FORMAT = StoredFormat("checkpoint", 1)
@@ -103,7 +105,7 @@ class SearchCheckpoint:
             if content is None:
                 return
             for aspect, value in self._identity.items():
-                if content.search.get(aspect) != value:
+                if content.search.get(aspect) != value and not self._widens(aspect, content):
                     reason = f"it belongs to another search (different {aspect}); choose another file"
                     raise CheckpointError(self.path, reason)
             self._restore(content, oracle)
@@ -174,6 +176,16 @@ class SearchCheckpoint:
     def _identity(self) -> dict[str, str]:
         search = self._identify() if self._identify else _identify_ranges(self.job)
         return search | {"stop rule": f"{self.job.rule} {self.job.hits_wanted}"}
+
+    def _widens(self, aspect: str, content: _CheckpointContent) -> bool:
+        """Return whether the job covers the whole key space of a search that the checkpoint has cut at 2^32.
+
+        Up to 0.3.0 that was the default range of a pattern, so the same command now searches more.
+        """
+        if aspect != "range" or content.search.get(aspect) != _write_spans((DEFAULT_SPAN,)):
+            return False
+        whole = choose_default_span(values.unpack(self.job.params), self.job.kernel in HASHES)
+        return self.job.spans == (whole,) and whole[1] > DEFAULT_SPAN[1]
 
     def _restore(self, content: _CheckpointContent, oracle: Oracle) -> None:
         wanted = IntervalSet(self.job.spans)
@@ -258,5 +270,9 @@ def identify_kernel(name: str, kernel: object, params: Mapping[str, object]) -> 
 
 
 def _identify_ranges(job: SearchJob) -> dict[str, str]:
-    ranges = " ".join(f"{start}:{stop}" for start, stop in job.spans)
+    ranges = _write_spans(job.spans)
     return identify_kernel(job.kernel, load_kernel(job.kernel), values.unpack(job.params)) | {"range": ranges}
+
+
+def _write_spans(spans: tuple[Span, ...]) -> str:
+    return " ".join(f"{start}:{stop}" for start, stop in spans)

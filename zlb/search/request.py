@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 from collections.abc import Mapping
@@ -17,7 +18,7 @@ from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.drivers.random_names import draw_job_id
 from zlb.kernels import Kernel, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, Versions, read_versions
-from zlb.kernels.hashes.encoding import read_encoding
+from zlb.kernels.hashes.encoding import describe_foreign_syntax, read_encoding
 from zlb.kernels.hashes.kernel import HashKernel
 from zlb.membership.grid_target import GridTarget
 from zlb.search.result_checker import make_oracle
@@ -67,6 +68,10 @@ class SearchRequest(NamedTuple):
         hits_wanted = 0 if rule is StopRule.ALL else hits_wanted
         job = SearchJob(draw_job_id(), kernel_name, values.pack(params), spans, rule, hits_wanted)
         request = cls(target, job, kernel, dict(params), spans)
+        if hint := describe_foreign_syntax(request.encoding or ""):
+            logging.getLogger(__name__).warning(
+                "each character of %s is searched as it is; %s", request.encoding, hint
+            )
         return request if request.can_verify(Method.SHARES) else request.with_options(verify=Method.NONE)
 
     @classmethod

@@ -11,19 +11,16 @@ from zlb.cli.options.kernel_params import merge_params
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.options.types import ONE_PER_CORE
 from zlb.core.config import Method, Scheme
-from zlb.core.ids import Endpoint, Span
+from zlb.core.ids import Endpoint
 from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
-from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.kernel import HashKernel
 from zlb.membership.grid_target import GridTarget, find_grid_peers
-from zlb.search.request import DEFAULT_ENCODING, DEFAULT_KERNEL, SearchRequest
-
-DEFAULT_SPAN: Span = (0, 2**32)
-"""Searched if no range is given, or the part of it that the encoding can write."""
+from zlb.search.key_space import choose_default_span
+from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 EASY_TARGET_TESTS = 16
 """A target that fewer tries meet is a mistake: its bytes are in reverse order, most likely."""
@@ -119,7 +116,7 @@ def refuse_conflicts(flags: SubmitFlags) -> None:
 def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest, str]:
     """Return the request, and a warning if it is probably not what the user meant."""
     kernel, name, params = choose_kernel(flags)
-    ranges, overlapped = merge(flags.range or (_default_span(params),))
+    ranges, overlapped = merge(flags.range or (choose_default_span(params, isinstance(kernel, HashKernel)),))
     header = None if flags.header is None else Versions(flags.header[:NONCE_AT], flags.roll_version or 1)
     spans = ranges if header is None or flags.roll_version is None else integer_spans(header, ranges)
     try:
@@ -195,15 +192,6 @@ def choose_kernel(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
         params["at_least"] = flags.at_least.ljust(kernel.algorithm.digest_bits // 8, b"\0")
     _require_lengths(flags, kernel)
     return kernel, name, params
-
-
-def _default_span(params: dict[str, object]) -> Span:
-    """Return what is searched if no range is given: less if there are fewer words to write integers with."""
-    try:
-        capacity = read_encoding(params.get("encoding", DEFAULT_ENCODING)).capacity
-    except KernelError:  # of a kernel that does not hash
-        return DEFAULT_SPAN
-    return DEFAULT_SPAN[0], min(DEFAULT_SPAN[1], capacity)
 
 
 def choose_stop_rule(flags: SubmitFlags, is_short: bool) -> tuple[StopRule, int]:

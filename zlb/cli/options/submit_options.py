@@ -103,7 +103,7 @@ class SubmitFlags:
         "-r",
         type=types.RangeType(),
         multiple=True,
-        show_default="0:2**32",
+        show_default="0:2**32, or all strings of a padded --encoding",
         help="A:B is A up to B - 1; also A:+N and :B, with 2**32, 2^32, 1e6, 4Gi, 0xff. Repeatable.",
     )
     difficulty: int | None = flag(

@@ -18,6 +18,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
+from zlb.search.key_space import find_left_out
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 if TYPE_CHECKING:
@@ -110,10 +111,11 @@ def seconds_needed(request: SearchRequest, per_s: float | None) -> tuple[float, 
 
 
 def plan_lines(request: SearchRequest, resources: Resources) -> list[str]:
-    options = request.options
+    options, left_out = request.options, find_left_out(request)
     rows = [
         ("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)),
         ("size", _size(request)),
+        *([("omitted", left_out.text)] if left_out else []),
         *kernel_rows(request),
         ("stop", stop_words(request)),
         *_hits(request),
@@ -152,6 +154,8 @@ def plan_json(request: SearchRequest, resources: Resources) -> str:
         "eta_s": needed[1] if needed else None,
         "whole_range_s": needed[0] if needed else None,
     }
+    if left_out := find_left_out(request):
+        fields["omitted"] = str(left_out.candidates)
     if request.rolled is not None:
         fields["versions"] = request.rolled
     if not request.hashes:

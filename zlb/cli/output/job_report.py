@@ -35,6 +35,7 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import StopRule, is_named_task
 from zlb.protocols.verification.credit import split
+from zlb.search.key_space import find_left_out
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, SearchRun
 from zlb.wire import values
@@ -42,6 +43,8 @@ from zlb.wire import values
 if TYPE_CHECKING:
     from zlb.drivers.state_dir import State
 
+RANGE_ENDED = "exhausted", "complete"
+"""The outcomes that a wider range could have changed."""
 CREDITED_MAX = 8
 """Peers named in the summary."""
 PROGRESS_JSON_NS = SECOND
@@ -188,6 +191,8 @@ class JsonResults(TextResults):
         fields |= {"elapsed_s": _seconds(event.elapsed_ns), "hashrate": per_s(event.tested, event.elapsed_ns)}
         parts = rewards(event)
         fields["credit"] = [describe_credit(view, parts) for view in event.workers if view.credit]
+        if event.outcome in RANGE_ENDED and (left_out := find_left_out(self.request)):
+            fields["omitted"] = str(left_out.candidates)
         self._write("done", fields)
 
     def on_accused(self, event: WorkerAccused) -> None:
@@ -342,6 +347,8 @@ def summarise(request: SearchRequest, ended: JobEnded) -> list[str]:
     word, colon, rest = outcome.partition(" ")
     details = f"{colon}{rest} ({', '.join(facts)})"
     lines: list[str] = [highlight(f"{request.title}: ", word, details, "green" if is_good else "yellow")]
+    if ended.outcome in RANGE_ENDED and (left_out := find_left_out(request)):
+        lines.append(f"omitted: {left_out.text}")
     by_credit = sorted(rewards(ended).items(), key=lambda item: (-item[1], item[0]))
     if len(by_credit) > 1:
         parts = (f"{node} {humanize.percent(ppm / 1e6)}" for node, ppm in by_credit[:CREDITED_MAX])
@@ -380,7 +387,9 @@ def _describe_range(request: SearchRequest) -> str:
     if len(ranges) > 1:
         return "every range"
     start, stop = ranges[0]
-    return f"all of {start:,} to {stop - 1:,}"
+    # The pattern may be a default of --like, and excludes other lengths and characters.
+    pattern = f" as {request.encoding}" if ":" in (request.encoding or "") else ""
+    return f"all of {start:,} to {stop - 1:,}{pattern}"
 
 
 def _count_tries(tested: int) -> str:

@@ -84,6 +84,22 @@ ENCODINGS = MappingProxyType(
 
 _PADDED = re.compile(r"(dec|hex|\[(.{1,256})\]):([0-9]{1,3})", re.DOTALL)
 _HELP = "encoding must be one of dec, hex, u32le, u32be, u64le, u64be, dec:6, hex:8 or [a-z0-9]:4"
+_FOREIGN_SYNTAX = (
+    (r"\\d|(?<![^[])\?d|\[:digit:\]", "for digits, write 0-9"),
+    (r"\\w", "for word characters, write a-zA-Z0-9_"),
+    (r"(?<![^[])\?[luahHs]|\[:[a-z]+:\]|\\[sSDWxtnr]", "list the characters themselves, as in [a-zA-Z]:4"),
+    (r"\]\[", "all positions share one set of characters, as in [a-z0-9]:4"),
+    (r"^\[\^", "a set cannot be negated"),
+)
+"""Parts of regular expressions and of hashcat's masks, which mean nothing here, and what to do instead."""
+
+
+def describe_foreign_syntax(text: str) -> str:
+    """Return a hint if an encoding seems to be written as a regular expression or a mask; otherwise nothing."""
+    for syntax, advice in _FOREIGN_SYNTAX:
+        if found := re.search(syntax, text):
+            return f"{found[0]} has no special meaning in an encoding: {advice}"
+    return ""
 
 
 def read_encoding(text: object) -> Encoding:
@@ -94,7 +110,17 @@ def read_encoding(text: object) -> Encoding:
     """
     if isinstance(text, str) and text in ENCODINGS:
         return ENCODINGS[text]
-    found = _PADDED.fullmatch(text) if isinstance(text, str) else None
+    if not isinstance(text, str):
+        raise KernelError(_HELP)
+    try:
+        return _read_padded(text)
+    except KernelError as error:
+        hint = describe_foreign_syntax(text)
+        raise KernelError(f"{error}; {hint}" if hint else str(error)) from None
+
+
+def _read_padded(text: str) -> Encoding:
+    found = _PADDED.fullmatch(text)
     if found is None:
         raise KernelError(_HELP)
     name, characters, width = found[1], found[2], int(found[3])
