@@ -100,16 +100,19 @@ def publish_file(path: Path, publish: Publish, complain: Say) -> None:
     """Publish what the file holds, now and whenever that changes."""
     from zlb.feeds.watched_file import WatchedFile
 
-    watched, content, number = WatchedFile(path), None, 0
+    watched, number = WatchedFile(path), 0
+    overdue = (
+        f"file {path} is still being written, and is published when its writer closes it or pauses; "
+        "to publish it unfinished, use --command 'cat FILE'"
+    )
     while True:
         now, wall_ns = time.monotonic_ns(), time.time_ns()
         try:
             found = watched.look(now, wall_ns)
-            if found is not None and found[0] != content:
+            if found is not None:
                 content, modified_ns = found
                 number = max(min(modified_ns, wall_ns), number + 1)  # a restored file is older
                 publish(content, number)
-            overdue = f"file {path} is still being written, and is published when its writer has closed it"
             complain(overdue if watched.is_overdue(now) else "")
         except OSError as error:  # it may come back
             complain(f"file {path}: {error.strerror}")
