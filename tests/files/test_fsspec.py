@@ -1,8 +1,10 @@
 """`zlb://` for other tools: fsspec's own tests, and pandas while the server is killed."""
 
+import io
 import os
 import posixpath
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -69,6 +71,49 @@ class TestFileSystem(ZlbFixtures):
             assert fs.cat_file(f"{fs_path}/f") == b"old"
         assert fs.cat_file(f"{fs_path}/f", start=-3) == b"new"
         assert fs.ls(fs_path, detail=False) == [f"{fs_path}/f"]
+
+    @pytest.mark.skipif(os.name == "nt", reason="Windows has no permission bits")
+    def test_every_copy_keeps_permissions(self, fs: ZlbFileSystem, fs_path: str, tmp_path: Path) -> None:
+        modes = {"tree": 0o700, "tree/key": 0o600, "tree/tool": 0o500, "tree/inner": 0o700}
+        (tmp_path / "tree/inner").mkdir(parents=True)
+        content = os.urandom(3 << 20)
+        (tmp_path / "tree/key").write_bytes(content)
+        (tmp_path / "tree/tool").touch()
+        for name, mode in modes.items():
+            (tmp_path / name).chmod(mode)
+        fs.put(str(tmp_path / "tree"), f"{fs_path}/put/tree", recursive=True)
+        fs.cp(f"{fs_path}/put/tree", f"{fs_path}/cp/tree", recursive=True)
+        fs.get(f"{fs_path}/cp/tree", str(tmp_path / "get/tree"), recursive=True)
+        for copy in ("put", "cp"):
+            assert {name: fs.info(f"{fs_path}/{copy}/{name}")["mode"] & 0o777 for name in modes} == modes
+        assert {name: (tmp_path / "get" / name).stat().st_mode & 0o777 for name in modes} == modes
+        assert (tmp_path / "get/tree/key").read_bytes() == content
+
+    def test_copies_take_part_in_transactions(self, fs: ZlbFileSystem, fs_path: str) -> None:
+        with suppress(KeyError), fs.transaction:
+            fs.put_file(__file__, f"{fs_path}/discarded")
+            raise KeyError
+        with fs.transaction:
+            fs.put_file(__file__, f"{fs_path}/kept")
+            fs.put_file(__file__, f"{fs_path}/kept")
+            assert not fs.ls(fs_path)
+        assert fs.ls(fs_path, detail=False) == [f"{fs_path}/kept"]
+        with pytest.raises(FileExistsError):
+            fs.put_file(__file__, f"{fs_path}/kept", mode="create")
+
+    def test_downloads_report_progress_and_fill_streams_and_devices(
+        self, fs: ZlbFileSystem, fs_path: str, tmp_path: Path
+    ) -> None:
+        fs.pipe_file(f"{fs_path}/f", b"content")
+        callback, stream = fsspec.Callback(), io.BytesIO()
+        fs.get_file(f"{fs_path}/f", tmp_path / "f", callback=callback)
+        fs.get_file(f"{fs_path}/f", stream)
+        assert (callback.size, callback.value, stream.getvalue()) == (7, 7, b"content")
+        if hasattr(os, "mkfifo"):
+            os.mkfifo(tmp_path / "pipe")
+            with open(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+                fs.get_file(f"{fs_path}/f", tmp_path / "pipe")
+                assert pipe.read() == b"content"
 
     def test_appends(self, fs: ZlbFileSystem, fs_path: str) -> None:
         for text in ("one\n", "two\n"):

@@ -60,14 +60,19 @@ def get(
         _Download(client, path, encode_name(target.resolve()), on_progress, on_skip).run(name, into)
     else:
         file = target / decode_name(name) if target.is_dir() else target
-        download(client, path, _find_replaceable(file), on_progress)
+        download(client, path, find_replaceable(file), on_progress)
 
 
-def _find_replaceable(target: Path) -> Path:
+def is_special(target: Path) -> bool:
+    """Return whether `target` is a device, pipe or socket."""
+    return target.exists() and not target.is_file() and not target.is_dir()
+
+
+def find_replaceable(target: Path) -> Path:
     """Return the file that `cp` would write to. A download ends with a rename, which would destroy a link or device."""
     if target.is_file():
         return target.resolve() if target.is_symlink() else target
-    if target.exists() and not target.is_dir():
+    if is_special(target):
         raise ZlbError(f"{target} is a device, pipe or socket: use zlb files cat", ExitCode.USAGE)
     return target
 

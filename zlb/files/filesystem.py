@@ -5,28 +5,39 @@ fsspec finds this class by its entry point; nobody needs to import it.
 
 from __future__ import annotations
 
+import errno
 import io
+import logging
 import os
 import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from fsspec import AbstractFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile
+from fsspec.utils import isfilelike
 
 from zlb.core.files import Attributes, FileKind
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.drivers.file_names import decode_name, encode_name
+from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
 from zlb.files.client import FileClient, ReadAhead
 from zlb.files.connection import PATIENCE_NS
+from zlb.files.copying import MODES_LOST, find_replaceable, is_special
+from zlb.files.permissions import ALL_BITS, directory_mode
 from zlb.files.replacement import find_new_failure, warn_unsaved
 from zlb.files.stable_writer import StableWriter
-from zlb.files.transfers import retry_if_replaced
+from zlb.files.transfers import CopySource, OnProgress, download, open_local, retry_if_replaced, stage
+from zlb.files.trees import RemoteTree
+
+log = logging.getLogger(__name__)
 
 KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "link"}
 BLOCK_BYTES = 4 << 20
@@ -133,13 +144,77 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.client.remove_directory(path)
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
-        """Copy a file within the server."""
-        if self.isdir(path1):
-            self.makedirs(path2, exist_ok=True)
+        """Copy a file or create a directory within the server, with the permissions of the source."""
+        path1 = self._strip_protocol(path1)
+
+        def copy() -> None:
+            found = self.client.stat(path1)
+            if found.kind is FileKind.DIRECTORY:
+                self._make_directory_like(path2, found.mode)
+                return
+            if self.auto_mkdir:
+                self.makedirs(self._parent(path2), exist_ok=True)
+            with self.client.open(path1, "rb") as file:
+                self._store(CopySource(file, found.size, found.mode & ALL_BITS), path2, DEFAULT_CALLBACK)
+
+        retry_if_replaced(copy)
+
+    def put_file(
+        self,
+        lpath: Any,
+        rpath: str,
+        callback: Any = DEFAULT_CALLBACK,
+        mode: str = "overwrite",
+        **options: Any,
+    ) -> None:
+        """Upload a file as `zlb files put` does, or create a directory."""
+        if mode == "create" and self.exists(rpath):
+            raise os_error(errno.EEXIST, rpath)
+        if os.path.isdir(lpath):
+            self._make_directory_like(rpath, os.stat(lpath).st_mode)
             return
-        with self.open(path1, "rb") as source, self.open(path2, "wb") as target:
-            while data := source.read(BLOCK_BYTES):
-                target.write(data)
+        with open_local(Path(os.fsdecode(lpath))) as source:
+            self.makedirs(self._parent(rpath), exist_ok=True)
+            # Threads and transactions may put the same file twice at once, so the temporary name must be random.
+            self._store(source._replace(identity=""), rpath, callback)
+
+    def get_file(
+        self,
+        rpath: str,
+        lpath: Any = None,
+        callback: Any = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        **options: Any,
+    ) -> None:
+        """Download a file as `zlb files get` does, or create a directory. Streams and devices are written to."""
+        if outfile is not None or isfilelike(lpath) or is_special(Path(os.fsdecode(lpath))):
+            super().get_file(rpath, lpath, callback=callback, outfile=outfile, **options)
+            return
+        rpath, target = self._strip_protocol(rpath), Path(os.fsdecode(lpath))
+        found = self.client.stat(rpath)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if found.kind is FileKind.DIRECTORY:
+            target.mkdir(directory_mode(found.mode), exist_ok=True)
+        else:
+            callback.set_size(found.size)
+            download(self.client, encode_name(rpath), find_replaceable(target), _report_to(callback))
+
+    def _store(self, source: CopySource, path: str, callback: Any) -> None:
+        callback.set_size(source.size)
+        name = encode_name(self._strip_protocol(path)).lstrip(b"/")
+        staged = stage(self.client, source, name, _report_to(callback))
+        if not staged.keeps_mode:
+            log.warning(MODES_LOST)
+        if self._intrans:
+            self.transaction.files.append(staged)
+        else:
+            staged.commit()
+
+    def _make_directory_like(self, path: str, source_mode: int) -> None:
+        path = self._strip_protocol(path)
+        if not self.isdir(path):
+            self.makedirs(self._parent(path), exist_ok=True)
+            RemoteTree(self.client).make_directories({encode_name(path).lstrip(b"/"): source_mode})
 
     def mv(
         self, path1: str, path2: str, recursive: bool = False, maxdepth: int | None = None, **options: Any
@@ -361,6 +436,10 @@ class _CompressedWriter(io.BufferedIOBase):
         super().close()
         with self._file:
             self._compressor.close()
+
+
+def _report_to(callback: Any) -> OnProgress:
+    return lambda done, _size: callback.absolute_update(done)
 
 
 def _describe(path: str, found: Attributes) -> dict[str, Any]:

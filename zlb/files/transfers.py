@@ -6,8 +6,9 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
+from typing import IO, NamedTuple, TypeVar
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content
@@ -35,51 +36,100 @@ OnProgress = Callable[[int, int], None]
 ZEROS = bytes(FILE_READ_BYTES_MAX)
 
 
+class CopySource(NamedTuple):
+    """An open file that is to be copied to a server."""
+
+    file: IO[bytes]
+    size: int
+    mode: int
+    identity: str = ""
+    """Changes whenever the content does. A copy can be resumed only if there is one."""
+    modified_ns: int | None = None
+    """The time to give the copy, if any. It requires a server that has announced `SetModified`."""
+
+
+class StagedCopy(NamedTuple):
+    """A complete copy under a temporary name. fsspec's transactions call its methods too."""
+
+    client: FileClient
+    rename: files.RenameFile
+    keeps_mode: bool
+    """False if the server has ignored permissions that matter."""
+
+    def commit(self) -> None:
+        """Give the copy its name."""
+        try:
+            self.client.connection.ask(self.rename, self.rename.to)
+        except NoFileServer:
+            raise
+        except OSError:
+            self.discard()
+            raise
+
+    def discard(self) -> None:
+        """Remove the copy."""
+        remove_leftover(self.client.connection, self.rename.path, self.rename.handle)
+
+
+@contextmanager
+def open_local(path: Path, keep_time: bool = False) -> Iterator[CopySource]:
+    """Open a local file, pipe or device as the source of a copy."""
+    with path.open("rb") as file:
+        found = os.fstat(file.fileno())
+        mode = found.st_mode & ALL_BITS if stat.S_ISREG(found.st_mode) else DEFAULT_FILE_MODE
+        identity = f"{path.resolve()} {found.st_size} {found.st_mtime_ns}"
+        yield CopySource(file, found.st_size, mode, identity, found.st_mtime_ns if keep_time else None)
+
+
 def upload(
     client: FileClient, source: Path, path: bytes, on_progress: OnProgress, keep_time: bool = False
 ) -> bool:
     """Copy a local file to `path`, which keeps its old content until the new one is complete. Raises `OSError`.
 
-    `keep_time` copies the modification time, and requires a server that has announced `SetModified`. Return false
-    if the server has ignored permissions that matter.
+    `keep_time` copies the modification time. Return false if the server has ignored permissions that matter.
     """
-    with source.open("rb") as file:
-        found = os.fstat(file.fileno())
-        mode = found.st_mode & ALL_BITS if stat.S_ISREG(found.st_mode) else DEFAULT_FILE_MODE
-        mode = narrow_remote_mode(client.connection, mode, path, path)
-        key = f"{path!r} {source.resolve()} {found.st_size} {found.st_mtime_ns} {mode}"
-        partial = os.path.dirname(path) + b"/" + partial_name(key)
-        there = client.create(partial, shown=path, mode=partial_mode(mode))
-        start = min(there.size, found.st_size) // SYNC_BYTES * SYNC_BYTES  # what is before it was synced
-        writer, offset = StableWriter(client.connection, there.handle, path), start
+    with open_local(source, keep_time) as opened:
+        staged = stage(client, opened, path, on_progress)
+    staged.commit()
+    return staged.keeps_mode
 
-        def pieces() -> Iterator[tuple[int, bytes]]:
-            nonlocal offset
-            if start:
-                file.seek(start)
-            while data := file.read(FILE_PIECE_BYTES):
-                if not is_hole(data):
-                    yield offset, data
-                offset += len(data)
-                on_progress(offset, max(offset, found.st_size))  # a pipe has no size
 
-        try:
-            if there.size > start:
-                client.resize(there.handle, start, path)
-            writer.write_all(pieces())
-            client.resize(there.handle, offset, path)
-            if keep_time:
-                client.connection.ask(files.SetModified(there.handle, found.st_mtime_ns), path)
-            writer.sync()
-            client.connection.ask(files.RenameFile(partial, path, there.handle, mode), path)
-        except NoFileServer:
-            raise
-        except BaseException as error:
-            # An interrupted copy is kept only if the next attempt can use a part of it.
-            if isinstance(error, OSError) or min(offset, found.st_size) < SYNC_BYTES:
-                remove_leftover(client.connection, partial, there.handle)
-            raise
-    return not is_mode_lost(mode, there.mode)
+def stage(client: FileClient, source: CopySource, path: bytes, on_progress: OnProgress) -> StagedCopy:
+    """Copy `source` to a temporary file beside `path`. Raises `OSError`."""
+    mode = narrow_remote_mode(client.connection, source.mode, path, path)
+    name = partial_name(f"{path!r} {source.identity} {mode}") if source.identity else partial_name()
+    partial = os.path.dirname(path) + b"/" + name
+    there = client.create(partial, shown=path, mode=partial_mode(mode))
+    start = min(there.size, source.size) // SYNC_BYTES * SYNC_BYTES  # what is before it was synced
+    writer, offset = StableWriter(client.connection, there.handle, path), start
+
+    def pieces() -> Iterator[tuple[int, bytes]]:
+        nonlocal offset
+        if start:
+            source.file.seek(start)
+        while data := source.file.read(FILE_PIECE_BYTES):
+            if not is_hole(data):
+                yield offset, data
+            offset += len(data)
+            on_progress(offset, max(offset, source.size))  # a pipe has no size
+
+    try:
+        if there.size > start:
+            client.resize(there.handle, start, path)
+        writer.write_all(pieces())
+        client.resize(there.handle, offset, path)
+        if source.modified_ns is not None:
+            client.connection.ask(files.SetModified(there.handle, source.modified_ns), path)
+        writer.sync()
+    except NoFileServer:
+        raise
+    except BaseException as error:
+        # An interrupted copy is kept only if the next attempt can use a part of it.
+        if isinstance(error, OSError) or not source.identity or min(offset, source.size) < SYNC_BYTES:
+            remove_leftover(client.connection, partial, there.handle)
+        raise
+    rename = files.RenameFile(partial, path, there.handle, mode)
+    return StagedCopy(client, rename, not is_mode_lost(mode, there.mode))
 
 
 def has_same_content(client: FileClient, source: Path, path: bytes) -> bool:
