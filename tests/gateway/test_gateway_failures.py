@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -184,3 +185,20 @@ def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> Non
         asyncio.run(run())
         == "another running node is called g-1, too: restart this gateway, or others will confuse the two"
     )
+
+
+def test_a_client_that_gives_up_makes_its_server_look_slow_unless_its_upload_is_incomplete(
+    spawn: Callable[..., Process],
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        _, place, status, _ = start(spawn, "--backend", f"127.0.0.1:{hung.getsockname()[1]}")
+
+        def give_up(body: bytes) -> float:
+            with socket.create_connection(("127.0.0.1", urlsplit(place).port)) as client:
+                client.sendall(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\n" + body)
+                wait_until(lambda: sum_servers(status, "slowness") >= 10)
+            wait_until(lambda: not sum_servers(status, "requests"))
+            return sum_servers(status, "slowness")
+
+        assert give_up(b"ha") == 1
+        assert give_up(b"half") > 1

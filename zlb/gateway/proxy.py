@@ -255,6 +255,8 @@ class Proxy:
             verdict = Verdict.FAILED
             raise
         finally:
+            if verdict is None and not request.content.is_eof():
+                verdict = Verdict.INCOMPLETE
             self.router.end(time.monotonic_ns(), route, verdict)
             if answer is not None:
                 answer.close()

@@ -1,13 +1,14 @@
 """How streamed responses and errors count, and how the default policy spreads requests."""
 
 import heapq
+import math
 import random
 from collections import Counter
 
 import pytest
 
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.gateway.backend import FORGET_NS
+from zlb.protocols.gateway.backend import FORGET_NS, PEAK_MEMORY_NS
 from zlb.protocols.gateway.policies import POLICIES
 from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.verdicts import Verdict, judge_status
@@ -117,3 +118,47 @@ def test_loads_are_reported_when_they_change_or_would_fade():
     assert list_reports(300, 400) == [300, 340, 380]
     router.end(390 * MS, route, None)
     assert list_reports(400, 700) == [400, 600]
+
+
+def count_abandoned(policy, gap_ns, requests=200):
+    """Run one client, which waits 1.5 s for `BROKEN` in vain. The others answer in 5 ms."""
+    router, now, abandoned = Router(SERVERS, 256, random.Random(1), POLICIES[policy]), 0, 0
+    for _ in range(requests):
+        route = router.begin(now, "GET", "/")
+        is_hung = route.address == BROKEN
+        now += 1500 * MS if is_hung else 5 * MS
+        router.end(now, route, None if is_hung else Verdict.OK)
+        abandoned += is_hung
+        now += gap_ns
+    return abandoned
+
+
+@pytest.mark.parametrize("policy", ["cooperative", "peak-ewma", "prequal"])
+@pytest.mark.parametrize(("gap_ns", "most"), [(30 * MS, 3), (5 * SECOND, 16)])
+def test_a_hung_server_loses_its_share_also_on_a_quiet_site(policy, gap_ns, most):
+    assert 1 <= count_abandoned(policy, gap_ns) <= most, "its share is 50"
+
+
+def test_a_hung_server_is_not_ejected_and_one_answer_restores_it():
+    router = Router([BROKEN], 256, random.Random(1))
+    backend = router.backends[BROKEN]
+    for second in range(100):
+        router.end((second + 1) * SECOND, router.begin(second * SECOND, "GET", "/"), None)
+    assert (backend.describe_state(100 * SECOND), backend.failed) == ("up", 0)
+    assert backend.find_slowness(110 * SECOND) > 9
+    router.end(110 * SECOND + MS, router.begin(110 * SECOND, "GET", "/"), Verdict.OK)
+    assert backend.find_slowness(111 * SECOND) < 1.01
+
+
+@pytest.mark.parametrize("client", ["is impatient", "stops its upload", "stops its download"])
+def test_what_the_client_has_caused_does_not_count_against_a_server(client):
+    router = Router([BROKEN], 256, random.Random(1))
+    backend = router.backends[BROKEN]
+    backend.latency.add(0, 5 * MS)
+    route = router.begin(0, "GET", "/")
+    if client == "stops its download":
+        router.begin_body(MS, route)
+    now = MS if client == "is impatient" else SECOND
+    router.end(now, route, Verdict.INCOMPLETE if client == "stops its upload" else None)
+    assert (backend.find_slowness(now), backend.in_flight) == (1, 0)
+    assert backend.latency.find(now) == pytest.approx(5 * MS * math.exp(-now / PEAK_MEMORY_NS))

@@ -18,6 +18,11 @@ SLOW_START_NS = 5 * SECOND
 """A server that is new, or returns, gets its full share after this time only: its caches are cold."""
 FORGET_NS = 3 * SECOND
 """How long a slow server is avoided after it was last slow."""
+SILENT_FORGET_NS_MAX = 300 * SECOND
+"""The same for a server that has let clients give up: twice as long as it has been silent, up to this. On a quiet site,
+`FORGET_NS` would be over before the next request comes."""
+LATE = 2.0
+"""A client that gives up at a lower slowness was only impatient."""
 FAILED_SLOWNESS = 10.0
 """The greatest slowness. Also that of a failure, or a server that fails at once would look fast."""
 ERROR_HOLD = 10
@@ -113,6 +118,10 @@ class Backend:
     slowness: float = 1.0
     """The duration of requests here as a multiple of the expected one."""
     slowness_at: int = 0
+    forget_ns: int = FORGET_NS
+    """The time in which `slowness` fades."""
+    silent_since: int | None = None
+    """When the first request began that was late and abandoned; None if it has answered anything since."""
     latency: PeakLatency = field(default_factory=PeakLatency)
     last: int = 0
     """Number of the last request that it got."""
@@ -160,6 +169,7 @@ class Backend:
 
         The body's duration depends on the client and can be hours, so it affects neither costs nor slowness.
         """
+        self._end_silence()
         if (request := self.release(number)) is not None:
             self.streams[number] = request._replace(cost_ns=average_ns, head_at=now)
             self.work_ns += average_ns
@@ -175,6 +185,8 @@ class Backend:
         """Learn from a request that has ended. Return its time to the response head."""
         head_at = now if request.head_at is None else request.head_at
         took_ns = head_at - request.began
+        if verdict is not Verdict.FAILED:
+            self._end_silence()
         if verdict is Verdict.OK:
             self.served, self.errors, self.answered_at = self.served + 1, 0, now
             self._add_slowness(now, request.find_slowness(head_at))
@@ -190,6 +202,28 @@ class Backend:
         else:
             self.failures = self.ejections = 0
         return took_ns
+
+    def on_abandoned(self, now: int, request: Pending) -> None:
+        """Learn from a request whose client has left. The time that it waited is a lower bound on the latency.
+
+        So it can only make the server look slower. It is no failure, or any client could have servers ejected.
+        """
+        if request.head_at is not None:
+            return  # the server has answered, and the duration of a body depends on the client
+        waited_ns = now - request.began
+        if waited_ns > self.latency.find(now):
+            self.latency.add(now, waited_ns)
+        slowness = request.find_slowness(now)
+        if slowness < LATE:
+            return
+        self._add_slowness(now, max(slowness, self.find_slowness(now)))
+        if self.silent_since is None:
+            self.silent_since = request.began
+        self.forget_ns = min(max(FORGET_NS, 2 * (now - self.silent_since)), SILENT_FORGET_NS_MAX)
+
+    def _end_silence(self) -> None:
+        self.silent_since = None
+        self.forget_ns = FORGET_NS
 
     def hold(self, now: int, verdict: Verdict, average_ns: int) -> None:
         """Go on counting a request that ended without a good answer: a refusal for as long as an average one takes."""
@@ -224,7 +258,7 @@ class Backend:
 
     def find_slowness(self, now: int) -> float:
         """Return the present slowness: the last one, which fades with time, or that of the oldest pending request."""
-        kept = max(0.0, 1 - (now - self.slowness_at) / FORGET_NS)
+        kept = max(0.0, 1 - (now - self.slowness_at) / self.forget_ns)
         slowness = 1 + (self.slowness - 1) * kept
         for oldest in self.requests.values():
             return max(slowness, oldest.find_slowness(now))

@@ -182,10 +182,13 @@ class Router:
             backend.begin_body(now, route.number, self.classes.average_ns)
 
     def end(self, now: int, route: Route, verdict: Verdict | None) -> None:
-        """Note that a request is over. `verdict` is None if the client ended it, which says nothing of the server."""
+        """Note that a request is over. `verdict` is None if the client did not wait for the whole answer."""
         backend = self.backends.get(route.address)
         request = None if backend is None else backend.release(route.number)
-        if backend is None or request is None or verdict is None:
+        if backend is None or request is None or verdict is Verdict.INCOMPLETE:
+            return
+        if verdict is None:
+            backend.on_abandoned(now, request)
             return
         took_ns = backend.judge(now, request, verdict)
         if verdict is Verdict.OK:

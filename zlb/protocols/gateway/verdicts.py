@@ -15,6 +15,8 @@ class Verdict(Enum):
     """The application failed. One broken route does that on every backend, so it is no reason to eject any."""
     FAILED = auto()
     """The backend is unreachable, silent or overloaded, or has aborted its response."""
+    INCOMPLETE = auto()
+    """The client did not send its whole request, so the backend had nothing to answer."""
 
 
 def judge_status(status: int) -> Verdict:

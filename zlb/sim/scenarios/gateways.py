@@ -63,7 +63,8 @@ class GatewayModel:
         self._used_ns = dict.fromkeys(self.servers, 0)
         self._report_at = 0 if agents else 1 << 62
         self._tell_at = 0
-        self._ends: list[tuple[int, int, Router, Route]] = []
+        self._ends: list[tuple[int, int, Router, Route, Verdict | None]] = []
+        """A heap of the requests in flight. As in the proxy, one that its client abandons has no verdict."""
 
     def run(self, seconds: float, load: float) -> Counter[str]:
         """Simulate requests that come at random and need the part `load` of the servers' capacity.
@@ -75,8 +76,8 @@ class GatewayModel:
         while self.now < until:
             self.now += round(self.rng.expovariate(1 / every_ns))
             while self._ends and self._ends[0][0] <= self.now:
-                at, _, router, route = heapq.heappop(self._ends)
-                router.end(at, route, Verdict.OK)
+                at, _, router, route, verdict = heapq.heappop(self._ends)
+                router.end(at, route, verdict)
             if self.tells and self.now >= self._tell_at:
                 self._tell()
             if self.now >= self._report_at:
@@ -101,7 +102,8 @@ class GatewayModel:
         self._used_ns[route.address] += ends_at - begins_at
         self.took_ns.append(ends_at - self.now)
         left_at = min(ends_at, self.now + self._patience_ns)
-        heapq.heappush(self._ends, (left_at, len(self.took_ns), router, route))
+        verdict = Verdict.OK if left_at == ends_at else None
+        heapq.heappush(self._ends, (left_at, len(self.took_ns), router, route, verdict))
         return route.address
 
     def _tell(self) -> None:
