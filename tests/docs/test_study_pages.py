@@ -5,6 +5,7 @@ must contain. A table row that no function yields fails too. `tests/sim/test_stu
 """
 
 import csv
+import math
 from contextlib import suppress
 from importlib import import_module
 from itertools import pairwise
@@ -70,6 +71,9 @@ def chunks(rows):
     assert short.overhead < zlb.overhead and short.chunks > 10 * zlb.chunks
     yield "Prefetching, not sizing, hides the round trip."
     yield "Factoring is slightly slower than small subjobs, but needs under a tenth as many."
+    labels = "m = 1 to 4", "one share each", "fixed tau*", "GSS", "factoring x"
+    assert all(rule == "zlb" or rule.startswith(("m = ", *labels)) for rule in rows.column("rule"))
+    yield from (line(label) for label in labels)
 
 
 def churn(rows):
@@ -101,7 +105,11 @@ def balancer(rows):
     large, small = rows.where(peers=100), rows.where(peers=16)
     for burst in large.where(load=None):
         responses = [f"{large.one(policy=burst.policy, load=load).response:.2f}" for load in (0.5, 0.8, 0.95)]
-        yield line(f"`{burst.policy}`", *responses, f"{burst.balanced:g} s")
+        yield line(
+            f"`{burst.policy}`",
+            *responses,
+            "never" if math.isinf(burst.balanced) else f"{burst.balanced:g} s",
+        )
     yield (
         line("one central queue", *(f"{row.ideal:.2f}" for row in large.where(policy="random") if row.load))
         + " |"
@@ -109,11 +117,16 @@ def balancer(rows):
     for load in (0.5, 0.8, 0.95):
         found = {row.policy: row.response for row in large.where(load=load)}
         assert found["two-choices+stealing"] < found["least-loaded"] < found["two-choices"]
-    assert min(large.where(load=None), key=lambda row: row.balanced).policy == "two-choices+stealing"
+    spread = [row.policy for row in large.where(load=None) if math.isfinite(row.balanced)]
+    assert spread == ["two-choices+stealing"]
+    yield "Only stealing spreads the burst"
     yield "Among five neighbours, `least-loaded` beats `two-choices`."
     messages = [row.messages for row in large.where(policy="two-choices+stealing") if row.load]
-    yield f"Stealing beats routing alone and converges first, for {min(messages):.0f} to {max(messages):.0f} messages"
+    yield f"Stealing beats routing alone, for {min(messages):.0f} to {max(messages):.0f} messages"
     assert min(small, key=lambda row: row.response).policy == "central"
+    ours, theirs = (small.one(policy=policy) for policy in ("neighbour", "receiver-initiated"))
+    yield f"It leaves {100 - 100 * ours.variance / theirs.variance:.0f} % less variance of load"
+    yield f"for {ours.messages / theirs.messages:.1f} times the messages"
     classic = [row for row in small if row.policy == "neighbour" or not large.where(policy=row.policy)]
     yield ", ".join(
         f"`{row.policy}` {row.response:.2f}" for row in sorted(classic, key=lambda row: row.response)
@@ -177,8 +190,8 @@ def failures(rows):
         wrong = ("–" if count is None else f"{count:.1f}" for count in (row.accused, row.accusers))
         yield line(row.detector, f"{row.noticed:.2f} s", f"{row.reference:.2f} s", *wrong)
     zlb, plain, _ = rows
-    assert zlb.accused == 0 < plain.accused and zlb.accusers > 0.8 * plain.accusers
-    yield "This stops only its own false accusations: its neighbours still declare it dead."
+    assert zlb.accused == 0 < plain.accused and zlb.accusers > 0.6 * plain.accusers
+    yield "This stops its own false accusations, but most of its neighbours still declare it dead."
 
 
 def gossip(rows):

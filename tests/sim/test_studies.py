@@ -194,11 +194,14 @@ def test_tasks_that_outlast_the_run_are_measured_too() -> None:
     assert row.response > 0.5
 
 
-def test_a_burst_converges_also_where_it_is_worked_off_before_it_has_spread() -> None:
-    fast, slow = (
-        balancer.measure(12, "ring", 12, None, policy).balanced for policy in ("random+stealing", "random")
-    )
-    assert 0.1 < fast < slow
+def test_a_burst_converges_also_where_it_is_worked_off_while_it_spreads() -> None:
+    assert 0.1 < balancer.measure(30, "regular", 6, None, "two-choices+stealing").balanced < 3
+
+
+@pytest.mark.parametrize(("peers", "topology"), [(12, "ring"), (10, "regular")])
+def test_a_burst_that_a_few_peers_work_off_never_converges(peers: int, topology: str) -> None:
+    row = balancer.measure(peers, topology, 12, None, "least-loaded")
+    assert balancer.STUDY.cells(row)[-1] == "never"
 
 
 @pytest.mark.parametrize("load", [0.5, 0.8, 0.9])

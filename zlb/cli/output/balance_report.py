@@ -25,7 +25,7 @@ COLUMNS = {
     "variance": "of the peers' loads at one time, averaged over time; a load is seconds of work that a peer holds",
     "messages": "a second and peer",
     "moves": "how often a task moved, on average",
-    "balanced": "convergence time: the loads' deviation is below a quarter of their mean, or of a share of the burst",
+    "balanced": "convergence time: when the loads became even; never if a burst stayed on a few peers",
     "last": "when the last result came",
 }
 """The headings of the table, and what they mean."""
@@ -52,6 +52,7 @@ th:first-child, td:first-child {{ text-align: left; }} img {{ max-width: 100%; }
 def as_cells(result: BalancingResult) -> list[str]:
     """Return a row of the table, as people read it."""
     after = result.balanced_after
+    unbalanced = "never" if result.setting.burst else ""
     return [
         result.policy,
         f"{result.finished:,}/{result.submitted:,}",
@@ -61,7 +62,7 @@ def as_cells(result: BalancingResult) -> list[str]:
         f"{result.variance:.3g} s²",
         "" if result.messages is None else f"{result.messages:.1f}/s",
         "" if result.transfers is None else f"{result.transfers:.2f}",
-        "" if after is None else humanize.seconds(after),
+        unbalanced if after is None else humanize.seconds(after),
         humanize.seconds(result.last_result),
     ]
 

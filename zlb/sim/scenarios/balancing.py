@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -41,6 +42,8 @@ BALANCED = 0.25
 BUSY_TASKS = 4
 """If peers have fewer tasks than this on average, it is not measured whether loads are balanced: one task more or less
 is too large a part of them."""
+SPREAD_PEERS, SPREAD_SHARE = 0.8, 0.25
+"""A burst has spread if this part of the peers has run at least this part of its fair share."""
 
 
 class BalancingPeer(Core):
@@ -230,6 +233,8 @@ class BalancingSimulation:
         """For each task, when it was submitted, and how long it takes on an average machine."""
         self._ended: list[tuple[int, int]] = []
         """For each result, when it came, and the time since the task was submitted."""
+        self._burst_done: Counter[str] = Counter()
+        """How many tasks of the burst each peer has run."""
 
     def run(self, tell: Callable[[float], None] = lambda _part: None) -> BalancingResult:
         """Simulate for as long as the setting says, and return the results. `tell` gets the progress, up to 1."""
@@ -292,6 +297,17 @@ class BalancingSimulation:
         if isinstance(event, TaskEnded):
             at = self._submitted.pop(event.task)  # KeyError if it ends twice
             self._ended.append((self.world.now, self.world.now - at))
+            if at == 0:
+                self._burst_done[event.worker] += 1
+
+    def _has_burst_spread(self) -> bool:
+        """Return whether most peers have taken part in the burst. Fair shares are proportional to speed."""
+        tasks_per_speed = self._burst_done.total() / sum(find_speeds(self.hosts))
+        helpers = sum(
+            self._burst_done[host.name] >= SPREAD_SHARE * tasks_per_speed * host.slots * host.speed
+            for host in self.hosts
+        )
+        return helpers >= SPREAD_PEERS * len(self.hosts)
 
     def _measure(self, loads: tuple[tuple[float, ...], ...]) -> BalancingResult:
         nodes = [self.world.machines[name].node for name in self.names]
@@ -303,6 +319,7 @@ class BalancingSimulation:
             messages=sent / (self.setting.duration_ns / SECOND) / self.setting.peers,
             messages_per_task=sent / max(1, found.finished),
             transfers=moved / max(1, found.submitted),
+            balanced_after=_find_balance(loads, self.setting, self._has_burst_spread()),
             digest=self.world.transcript.digest,
         )
 
@@ -345,7 +362,7 @@ def measure(
         messages=None,
         messages_per_task=None,
         transfers=None,
-        balanced_after=_find_balance(loads, setting),
+        balanced_after=_find_balance(loads, setting, has_spread=False),
         last_result=max((at for at, _ in ended), default=0) / SECOND,
         digest="",
         loads=loads,
@@ -368,17 +385,19 @@ def find_ideal(
     return fmean(times) if times else 0.0
 
 
-def _find_balance(loads: tuple[tuple[float, ...], ...], setting: BalancingSettings) -> float | None:
+def _find_balance(
+    loads: tuple[tuple[float, ...], ...], setting: BalancingSettings, has_spread: bool
+) -> float | None:
     """Return when the standard deviation of the loads first fell below `BALANCED` of their mean; None if never.
 
-    Without a burst, only times with long queues count. A burst may be worked off faster than it spreads, so there
-    the scale is at least each peer's fair share of it.
+    Only times with long queues count. A burst may be worked off while it spreads, so if it `has_spread`, the scale
+    is at least each peer's fair share of it. Otherwise that would only measure when a few peers had finished it.
     """
     busy, fair_share = (
         tasks * setting.task_ns / SECOND for tasks in (BUSY_TASKS, setting.burst / setting.peers)
     )
     for step, row in enumerate(loads, 1):
-        scale = max(fmean(row), busy, fair_share) if setting.burst else fmean(row)
+        scale = max(fmean(row), busy, fair_share) if setting.burst and has_spread else fmean(row)
         if scale >= busy and pvariance(row) <= (BALANCED * scale) ** 2:
             return setting.duration_ns / SECOND * step / len(loads)
     return None

@@ -6,6 +6,7 @@ only that mean. In rows without a load, all tasks are given to one peer at the s
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
@@ -33,7 +34,10 @@ BURST, BURST_S = 20, 60
 
 @dataclass(frozen=True, slots=True)
 class BalancerRow:
-    """`load` is None if all tasks came to one peer. Times are in s, and `messages` a second and peer."""
+    """`load` is None if all tasks came to one peer. Times are in s, and `messages` a second and peer.
+
+    `balanced` is the convergence time in rows without a load, and infinite if the tasks never spread.
+    """
 
     peers: Annotated[int, Column("peers")]
     load: Annotated[float | None, Column("load")]
@@ -87,8 +91,14 @@ def measure(peers: int, topology: str, seconds: float, load: float | None, polic
     )
     simulation = UnbiasedSimulation(setting, policy, setting.duration_ns // 2 if load else 0)
     found = simulation.run()
-    balanced = found.balanced_after if load is None else None
-    figures = *simulation.finish(), found.variance, found.messages, found.transfers, balanced
+    balanced = math.inf if found.balanced_after is None else found.balanced_after
+    figures = (
+        *simulation.finish(),
+        found.variance,
+        found.messages,
+        found.transfers,
+        None if load else balanced,
+    )
     return BalancerRow(peers, load, policy, *figures)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple, get_type_hints
@@ -24,7 +25,9 @@ class Column:
     """The field whose column this one follows, if not in the order of the CSV."""
 
     def text(self, value: object) -> str:
-        """Format a value; return an empty text for None."""
+        """Format a value; return an empty text for None. An infinite time is shown as "never"."""
+        if value == math.inf:
+            return "never"
         return "" if value is None else self.form.format(value)
 
 
