@@ -26,6 +26,11 @@ NUMBERS = range(100_000, 120_000)
 DIGESTS = {n: hashlib.md5(b"%d" % n).digest() for n in NUMBERS}
 
 
+@pytest.fixture
+def forbid_fallback():
+    """Overrides the fixture in conftest.py."""
+
+
 @pytest.fixture(autouse=True)
 def new_process(tmp_path, monkeypatch):
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path))

@@ -343,9 +343,11 @@ def test_one_search_serves_many_threads() -> None:
 
 
 @pytest.mark.usefixtures("compiled")
-def test_a_fault_of_the_compiled_code_cannot_become_a_hit() -> None:
+def test_a_fault_of_the_compiled_code_cannot_become_a_hit(monkeypatch: pytest.MonkeyPatch) -> None:
     ready = HashSearch(SHA256.puzzle({"difficulty": 4}))
     ready._function = replace(ready._function, initial=(1, *ready._function.initial[1:]))
+    # The proof would catch this fault first.
+    monkeypatch.setattr("zlb.kernels.hashes.loop_proof.find_fault", lambda *_: "")
     with pytest.raises(RuntimeError, match="hashlib does not confirm"):
         ready.search(0, 10_000, np.zeros(1, np.uint8), 1000)
 
