@@ -156,6 +156,8 @@ class FakeTrackers(Trackers):
     patience_ns: int = 0
     linked: bool = False
     is_denied: bool = False
+    cluster_id: str = "first"
+    is_replaced: bool = False
     now: int = SECOND
 
     def __call__(

@@ -299,3 +299,34 @@ def test_counts_of_2_to_the_64_fit_and_no_hit_is_left_out(call, tracked) -> None
     assert call(*arguments.split()).exit_code == 0
     (entry,) = tracked.registry.jobs.values()
     assert entry.spec.spans == ((0, last - 1), (last, 1))
+
+
+def restore(tracked: Any, hits: tuple, status: str) -> None:
+    """Let a restored cluster, which had no hits in its backup, end the job with these."""
+    (job,) = tracked.registry.open_jobs
+    tracked.cluster_id = "restored"
+    tracked.registry.jobs[job].hits.clear()
+    tracked.work(job, hits=hits)
+    tracked.finish(job, status)
+
+
+@pytest.mark.parametrize(("rule", "code"), [("--all", 0), ("--first", 6)])
+def test_after_a_restore_each_hit_is_printed_once_or_the_command_fails(call, tracked, rule, code) -> None:
+    hits = (5, bytes.fromhex(DIGEST)), (828028, bytes.fromhex(DIGEST))
+    tracked.script = [
+        lambda: tracked.work(*tracked.registry.open_jobs, count=1),
+        lambda: restore(tracked, hits, "complete" if rule == "--all" else "found"),
+    ]
+    result = call("submit", "-d", "20", rule, "-r", ":2^20", *AT)
+    printed = [line.split()[0] for line in result.stdout.splitlines()]
+    assert (result.exit_code, printed) == (code, ["828028", "5"]), result.stderr
+    assert "restored" in result.stderr
+
+
+def test_following_ends_when_another_cluster_has_replaced_the_trackers(call: Call, tracked: Any) -> None:
+    def replace_cluster() -> None:
+        tracked.is_replaced, tracked.errors = True, [UNREACHABLE]
+
+    tracked.script = [replace_cluster]
+    result = call("submit", "-d", "20", "--timeout", "60s", *AT)
+    assert result.exit_code == 6 and "is lost" in result.stderr

@@ -139,6 +139,16 @@ def test_if_no_cluster_has_most_of_the_named_trackers_the_client_does_not_wait_f
     assert client.tracker_client.trackers == ["c"]
 
 
+def test_a_cluster_is_replaced_when_it_is_gone_and_an_unrelated_one_has_most_endpoints() -> None:
+    client = Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    replaced = []
+    for incarnation, history in enumerate(("ours", "other"), 1):
+        for node in "ab":
+            client.on_message(0, NodeId(node), Hello(node, incarnation, "", "", "", "main", history))
+            replaced.append(client.tracker_client.is_replaced)
+    assert replaced == [False, False, False, True]
+
+
 def test_stop_is_immediate() -> None:
     client = Client(NodeId("client"), 1, [Endpoint(at("a"))], random.Random(1))
     client.on_message(0, NodeId("a"), Hello("a", 1, "", "", "", "main"))

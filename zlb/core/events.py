@@ -163,7 +163,7 @@ class JobPolled(NamedTuple):
 
 
 class TrackerOutage(NamedTuple):
-    """The trackers of a job that is being followed have stopped answering, or answer again."""
+    """The trackers of a job that is being followed have stopped answering, answer again, or were restored."""
 
     text: str
 

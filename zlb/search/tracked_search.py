@@ -44,11 +44,11 @@ from zlb.protocols.tracker.queries import (
     JobLine,
     ListCredit,
     ReadEvidence,
-    WatchJob,
 )
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, SearchRun
 from zlb.tracker import tracker_client
+from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
 
 PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
@@ -91,7 +91,7 @@ class TrackedSearch(SearchRun):
         self.line: JobLine | None = None
         """The result of the last poll."""
         self._job = request.job.id
-        self._hits = 0
+        self._hits = HitReader(self._job)
         self._began: int | None = None
         self._outage = ""
         self._coordinator = "", 0
@@ -157,15 +157,20 @@ class TrackedSearch(SearchRun):
         """Emit what is new since the last poll. Return None while the job is open."""
         on_event = self._collect_hits(on_event)
         while True:
-            view = self.trackers.ask(WatchJob(self._job, self._hits))
-            line = self.line = view.line
+            page = self._hits.read(self.trackers)
+            line = self.line = page.line
+            if page.is_after_restore:
+                on_event(
+                    TrackerOutage(
+                        f"the trackers were restored: {self._job} continues from the restored state"
+                    )
+                )
             if line.coordinator and self._coordinator != (line.coordinator, line.epoch):
                 self._coordinator = line.coordinator, line.epoch
                 on_event(Notice(f"{line.coordinator} coordinates it, epoch {line.epoch}"))
-            self._hits += len(view.hits)
-            for n, digest in view.hits:
+            for n, digest in page.new_hits:
                 on_event(HitFound(self._job, n, digest, NOBODY))
-            if not view.hits or self._hits >= line.hits:
+            if page.is_last:
                 break
         if line.status in OPEN:
             on_event(
@@ -176,6 +181,10 @@ class TrackedSearch(SearchRun):
         )
         if line.status in OPEN:
             return None
+        if self._hits.surplus and line.status is not Status.CANCELLED:
+            lost = humanize.count(self._hits.surplus, "hit")
+            why = f"the trackers were restored, and {self._job} has ended without {lost} reported earlier"
+            raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
         return _describe_end(line, self.trackers.ask(ListCredit((self._job,))))
 
     def count_peers(self, state: State | None = None) -> int | None:
@@ -200,6 +209,11 @@ class TrackedSearch(SearchRun):
         rows = list[Row]()
         while True:
             page = self.trackers.ask(ReadEvidence(ended.job, len(rows)))
+            if self.trackers.cluster_id != self._hits.cluster_id:
+                why = (
+                    f"the trackers were restored before the certificate was written: run zlb wait {ended.job}"
+                )
+                raise ZlbError(f"{why} again", ExitCode.FAILED)
             rows += map(row_of, page.rows)
             if len(rows) >= page.count:
                 break
@@ -233,6 +247,9 @@ class TrackedSearch(SearchRun):
         except ZlbError as error:
             if error.exit_code is not ExitCode.UNREACHABLE:
                 raise
+            if self.trackers.is_replaced:
+                why = f"{self._job} is lost, unless its trackers' data is restored: a new cluster has replaced them"
+                raise ZlbError(f"{why} ({error})", ExitCode.FAILED) from None
             if str(error) != self._outage and not self._has_left():
                 self._outage = str(error)
                 on_event(TrackerOutage(f"{error}; {self._job} is still running; retrying"))

@@ -111,6 +111,16 @@ class Trackers:
         grid = find_grid(self.state_dir) if self._was_denied else None
         return grid is not None and not permits(grid.role, Operation.WATCH)
 
+    @property
+    def cluster_id(self) -> str:
+        """The id of the cluster that is asked; empty before one has answered. A restore changes it."""
+        return self._client.tracker_client.cluster.id
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether another cluster, which knows nothing of ours, now runs at our endpoints."""
+        return self._client.tracker_client.is_replaced
+
     def tell(self, command: commands.Command, once: bool = False) -> object:
         """Put a command into the log, and return its value. `once`: it would do harm if it took effect twice."""
         ok, value = commands.unpack_result(self._ask(AskKind.COMMAND, commands.pack(command), once=once))

@@ -41,6 +41,7 @@ from zlb.protocols.tracker.queries import CreditLine, DescribeJob, JobLine, List
 from zlb.search.direct_search import DirectSearch
 from zlb.search.request import SearchRequest
 from zlb.search.start import open_search
+from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers
 from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch, SearchForm
@@ -193,11 +194,12 @@ class GridLink:
     async def fetch_hits(self, job: str) -> Hits:
         if job in self.hosted:
             return sorted(self.hosted[job].hits)
+        reader = HitReader(job)
         hits: list[tuple[int, bytes]] = []
         while True:
-            view = await self._ask(partial(Trackers.ask, query=WatchJob(job, len(hits))))
-            hits += view.hits
-            if not view.hits or len(hits) >= view.line.hits:
+            page = await self._ask(reader.read)
+            hits += page.new_hits
+            if page.is_last:
                 return sorted(hits)
 
     async def fetch_goal(self, job: str) -> JobGoal:
@@ -227,8 +229,10 @@ class GridLink:
         jobs = trackers.list_jobs()
         shown = [line for line in jobs[:-ENDED_SHOWN] if line.status in OPEN] + jobs[-ENDED_SHOWN:]
         goals = {line.job: self._read_goal(line.job, trackers) for line in shown}
+        is_same_cluster = self.tracked.state is not None and self.tracked.state.cluster_id == state.cluster_id
+        known_hits = self.tracked.hits if is_same_cluster else {}
         hits = {
-            (line.job, line.hits): self.tracked.hits.get((line.job, line.hits))
+            (line.job, line.hits): known_hits.get((line.job, line.hits))
             or trackers.ask(WatchJob(line.job, max(0, line.hits - STATUS_HITS_MAX))).hits[:STATUS_HITS_MAX]
             for line in shown
             if line.hits

@@ -89,6 +89,14 @@ class TrackerClient(Core):
         """The linked trackers of our cluster."""
         return list(self._trackers)
 
+    @property
+    def is_replaced(self) -> bool:
+        """Whether none of our cluster is linked, and most of the named trackers belong to an unrelated one."""
+        if self._trackers or not self.cluster.history:
+            return False
+        others = [cluster for cluster in self._clusters.values() if explain_conflict(self.cluster, cluster)]
+        return 2 * len(others) > self._named
+
     def deadline(self) -> int:
         """Return the time in ns at which something is to be sent."""
         return min(self._choose_at, self._fresh[0].send_at if self._fresh else self._repeat_at)
@@ -121,7 +129,7 @@ class TrackerClient(Core):
 
     def on_tracker(self, now: int, node: NodeId, cluster: ClusterIdentity) -> list[Effect]:
         """Called when a tracker is linked, or has learned the id of its cluster."""
-        self._clusters[node] = cluster
+        self._clusters = self._clusters | {node: cluster}  # a copy, as another thread may ask `is_replaced`
         if self.cluster.name:
             self._use(now, node, cluster)
         elif len(self._clusters) >= self._named or 2 * self._size_of_largest_cluster() > self._named:
@@ -179,7 +187,8 @@ class TrackerClient(Core):
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         """Called when a tracker is gone. What it was asked is asked elsewhere at once."""
-        self._clusters.pop(node, None)
+        if node in self._clusters:
+            self._clusters = {other: cluster for other, cluster in self._clusters.items() if other != node}
         self._drop(now, node)
         return self.flush()
 

@@ -1,0 +1,57 @@
+"""Reads the hits of a job from the trackers, each of them once, also if the trackers are restored meanwhile.
+
+Trackers list hits in the order in which they were found, and a reader asks for those from a position on. A restored
+cluster finds the hits since its backup again, in another order, so the position is then worthless. The reader starts
+again at the first hit, and leaves out those that it has delivered.
+
+A restore changes the cluster's id. A lone tracker whose whole disk was rolled back keeps its id. The reader notices
+that by a list that has become shorter, or by a hit that comes twice. If neither happens, nothing was skipped, unless
+the job stops after a number of hits: then it has that many true hits, though perhaps other ones than the trackers.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zlb.protocols.tracker.queries import JobLine, WatchJob
+from zlb.tracker.tracker_client import Trackers
+
+
+class HitPage(NamedTuple):
+    """One answer of the trackers. `is_last`: they have no further hits at present."""
+
+    line: JobLine
+    new_hits: list[tuple[int, bytes]]
+    is_last: bool
+    is_after_restore: bool
+
+
+class HitReader:
+    def __init__(self, job: str) -> None:
+        self._job = job
+        self.cluster_id = ""
+        """The cluster that gave the last answer."""
+        self._delivered: set[int] = set()
+        self._listed: set[int] = set()
+        """The hits before our position in the trackers' present list."""
+
+    @property
+    def surplus(self) -> int:
+        """After a last page: how many hits were delivered that the trackers no longer have."""
+        return len(self._delivered) - len(self._listed)
+
+    def read(self, trackers: Trackers) -> HitPage:
+        """Ask once. Raise what `Trackers.ask` raises; the next call then continues."""
+        before = self.cluster_id or trackers.cluster_id
+        view = trackers.ask(WatchJob(self._job, len(self._listed)))
+        # The id is read after the answer, so a change may also have come between the two. Reading anew covers both.
+        self.cluster_id = trackers.cluster_id
+        has_new_id = bool(before) and before != self.cluster_id
+        if has_new_id or view.line.hits < len(self._listed) or any(n in self._listed for n, _ in view.hits):
+            self._listed.clear()
+            return HitPage(view.line, [], is_last=False, is_after_restore=True)
+        new_hits = [(n, digest) for n, digest in view.hits if n not in self._delivered]
+        self._listed.update(n for n, _ in view.hits)
+        self._delivered.update(n for n, _ in new_hits)
+        is_last = not view.hits or len(self._listed) >= view.line.hits
+        return HitPage(view.line, new_hits, is_last, is_after_restore=False)
