@@ -153,8 +153,9 @@ def test_founders_with_keys_compare_their_lists(machines: GridMachines, start: S
     if mistake == "shorter list":
         second.end(signal.SIGKILL)
         found("b", correct)
+    third = found("c", correct)
     tracker = "--tracker", hosts["b"].endpoint(7101)
+    third.wait_for("leads|follows")
     job = run(hosts["b"], *SEARCH, *tracker, "--detach")
     first.end(signal.SIGKILL)
-    found("c", correct)
     assert json.loads(job)["job"] in run(hosts["b"], "-m", "zlb", "jobs", *tracker)

@@ -29,6 +29,15 @@ def start(room: Room, compares: bool = True, **lists: str) -> Room:
     return room
 
 
+def found(names: str, lost: str = "") -> Room:
+    """Return a cluster of `names`, of which those in `lost` are stopped and have lost their disks."""
+    room = start(Room(""), **dict.fromkeys(names, names))
+    for name in lost:
+        del room.nodes[name], room.saved[name]
+    room.run(6 * SECOND)
+    return room
+
+
 def differences(room: Room, name: str) -> list[str]:
     notices = [event.text for node, event in room.events if node == name and isinstance(event, Notice)]
     return [text for text in notices if "lists differ" in text]
@@ -40,7 +49,7 @@ def test_a_wrong_list_is_reported_and_corrected_in_any_start_order(wrong: str, o
     room, lists = Room(""), {"a": wrong, "b": "abc", "c": "cba"}
     for name in order:
         start(room, **{name: lists[name]})
-    assert bool(room.leader) == order.endswith("a")
+    assert not room.leader
     assert differences(room, "a") and len(differences(room, "b")) == 1
     reply = room.ask("a", AskKind.COMMAND, repeatable(pack(submit())))
     assert reply.outcome == AskOutcome.NOT_LEADER and b"lists differ" in reply.payload
@@ -49,16 +58,9 @@ def test_a_wrong_list_is_reported_and_corrected_in_any_start_order(wrong: str, o
     assert room.jobs("a") == ["j"] and room.nodes["a"].replica.configuration.voters == tuple("abc")
 
 
-def test_the_majority_starts_when_the_mistaken_founder_is_gone() -> None:
-    room = start(Room(""), a="ab", b="abc", c="abc")
-    assert not room.leader
-    del room.nodes["a"]
-    assert room.command(room.elect(), submit()) == "j"
-
-
 @pytest.mark.parametrize("late", ["abc", "abcd"])
 def test_a_refused_newcomer_can_be_added_and_a_late_founder_still_joins(late: str) -> None:
-    room = start(start(Room(""), b="abc", c="abc"), d="bcd")
+    room = start(found("abc", lost="a"), d="bcd")
     assert "zlb tracker add d=" in differences(room, "d")[0]
     room.steer(room.leader, admin.Add("d", at("d")))
     room.run(2 * SECOND)
@@ -68,7 +70,7 @@ def test_a_refused_newcomer_can_be_added_and_a_late_founder_still_joins(late: st
 
 
 def test_a_late_founder_of_an_older_release_gets_the_members_from_the_cluster() -> None:
-    room = start(start(Room(""), b="abc", c="abc"), compares=False, a="ab")
+    room = start(found("abc", lost="a"), compares=False, a="ab")
     assert room.nodes["a"].replica.configuration.voters == tuple("abc")
 
 
@@ -101,7 +103,7 @@ def test_endpoints_are_compared(address: str, is_reported: bool, is_conflict: bo
 
 @pytest.mark.parametrize("restarted_with", ["", "abc", "abx"])
 def test_refused_founders_form_no_cluster_while_the_running_one_is_silent(restarted_with: str) -> None:
-    room = start(start(Room(""), c="abcde", d="abcde", e="abcde"), a="abc", b="abc")
+    room = start(found("abcde", lost="ab"), a="abc", b="abc")
     room.command(room.leader, submit())
     for name in "cde":
         del room.nodes[name]
@@ -110,7 +112,7 @@ def test_refused_founders_form_no_cluster_while_the_running_one_is_silent(restar
         start(room, a=restarted_with, b=restarted_with)
     assert not room.leader
     assert b"if that cluster is gone" in room.ask("a", AskKind.COMMAND, repeatable(pack(submit()))).payload
-    start(room, a="abcde", b="abcde", c="abcde")  # the corrected two complete the majority
+    start(room, a="abcde", b="abcde", c="abcde", d="abcde", e="abcde")
     assert room.jobs("a") == ["j"]
 
 
@@ -126,28 +128,42 @@ def test_removed_founders_that_lost_their_logs_form_no_second_cluster() -> None:
     assert [name for name, node in room.nodes.items() if node.registry.history] == ["c"]
 
 
-def lose_two_logs(seed: int) -> Room:
-    """Return a cluster with one job, in which `a` and `b` are stopped and have lost their disks."""
-    room = start(Room(""), a="abc", b="abc", c="abc")
-    room.command(room.leader, submit())
-    room.run(SECOND)
-    for name in "ab":
-        del room.nodes[name], room.saved[name]
-    room.run(3 * SECOND + seed * SECOND // 10)
-    return room
+def notices(room: Room, name: str) -> str:
+    return "\n".join(event.text for node, event in room.events if node == name and isinstance(event, Notice))
 
 
-@pytest.mark.parametrize("seed", range(8))
-def test_founders_that_lost_their_logs_get_that_of_the_running_member(seed: int) -> None:
-    room = start(lose_two_logs(seed), a="abc", b="abc")
+def test_founders_say_for_whom_they_wait() -> None:
+    room = start(Room(""), a="abc", b="abc")
+    assert not room.leader and "waits for c" in notices(room, "a") and "--bootstrap" in notices(room, "a")
+    assert b"waits for c" in room.ask("b", AskKind.COMMAND, repeatable(pack(submit()))).payload
+    assert start(room, c="abc").jobs("c") == []
+
+
+def test_a_tracker_that_lost_its_log_is_brought_up_to_date_and_says_so() -> None:
+    room = found("abc", lost="b")
+    room.command(room.elect(), submit())
+    start(room, b="abc")
+    assert "does not vote until" in notices(room, "b") and "votes from now on" in notices(room, "b")
+    del room.nodes["a"]
+    assert room.jobs(room.elect()) == ["j"]
+
+
+def test_a_tracker_that_lost_its_log_does_not_elect_one_that_missed_a_job() -> None:
+    room = found("abc")
+    del room.nodes["c"]
+    room.command(room.elect(), submit())
+    del room.nodes["a"], room.nodes["b"], room.saved["b"]
+    start(room, b="abc", c="abc")
+    assert not room.leader
+    assert all("b started with an empty log and cannot vote" in notices(room, name) for name in "bc")
+    assert "start a" in notices(room, "c")
+    start(room, a="abc")
     assert [room.jobs(name) for name in "abc"] == 3 * [["j"]]
 
 
-def test_a_cluster_founded_while_the_last_member_was_down_is_reported_by_all() -> None:
-    room = lose_two_logs(0)
+def test_two_trackers_that_lost_their_logs_found_no_cluster_with_or_without_the_third() -> None:
+    room = found("abc", lost="ab")
     del room.nodes["c"]
-    start(start(room, a="abc", b="abc"), c="abc")
-    warned = {
-        name for name, event in room.events if isinstance(event, Notice) and "two different" in event.text
-    }
-    assert warned == set("abc") and room.jobs("a") == []
+    assert not start(room, a="abc", b="abc").leader
+    assert not start(room, c="abc").leader
+    assert all("--new-cluster-from" in notices(room, name) for name in "abc")

@@ -6,8 +6,10 @@ from tests.support.tracker_room import Room, at, submit
 from zlb.core.effects import Send
 from zlb.core.events import Notice
 from zlb.core.limits import SECOND
+from zlb.core.replica import Configuration, Saved, fold
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker import admin
+from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.protocols.tracker.registry import Registry
 from zlb.wire.capabilities import UNANNOUNCED
 from zlb.wire.messages import Hello, Welcome
@@ -44,6 +46,9 @@ class MixedRoom(Room):
 
 def test_the_switch_waits_for_a_member_that_is_away() -> None:
     room = MixedRoom(away={"c"})
+    for name in "abc":  # a cluster that an older release has founded
+        room.saved[name] = fold(Saved(), make_first_snapshot(Configuration(tuple("abc")), "id"))
+        room.start(name, incarnation=2)
     room.elect()
     assert room.list_switched() == ""
     room.away.clear()

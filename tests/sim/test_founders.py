@@ -12,9 +12,7 @@ from zlb.protocols.tracker.founding import Founding
 @pytest.mark.slow
 def test_a_wrong_list_is_reported_and_can_be_corrected() -> None:
     counts = sum((founders.run(seed).fault_counts for seed in range(40)), Counter[str]())
-    assert all(counts[kind] for kind in (*founders.MISTAKES, "formed first", "corrected first", "crashes")), (
-        counts
-    )
+    assert all(counts[kind] for kind in (*founders.MISTAKES, "crashes")), counts
 
 
 def test_founders_that_ignore_the_difference_are_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from zlb.core.files import Content
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import BULK_DATA_BYTES_MAX, FEED_VALUE_BYTES_MAX, MS, PARAMS_BYTES_MAX, SECOND
 from zlb.core.message import Message
-from zlb.core.replica import Configuration, Saved
+from zlb.core.replica import Configuration, Saved, fold
 from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.client import Client
 from zlb.nodes.feed import FeedNode
@@ -177,7 +177,7 @@ def test_the_largest_job_parameters_travel_once() -> None:
 def test_trackers_replicate_large_entries_and_a_snapshot_under_one_leader() -> None:
     scene, rng = Scene(), random.Random(1)
     endpoints = {name: make_endpoint(name) for name in "abc"}
-    saved = Saved(snapshot=make_first_snapshot(Configuration(tuple(endpoints))))
+    saved = fold(Saved(), make_first_snapshot(Configuration(tuple(endpoints)), "1"))
     config = RaftConfig(snapshot_bytes=100_000, trailing_entries=0)
     trackers = [
         scene.add(name, Tracker(name, 1, endpoint, "main", endpoints, saved, config, rng), starts=name != "c")

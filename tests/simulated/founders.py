@@ -79,7 +79,6 @@ class _FoundersScenario(WorldObserver):
         world.end_faults()
         while not (self.committed if self.is_tolerated else self.mistaken in self.warned):
             self._step()
-        world.counts["formed first" if self.committed else "corrected first"] += 1
         self.lists[self.mistaken] = self.correct
         world.crash(world.machines[self.mistaken])
         world.start(world.now, self.mistaken)
@@ -124,7 +123,7 @@ class _FoundersScenario(WorldObserver):
         world = self.world
         assert world.now < FAULTS_END_NS + RECOVERY_NS, f"no progress; warned: {sorted(self.warned)}"
         for name in self.correct:
-            world.call(world.now, name, _submit)
+            world.call(world.now, name, submit_if_leading)
         world.run(world.now + STEP_NS)
 
     def _on_event(self, name: NodeId, event: Event) -> None:
@@ -146,7 +145,7 @@ class _FoundersScenario(WorldObserver):
         return Tracker(name, incarnation, listed[name], "zlb", listed, saved, RaftConfig(), rng, founders)
 
 
-def _submit(tracker: Tracker, now: int) -> list[Effect]:
+def submit_if_leading(tracker: Tracker, now: int) -> list[Effect]:
     if tracker.registry.history and tracker.duties is not None:
         job = f"{tracker.me}-{now}"
         submit = commands.Submit(job, job, "", "k", b"", ((0, 9),), StopRule.ALL, 0)

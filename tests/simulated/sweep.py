@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from tests.simulated import calls, feeds, founders, grid, mixed_work, raft, tracker, two_clusters
+from tests.simulated import calls, feeds, founders, grid, lost_disks, mixed_work, raft, tracker, two_clusters
 from tests.simulated.fault_mixes import (
     FAULT_MIX,
     LEASE_FAULTS,
@@ -19,6 +19,7 @@ SCENARIOS = {
     "tracked": tracker,
     "clusters": two_clusters,
     "founders": founders,
+    "disks": lost_disks,
     "feeds": feeds,
     "calls": calls,
     "mixed": mixed_work,
@@ -46,7 +47,8 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
     """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
-    feeds, Python calls, or calls mixed with searches and tasks. Each seed has other faults."""
+    trackers that lose disks, feeds, Python calls, or calls mixed with searches and tasks.
+    Each seed has other faults."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     options = {} if faults == "seed" else {"faults": GRID_FAULTS[faults]}

@@ -34,6 +34,7 @@ from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import Gossip
+from zlb.protocols.raft.admission import must_abstain
 from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.sessions import Sessions, repeatable
@@ -61,6 +62,8 @@ PATIENCE_NS = 5 * SECOND
 """A query that could not be answered by then is forgotten: its asker has asked again, or somebody else."""
 LOOK_NS = SECOND // 4
 """The time between two looks of a leader at its cluster."""
+QUIET_ELECTIONS = 3
+"""After this many elections without a result, a tracker says which empty logs prevent one."""
 
 
 class Tracker(LinkedNode):
@@ -86,7 +89,7 @@ class Tracker(LinkedNode):
         self.me, self.listen = me, listen
         self.registry = Registry()
         sessions = Sessions(self.registry)
-        self.replica = Replica(me, saved, Configuration(()), sessions, config, rng)
+        self.replica = Replica(me, saved, Configuration(()), sessions, config, rng, must_abstain(saved))
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity)
@@ -114,6 +117,8 @@ class Tracker(LinkedNode):
         self._led = False
         """A leader that removed itself knows that it is no member, but has been one."""
         self._stopped = False
+        self._elections = 0
+        """The elections that we have started since we last knew a leader."""
 
     # -- events
 
@@ -181,7 +186,7 @@ class Tracker(LinkedNode):
                         self.duties.on_beat(now, beat)
             case TransferProgress():
                 self.replica.on_progress(now, src, message)
-            case RaftMessage() if not (self._is_too_old(src) or self._founding.is_second_founding(message)):
+            case RaftMessage() if not self._is_too_old(src):
                 self._absorb(now, self.replica.on_message(now, src, message))
 
     def _shares_our_log(self, src: NodeId) -> bool:
@@ -352,6 +357,12 @@ class Tracker(LinkedNode):
         return [node for node in self.neighbours.linked if not self.neighbours.cluster_of(node)]
 
     def _on_role(self, now: int, role: str) -> None:
+        if self.replica.known_leader is not None:
+            self._elections = 0
+        elif role == Role.PRE_CANDIDATE:
+            self._elections += 1
+            if self._elections > QUIET_ELECTIONS and (why := self._admin.explain_empty_logs()):
+                self._emit_once(why)
         if role == Role.LEADER:
             self._led = True
             is_permitted = partial(may_coordinate, self.neighbours)

@@ -9,6 +9,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.replica import ReplicaRecord, Saved
+from zlb.protocols.tracker.admin import TrackerState
 from zlb.protocols.tracker.cluster_start import continue_alone
 from zlb.tracker.raft_store import Store
 from zlb.tracker.tracker_client import Trackers
@@ -34,22 +35,31 @@ def _read(survivor: Path, cluster: str) -> Saved:
         store = Store(survivor, cluster, None)
         saved = store.load()
         store.close()
-        if saved != Saved():
+        if saved.entries or (saved.snapshot is not None and saved.snapshot.last_index):
             return saved
     raise ZlbError(f"there is no log in {survivor}: nothing to recover", ExitCode.USAGE)
 
 
 def _require_lost(endpoints: tuple[Endpoint, ...], survivor: Path, state_dir: Path) -> None:
     """Raise `ZlbError` (USAGE) if the trackers there still are a majority, with the one of `survivor`."""
+    state = _ask_state(endpoints, state_dir)
+    if state is None:
+        return
+    voters = [member for member in state.members if member.votes]
+    linked = [member for member in voters if member.linked and member.node != state.node]
+    running = [state, *(_ask_state((Endpoint(member.endpoint),), state_dir) for member in linked)]
+    with_log = [one.node for one in running if one is not None and one.last]  # the others cannot vote
+    if state.leader or (with_log and 2 * (len(with_log) + 1) > len(voters)):
+        name = state.leader or with_log[0]
+        why = f"{name} is still running, and forms a majority with the tracker of {survivor}"
+        raise ZlbError(f"{why}: start that tracker as before, with --data {survivor}", ExitCode.USAGE)
+
+
+def _ask_state(endpoints: tuple[Endpoint, ...], state_dir: Path) -> TrackerState | None:
     try:
         with Trackers(endpoints, state_dir=state_dir) as trackers:
-            state = trackers.state()
+            return trackers.state()
     except ZlbError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:
             raise
-        return
-    voters = [member for member in state.members if member.votes]
-    alive = sum(member.linked for member in voters)
-    if state.leader or 2 * (alive + 1) > len(voters):
-        why = f"{state.node} is still running, and forms a majority with the tracker of {survivor}"
-        raise ZlbError(f"{why}: start that tracker as before, with --data {survivor}", ExitCode.USAGE)
+        return None

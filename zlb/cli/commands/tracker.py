@@ -33,6 +33,7 @@ Examples:
   zlb tracker status --tracker tcp://127.0.0.1:7101
   zlb tracker add d=tcp://127.0.0.1:7104 --tracker tcp://127.0.0.1:7101
 
+A new cluster forms once all trackers in --cluster run.
 Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same directory.
 """
 

@@ -274,6 +274,8 @@ class Leader:
         progress = self.progress.get(node)
         if progress is None or not progress.match:  # nothing was ever heard of it
             return False
+        if not progress.acked_round:  # it abstains, and as a voter could keep us from being elected again
+            return False
         return self.log.last - progress.match <= self.config.caught_up_entries
 
     def configure(self, now: int, configuration: Configuration, data: bytes) -> Index:

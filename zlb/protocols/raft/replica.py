@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import random
 
+from msgspec.structs import replace
+
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect
-from zlb.core.events import RoleChanged
+from zlb.core.events import Notice, RoleChanged
 from zlb.core.ids import NodeId
 from zlb.core.limits import ENTRY_BYTES_MAX, REPLICAS_MAX, TERMS_AHEAD_MAX
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.replica import Append, Configuration, Index, Saved, Term, Vote
 from zlb.core.timers import Timers
+from zlb.protocols.raft.admission import ABSTAINS, Admission
 from zlb.protocols.raft.applier import COMMAND, LogApplier
 from zlb.protocols.raft.follower import SnapshotReceiver, accept, well_formed
 from zlb.protocols.raft.leader import Leader, PendingRead
@@ -37,7 +40,7 @@ class Replica(Core):
     """A member of a cluster that replicates a log. It applies committed entries to `machine`.
 
     `saved` is what it persisted before; `initial` the configuration of a new cluster, the same for all its founders,
-    and empty for one that joins.
+    and empty for one that joins. If it `abstains`, it neither votes nor counts until it is admitted: see `admission`.
     """
 
     def __init__(
@@ -48,10 +51,14 @@ class Replica(Core):
         machine: StateMachine,
         config: RaftConfig,
         rng: random.Random,
+        abstains: bool = False,
     ) -> None:
         super().__init__()
         self.me, self.machine, self.config = me, machine, config
         self.term, self.voted_for = saved.vote
+        if abstains:
+            self.voted_for = ABSTAINS
+        self.admission = Admission(rng)
         self.log = Log(saved, initial)
         self.role = Role.FOLLOWER
         self.known_leader: NodeId | None = None
@@ -74,6 +81,7 @@ class Replica(Core):
         """Called once, first."""
         self._reset_election_timer(now)
         if self.configuration.voters == (self.me,):
+            self._admit_if_cluster_is_new()
             self._timers.set("election", now)  # nobody else could be leading
         return self.flush()
 
@@ -118,12 +126,14 @@ class Replica(Core):
                     self.leader.on_snapshot_reply(now, src, message)  # type: ignore[union-attr]
                     self._advance(now)
             case TimeoutNow(term):
-                if term == self.term and self.role is Role.FOLLOWER and self.me in self.configuration.voters:
+                may_vote = self.me in self.configuration.voters and not self.abstains
+                if term == self.term and self.role is Role.FOLLOWER and may_vote:
                     self._start_election(now, pre=False, transfer=True)
             case ReadIndex(token):
                 self._read(now, src, token)
             case ReadIndexReply(token, index):
-                self._applier.await_index(index, token)
+                if not self.admission.on_read_reply(message):
+                    self._applier.await_index(index, token)
         return self.flush()
 
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
@@ -196,6 +206,10 @@ class Replica(Core):
         return self.flush()
 
     @property
+    def abstains(self) -> bool:
+        return self.voted_for == ABSTAINS
+
+    @property
     def committed(self) -> Index:
         return self._applier.committed
 
@@ -228,6 +242,11 @@ class Replica(Core):
         self._count_votes(now)
 
     def _on_request_vote(self, now: int, src: NodeId, ask: RequestVote) -> None:
+        if src in self.configuration.voters:
+            self.admission.on_request_vote(src, ask)
+            self._admit_if_cluster_is_new()
+        if self.abstains:
+            return
         if self._has_leader(now) and not ask.transfer:
             # §4.2.3: a replica that hears a leader does not help to depose it, and a removed member cannot disturb.
             if ask.term > self.term or ask.pre:
@@ -260,7 +279,8 @@ class Replica(Core):
             self._count_votes(now)
 
     def _count_votes(self, now: int) -> None:
-        if not majority(self.configuration.voters, self._votes):
+        # An abstaining replica asks for pre-votes only to tell the others how long its log is.
+        if self.abstains or not majority(self.configuration.voters, self._votes):
             return
         if self.role is Role.PRE_CANDIDATE:
             self._start_election(now, pre=False, transfer=False)
@@ -271,6 +291,7 @@ class Replica(Core):
         self.leader = Leader(self.me, self.term, self.log, self.config, self._send, self.log.last)
         self.leader.committed = self.committed
         self.known_leader = self.me
+        self.admission.empty_voters.clear()
         self._become(Role.LEADER)
         self.leader.begin(now)
         self._timers.cancel("election")
@@ -283,7 +304,7 @@ class Replica(Core):
         if self.leader is not None:
             self._step_down()
         if term > self.term:
-            self._set_term(term, None)
+            self._set_term(term, ABSTAINS if self.abstains else None)
         self.known_leader = leader
         self._become(Role.FOLLOWER)
         self._reset_election_timer(now)
@@ -312,6 +333,37 @@ class Replica(Core):
         heard = self._heard_at is not None and now - self._heard_at < self.config.election_ns_min
         return heard and self.known_leader is not None
 
+    # -- admission after a start with an empty log
+
+    def _admit_if_cluster_is_new(self) -> None:
+        voters, empty = self.configuration.voters, self.admission.empty_voters
+        if self.abstains and not self.log.last and all(node in empty for node in voters if node != self.me):
+            # A lost disk may have voted in any term so far.
+            self._set_term(max([self.term, *empty.values()]), self.me)
+
+    def _may_acknowledge(self, leader: NodeId, sent_up_to: Index) -> bool:
+        """Return whether we may answer the leader. If not, ask it to prove that it still leads."""
+        if not self.abstains:
+            return True
+        if self.admission.catch_up is None and self.me in self.configuration.voters:
+            why = "started with an empty log, and does not vote until a leader has brought it up to date"
+            self._emit(Notice(f"{self.me} {why}"))
+        catch_up = self.admission.follow(self.term, sent_up_to)
+        if not catch_up.is_confirmed:
+            self._send(leader, ReadIndex(catch_up.token))
+        return catch_up.is_confirmed
+
+    def _admit_if_caught_up(self, leader: NodeId, match: Index) -> None:
+        catch_up = self.admission.catch_up
+        if self.abstains and catch_up is not None and match >= catch_up.target:
+            self._set_term(self.term, leader)
+            if self.me in self.configuration.voters:
+                self._emit(Notice(f"{self.me} is up to date, and votes from now on"))
+
+    def _acknowledge(self, leader: NodeId, reply: AppendEntriesReply | InstallSnapshotReply) -> None:
+        """Send a reply. While we abstain, it confirms no round, so the leader serves no read on our word."""
+        self._send(leader, replace(reply, round=0) if self.abstains else reply)
+
     # -- following (§3.5)
 
     def _on_append_entries(self, now: int, src: NodeId, append: AppendEntries) -> None:
@@ -321,10 +373,14 @@ class Replica(Core):
         if not well_formed(append):
             return
         self._hear(now, src, append.term)
+        if not self._may_acknowledge(src, append.previous_index):
+            return
         reply, record = accept(self.log, self.committed, self.term, append)
         if record is not None:
             self._persist(record)
-        self._send(src, reply)
+        if reply.success:
+            self._admit_if_caught_up(src, reply.index)
+        self._acknowledge(src, reply)
         if reply.success:
             self._commit(now, min(append.commit, reply.index))
 
@@ -333,18 +389,21 @@ class Replica(Core):
             self._send(src, InstallSnapshotReply(self.term, install.last_index, 0, install.round))
             return
         self._hear(now, src, install.term)
+        if not self._may_acknowledge(src, install.last_index):
+            return
         received = install.size
         if install.last_index > self.committed:
             received, data = self._receiver.add(install)
             if data is not None:
                 self._applier.install(install, data)
-        self._send(src, InstallSnapshotReply(self.term, install.last_index, received, install.round))
+        self._acknowledge(src, InstallSnapshotReply(self.term, install.last_index, received, install.round))
 
     def _hear(self, now: int, leader: NodeId, term: Term) -> None:
         """Note that the leader of `term`, which is not below ours, is alive."""
         assert self.role is not Role.LEADER or term > self.term, f"two leaders in term {term}"
         if term > self.term or self.role is not Role.FOLLOWER or self.known_leader != leader:
             self._become_follower(now, term, leader)
+        self.admission.empty_voters.clear()
         self._heard_at = now
         self._reset_election_timer(now)
 

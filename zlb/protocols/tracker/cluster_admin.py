@@ -10,7 +10,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.node import Core
 from zlb.protocols.membership.links import Links
-from zlb.protocols.raft.majority import members
+from zlb.protocols.raft.majority import majority, members
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.protocols.tracker import admin
@@ -23,6 +23,8 @@ from zlb.wire.tracker_messages import (
     Ask,
     AskOutcome,
 )
+
+ADVICE_IF_LOST = "if most disks are lost, restore a survivor's --data or a backup with --new-cluster-from"
 
 
 class JoiningTracker(NamedTuple):
@@ -96,7 +98,7 @@ class ClusterAdmin(Core):
 
     def why_no_leader(self) -> str:
         """Return a line that announced which members are missing."""
-        if obstacle := self._founding.obstacle:
+        if obstacle := self._founding.obstacle or self.explain_empty_logs():
             return obstacle
         voters = self.replica.configuration.voters
         if not voters:
@@ -107,6 +109,34 @@ class ClusterAdmin(Core):
         if 2 * len(reachable) > len(voters):
             return f"no leader yet: {reach}"
         return f"no majority: {reach}, {', '.join(missing)} missing"
+
+    def explain_empty_logs(self) -> str:
+        """Return how to go on if voters with empty logs prevent an election; empty if they do not."""
+        replica, links = self.replica, self.neighbours
+        voters = replica.configuration.voters
+        if self._founding.obstacle or self.me not in voters or replica.known_leader is not None:
+            return ""
+        others = [node for node in voters if node != self.me]
+        missing = ", ".join(node for node in others if not links.is_linked(node))
+        if not (self.registry.history or any(links.identity_of(node).history for node in others)):
+            if not (replica.abstains and missing):
+                return ""
+            return (
+                f"{self.me} has an empty log in term {replica.term}, and waits for {missing}: a new cluster needs "
+                f"all its founders once. Start {missing}, or begin with --bootstrap and a new --data, and use "
+                f"'zlb tracker add'; {ADVICE_IF_LOST}"
+            )
+        empty = [node for node in others if node in replica.admission.empty_voters and links.is_linked(node)]
+        if replica.abstains:
+            empty.append(self.me)
+        able = [node for node in voters if node not in empty and (node == self.me or links.is_linked(node))]
+        if not empty or majority(voters, able):
+            return ""
+        start = f"start {missing}; " if missing else ""
+        why = (
+            f"{', '.join(sorted(empty))} started with an empty log and cannot vote until a leader is elected"
+        )
+        return f"no majority: {why}; {start}{ADVICE_IF_LOST}"
 
     def _state(self, waiting: int) -> admin.TrackerState:
         replica, log = self.replica, self.replica.log

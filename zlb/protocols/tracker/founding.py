@@ -9,9 +9,8 @@ cluster has formed, that is, until it knows the cluster id.
 * A refused founder saves the refusal. Otherwise several of them would form a second cluster as soon as the first fell
   silent, and accept jobs that it never learns of. Even with a new list, which may be wrong again, such a founder only
   joins a formed cluster that accepts it.
-* Founders that have lost their logs could be a majority, and begin an empty cluster beside a member that has the jobs.
-  So one that has met a member of the formed cluster neither elects a candidate with an empty log nor stands as one.
-  In an intact cluster no such candidate can win, because a majority has the first entry.
+
+`raft.admission` keeps founders that have lost their logs from forming a second cluster.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.tracker.registry import Registry
 from zlb.wire.messages import ErrorReply, Hello, Welcome
-from zlb.wire.raft_messages import RaftMessage, RequestVote
+from zlb.wire.raft_messages import RaftMessage
 
 Founders = Mapping[NodeId, str]
 """Endpoints by tracker name. An endpoint is empty if it is unknown."""
@@ -96,8 +95,6 @@ class Founding(Core):
         self._refused = refused
         """The last refusal by a formed cluster, perhaps from before a restart. It is void once we have a cluster id."""
         self._reported: dict[NodeId, str] = {}
-        self._has_met_cluster = False
-        """Whether one of our voters has had a cluster id. We remember it in case that voter falls silent."""
 
     @property
     def obstacle(self) -> str:
@@ -127,16 +124,10 @@ class Founding(Core):
             return False  # `zlb tracker add` overrides its list
         return node in self._conflicts or bool(self.obstacle)
 
-    def is_second_founding(self, message: object) -> bool:
-        """Return whether `message` asks to vote for an empty log although the cluster has formed, and is dropped."""
-        return self._has_met_cluster and isinstance(message, RequestVote) and not message.last_index
-
     def filter(self, send: Send) -> list[Effect]:
         """Add our list to an outgoing handshake, and drop Raft messages to excluded trackers."""
         message = send.message
         if isinstance(message, RaftMessage) and self.excludes(NodeId(send.to)):
-            return []
-        if self.is_second_founding(message):
             return []
         if not self._registry.history and isinstance(message, Hello | Welcome):
             return [Send(send.to, replace(message, founders=tuple(sorted(self._founders.items()))))]
@@ -151,7 +142,6 @@ class Founding(Core):
             return []
         self._incarnations[node] = message.incarnation
         self._conflicts.pop(node, None)
-        self._has_met_cluster |= self._has_formed(node) and node in self._replica.configuration.voters
         if not message.founders or self._has_formed(node) or node in self._replica.configuration.learners:
             return []
         theirs = {NodeId(name): endpoint for name, endpoint in message.founders}
