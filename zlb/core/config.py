@@ -144,6 +144,8 @@ class CoordinatorConfig(Struct, frozen=True):
     tail_ns: int = 20 * MS
     """Smallest subjob at the end of a job, where sizes shrink, unless two round trips are longer. Shorter: workers
     finish closer together."""
+    shortest_ns_per_worker: int = 0
+    """Subjobs last at least this long for each worker of the job, which bounds the rate of messages."""
     split_ns: int = 20 * MS
     """The time between two looks for stragglers."""
     silence_ns: int = 3 * SECOND

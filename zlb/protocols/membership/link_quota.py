@@ -25,6 +25,9 @@ from zlb.wire.messages import Hello
 
 CROWDED_SHARE = 4
 """A peer is crowded when it has a quarter of its links. Smaller grids keep their redundant links."""
+SMALL_GRID_LINKS = 32
+"""A peer with more links does not mention trackers to its neighbours. Every volunteer would register there, and then
+dial the coordinator of each job instead of working for the member that it is linked with."""
 SPARE_RETRY_NS = 60 * SECOND
 """A spare link that was refused is tried again after this time, or as soon as another link is lost."""
 

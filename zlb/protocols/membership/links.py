@@ -540,10 +540,12 @@ class Links(Core):
     def _choose_mentions(self, asker: str) -> tuple[str, ...]:
         """Return some neighbours that others can dial, without the one that asks; different ones each time."""
         if self._dialable is None:
+            names_trackers = bool(self.cluster.name) or len(self._linked) <= link_quota.SMALL_GRID_LINKS
             listens = {
                 node: neighbour.listen
                 for node, neighbour in self._linked.items()
                 if neighbour.listen.startswith(("tcp://", "ipc://"))
+                and (names_trackers or not neighbour.cluster.name)
             }
             # A few reachable members would be lost among hundreds of volunteers.
             useful = self._is_crowded and [

@@ -20,7 +20,7 @@ from zlb.core import limits
 from zlb.core.effects import Effect, Emit, Persist
 from zlb.core.events import Answered, JobEnded, JobProgress, Notice
 from zlb.core.ids import JobId, NodeId
-from zlb.core.limits import SECOND
+from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
@@ -38,6 +38,9 @@ from zlb.wire.transport_messages import TransferProgress
 
 CHECKPOINT_NS = 1 * SECOND
 """The time between two checkpoints of a job. Longer: a smaller log, and workers keep results longer."""
+SHORTEST_NS_PER_WORKER = 3 * MS
+"""Unlike a submitter, a peer may be linked with a thousand volunteers. Their short first and last leases would overload
+it just when the members that serve all other volunteers need theirs."""
 
 
 @dataclass(slots=True)
@@ -267,7 +270,12 @@ class AssignedJobs(Core):
             self.incarnation,
             SearchJob(job, spec.kernel, spec.params, spans, spec.rule, spec.hits_wanted),
             oracle,
-            replace(spec.coordinator, progress_ns=NEVER, remembers=True),
+            replace(
+                spec.coordinator,
+                progress_ns=NEVER,
+                remembers=True,
+                shortest_ns_per_worker=SHORTEST_NS_PER_WORKER,
+            ),
             self._rng,
             assigned.epoch,
             ResumedState(

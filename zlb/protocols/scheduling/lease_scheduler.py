@@ -80,7 +80,7 @@ class LeaseScheduler(Core):
         for _ in range(min(want, room, LEASES_PER_MESSAGE_MAX, LEASES_OF_ONE_MAX - len(record.leases))):
             lease = self._recheck(now, record)
             if lease is None:
-                count = record.sizer.next_count(self.ledger.unleased.measure, power, record.rtt_ns)
+                count = self._choose_count(record, power)
                 lease = self.ledger.lease(record.node, count, now) or self._back_up(now, record)
                 if lease is None:
                     break
@@ -143,6 +143,15 @@ class LeaseScheduler(Core):
         self._underserved.pop(node, None)
 
     # -- sizes
+
+    def _choose_count(self, record: WorkerRecord, power: float) -> int:
+        config = self.config
+        count = record.sizer.next_count(self.ledger.unleased.measure, power, record.rtt_ns)
+        is_fixed = config.chunk_count is not None or config.scheme is Scheme.ROUND_TRIP
+        if is_fixed or not record.tested:  # until it has reported, its rate is only a claim
+            return count
+        shortest_ns = min(len(self.workers) * config.shortest_ns_per_worker, config.chunk_ns)
+        return max(count, int(record.sizer.rate * shortest_ns / SECOND))
 
     def _is_plenty(self, record: WorkerRecord, size: int) -> bool:
         """Whether `size` integers are enough for one request, whatever was asked for: leases may have grown since."""
