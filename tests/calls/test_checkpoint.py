@@ -5,6 +5,7 @@ import dataclasses
 import enum
 import functools
 import os
+import random
 import re
 import resource
 import signal
@@ -16,6 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pandas as pd
@@ -24,7 +26,7 @@ import pytest
 import zlb
 from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint import map_checkpoint, store
-from zlb.calls.program.digests import Cache, ValueWalk, digest_row
+from zlb.calls.program.digests import Cache, ValueWalk
 
 DEADLINE_S = 60
 slow = pytest.mark.slow
@@ -248,7 +250,7 @@ def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, 
     monkeypatch.setattr(store.ResultStore, "commit", lambda self: (events.append("commit"), commit(self)))
     grid, paths = grid.options(outputs="*.txt"), [Path("a.txt"), Path("b.txt")]
     run(grid, Path.touch, paths)
-    assert (events[0], events[-1], "b.txt" in events) == ("a.txt", "commit", True)
+    assert (events[1], events[-1], "b.txt" in events) == ("a.txt", "commit", True)
     Path("b.txt").unlink()
     assert run(grid, Path.touch, paths)[1] == ["b.txt"]
     assert Path("b.txt").exists() and "output files are missing" in caplog.text
@@ -274,7 +276,7 @@ def make_database(*statements):
     [
         (lambda: Path("sweep.db").write_text("notes"), "is not a checkpoint of a map"),
         (lambda: make_database("PRAGMA journal_mode = WAL", "CREATE TABLE t (x)"), "is not a checkpoint"),
-        (lambda: make_database(store.SCHEMA[0], "PRAGMA user_version = 2"), "newer zlb"),
+        (lambda: make_database(store.FORMAT_1_SCHEMA[0], "PRAGMA user_version = 3"), "newer zlb"),
     ],
 )
 def test_a_foreign_or_newer_file_is_left_intact(grid, make, message):
@@ -303,12 +305,141 @@ def test_bad_options_are_refused(grid):
         grid.map("square", [1], checkpoint="sweep.db")
 
 
-def test_a_second_map_of_the_program_is_refused_until_the_first_is_closed(grid):
-    first = grid.map(abs, iter(int, 1), checkpoint="sweep.db", buffersize=2)
-    with pytest.raises(zlb.ZlbError, match="in use by another map"):
-        grid.map(abs, [1], checkpoint="sweep.db")
-    first.close()
-    assert list(grid.map(abs, [1], checkpoint="sweep.db")) == [1]
+def test_a_newer_map_of_the_program_takes_over(grid):
+    first = grid.map(os.urandom, iter(lambda: 8, 0), checkpoint="sweep.db", buffersize=2)
+    drawn = next(first)
+    assert list(grid.map(os.urandom, [8], checkpoint="sweep.db")) == [drawn]
+    with pytest.raises(zlb.ZlbError, match="a newer map of this program has taken over"):
+        list(first)
+
+
+def test_a_restart_sets_results_aside_for_the_earlier_code(grid, caplog):
+    run(grid, scale(2), [1, 2])
+    assert run(grid, scale(3), [1], if_changed="restart") == ([3], ["1"])
+    assert "after a change to the function. Its 2 results are kept" in caplog.text
+    assert run(grid, scale(2), [1, 2]) == ([2, 4], [])
+    assert run(grid, scale(3), [1, 2]) == ([3, 6], ["2"])
+    assert run(grid, scale(4), [2], if_changed="reuse") == ([6], [])  # those of the latest run
+
+
+def test_with_a_version_only_arguments_count(grid, monkeypatch):
+    assert run(grid, scale(2), [1], version="1") == ([2], ["1"])
+    assert run(grid, scale(3), [1, 2], version="1") == ([2, 6], ["2"])
+    for version in ("2", None):
+        with pytest.raises(zlb.ZlbError, match="a change to version="):
+            run(grid, scale(2), [1], version=version)
+    assert run(grid, bool, [Box(1), lambda: 1], version="1")[1]
+    monkeypatch.setattr(Box, "added", 1, raising=False)
+    assert len(run(grid, bool, [Box(1), lambda: 1], version="1")[1]) == 0
+    assert run(grid, bool, [lambda: 2], version="1")[1]
+    with pytest.raises(ValueError, match="version needs a checkpoint"):
+        grid.map(abs, [1], version="1")
+
+
+def test_a_version_can_adopt_the_results_of_a_run_without_one(grid):
+    run(grid, bool, [Box(1)])
+    assert run(grid, bool, [Box(1)], version="1", if_changed="reuse") == ([True], [])
+    assert run(grid, bool, [Box(1)], version="1") == ([True], [])
+
+
+def test_a_run_that_matches_nothing_says_so(grid, caplog):
+    for items in ([1], [2, 1], [3]):
+        assert not caplog.text
+        run(grid, abs, items)
+    assert "no stored result matches" in caplog.text
+
+
+def test_reuse_keeps_results_although_common_files_have_changed():
+    for content, if_changed, computed in (("1", "error", ["1"]), ("2", "reuse", []), ("2", "error", [])):
+        Path("rate").write_text(content)
+        with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, files=["rate"]) as grid:
+            assert run(grid, abs, [1], if_changed=if_changed) == ([1], computed)
+
+
+@pytest.mark.parametrize("event", ["removed", "replaced"])
+def test_a_checkpoint_that_vanishes_during_the_run_is_written_again(grid, caplog, event):
+    def list_items():
+        yield 1
+        os.unlink("sweep.db")
+        if event == "replaced":
+            Path("sweep.db").write_text("someone's data")
+        yield 2
+
+    run(grid, abs, [0])
+    run(grid, abs, list_items())
+    assert f"was {event} during this run" in caplog.text
+    assert run(grid, abs, [0, 1, 2])[1] == []
+    assert [path.read_text() for path in Path().glob("*.replaced-*")] == ["someone's data"] * (
+        event == "replaced"
+    )
+    assert Path("sweep.db").stat().st_mode & 0o077 == 0
+
+
+def test_a_read_only_lookup_changes_nothing(grid):
+    def look_up(function):
+        checkpoint = map_checkpoint.MapCheckpoint(
+            "sweep.db", "error", {"the function": function}, is_read_only=True
+        )
+        with closing(SimpleNamespace(close=checkpoint.discard)):
+            return [hit and hit.value for hit in checkpoint.find(0, [(-1,), (-2,)])]
+
+    assert (look_up(abs), os.listdir()) == ([None, None], [])
+    list(grid.map(abs, [-2], checkpoint="sweep.db"))
+    assert Path("sweep.db").stat().st_mode & 0o077 == 0
+    before = Path("sweep.db").read_bytes()
+    assert look_up(abs) == [None, 2]
+    with pytest.raises(map_checkpoint.CodeChanged):
+        look_up(int)
+    assert (Path("sweep.db").read_bytes(), os.listdir()) == (before, ["sweep.db"])
+
+
+@pytest.mark.parametrize(
+    ("function", "item"),
+    [(Path.read_text, Path("rate")), (os.path.getsize, "rate"), (lambda _: Path("rate").read_text(), 0)],
+)
+def test_a_changed_file_behind_a_plain_path_causes_a_warning_until_it_is_accepted(
+    grid, caplog, function, item
+):
+    for content, if_changed, warns in (
+        ("1", "error", False),
+        ("1", "error", False),
+        ("22", "error", True),
+        ("22", "error", True),
+        ("22", "reuse", False),
+        ("22", "error", False),
+    ):
+        caplog.clear()
+        Path("rate").write_text(content)
+        run(grid, function, [item], if_changed=if_changed)
+        assert ["rate" in message for message in caplog.messages] == [True] * warns
+
+
+def test_changed_libraries_and_package_data_cause_a_warning(grid, caplog, monkeypatch):
+    def use(_):
+        import sweep_library
+        import sweep_package
+
+        return sweep_library.__name__, sweep_package.__name__
+
+    for name in (
+        "site-packages/sweep_library.py",
+        "own/sweep_package/__init__.py",
+        "own/sweep_package/table",
+    ):
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).touch()
+        monkeypatch.syspath_prepend(name.partition("/")[0])
+    for package in ("sweep_library", "sweep_unused"):
+        Path(f"site-packages/{package}-1.dist-info").mkdir()
+    for _ in range(2):
+        run(grid, use, [1])
+    assert not caplog.text
+    Path("own/sweep_package/table").write_text("2")
+    for package in ("sweep_library", "sweep_unused"):
+        os.rename(f"site-packages/{package}-1.dist-info", f"site-packages/{package}-2.dist-info")
+    assert run(grid, use, [1])[1] == []
+    assert "state of the package sweep_library, the file sweep_package/table. " in caplog.text
+    del sys.modules["sweep_library"], sys.modules["sweep_package"]
 
 
 # -- whole programs
@@ -417,6 +548,30 @@ def test_a_killed_program_has_stored_its_results_and_kept_a_second_writer_out(gr
     Path("go").touch()
     resumed = run_script(source).split()
     assert resumed[0] == pids[0] != resumed[3]
+
+
+@slow
+def test_a_moved_project_resumes_and_a_changed_environment_is_reported(monkeypatch):
+    source = """
+        import os, zlb
+        from pathlib import Path
+
+        HERE = Path(__file__).parent
+
+        def f(path):
+            return os.urandom(4).hex(), HERE.is_dir(), os.getenv("LAB_RATE")
+
+        with zlb.Grid(1) as grid:
+            print(*grid.map(f, [HERE / "a", str(HERE / "b")], checkpoint="sweep.db"))
+    """
+    os.mkdir("before")
+    monkeypatch.chdir("before")
+    first = run_script(source)
+    os.rename("../before", "../after")
+    assert run_script(source) == first
+    monkeypatch.setenv("LAB_RATE", "2")
+    warning, results = run_script(source).splitlines()
+    assert results == first and "the environment variable LAB_RATE" in warning
 
 
 def count_committed():
@@ -528,7 +683,7 @@ def make_distinct_values():
 
 def test_different_values_have_different_keys_and_equal_ones_the_same():
     first, second = (
-        [digest_row((value,), Cache()).key for value in make_distinct_values()] for _ in range(2)
+        [ValueWalk.digest_row((value,), Cache()).key for value in make_distinct_values()] for _ in range(2)
     )
     assert first == second
     assert len(set(first)) == len(first)
@@ -545,7 +700,7 @@ def test_different_values_have_different_keys_and_equal_ones_the_same():
     ],
 )
 def test_order_identity_and_layout_do_not_count(one, other):
-    assert digest_row((one,), Cache()).key == digest_row((other,), Cache()).key
+    assert ValueWalk.digest_row((one,), Cache()).key == ValueWalk.digest_row((other,), Cache()).key
 
 
 def test_a_reordered_dict_of_the_function_is_reported(grid, caplog):
@@ -575,3 +730,92 @@ def test_an_attribute_of_an_own_module_counts_by_its_value(monkeypatch):
     for settings.RATE in (1, 2):
         digests.add(ValueWalk().digest_whole(lambda: settings.RATE))
     assert len(digests) == 2
+
+
+def make_padded(filler):
+    padded = np.full(64, filler, np.uint8).view(
+        np.dtype([("flag", "u1"), ("size", np.longdouble)], align=True)
+    )
+    padded["flag"], padded["size"][...] = 1, 2
+    np.add(padded["size"], 0, out=padded["size"])
+    return padded
+
+
+class Tensor:
+    """Stands in for PyTorch's, whose pickle holds the address of its storage."""
+
+    __module__, __slots__ = "torch", ("__dict__", "array")
+    dtype, layout, grad, is_leaf = "float64", "strided", None, True
+    requires_grad = is_meta = is_quantized = False
+    shape = property(lambda self: self.array.shape)
+    detach = cpu = resolve_conj = resolve_neg = reshape = clone = view = lambda self, *_, **__: self
+
+    def __init__(self, array):
+        self.array = array
+
+    def numpy(self):
+        return self.array
+
+    def __reduce__(self):
+        return int, (id(self),)
+
+
+def make_tree(size):
+    return pytest.importorskip("scipy.spatial").KDTree(np.random.default_rng(0).random((size * 99, 2)))
+
+
+def make_vectorizer(size):
+    vectorizer = pytest.importorskip("sklearn.feature_extraction.text").TfidfVectorizer(stop_words=["the"])
+    return vectorizer.fit(["the cat", "dog " * size + "cat", "cow"][: size + 1])
+
+
+def make_frame(size):
+    frame = pd.DataFrame({"a": [1], "b": [size]})
+    return random.choice([frame, frame[["a"]].assign(b=size)])
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda size: make_padded(random.randrange(256))[:size],
+        lambda size: Tensor(np.ones(2) * size),
+        make_tree,
+        make_vectorizer,
+        make_frame,
+        lambda size: {"rate": size}.items(),
+        lambda size: {"rate": size}.values(),
+        lambda size: functools.update_wrapper(functools.partial(pow, exp=size), pow),
+        lambda size: np.vectorize(abs, otypes="df"[size - 1]),
+        lambda size: [0.0] * 99 + [size],
+    ],
+)
+def test_values_count_by_their_contents_and_not_by_addresses_or_history(make, monkeypatch):
+    torch = SimpleNamespace(strided="strided", uint8=None, contiguous_format=None, Tensor=Tensor)
+    if "Tensor" in make.__code__.co_names:
+        monkeypatch.setitem(sys.modules, "torch", torch)
+    random.seed(1)
+    *equal, other = (
+        ValueWalk.digest_row((value,), Cache()) for value in [make(size) for size in (1, 1, 1, 1, 2)]
+    )
+    assert len({digest.key for digest in equal}) == 1
+    assert other.key != equal[0].key and not other.opaque
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        ("def f(): return 1", "def f():\n 'Doc.'\n return 1", True),
+        ("class f:\n 'A.'\n def g(self): 'B.'", "class f:\n def g(self): 'C.'", True),
+        ("def f():\n try: g()\n except: pass", "def f():\n try:\n  g()\n except:\n  pass", True),
+        ("def f(): 'A.'; return f.__doc__", "def f(): 'B.'; return f.__doc__", False),
+        ("def f(x):\n if x: g()\n h()", "def f(x):\n if x: g(); h()", False),
+        ("def f(): return g(a=1)", "def f(): return g(b=1)", False),
+        ("def f(x): return x + 1", "def f(x): return x - 1", False),
+    ],
+)
+def test_only_edits_that_can_change_a_result_count(one, other, is_same):
+    def digest(source):
+        exec(source, script := {"__name__": "__main__"})
+        return ValueWalk().digest_whole(script["f"])
+
+    assert (digest(one) == digest(other)) == is_same

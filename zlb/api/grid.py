@@ -27,6 +27,7 @@ from zlb.calls.map.result_iterator import Results
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.pickled_calls import name_of, warn_once
 from zlb.calls.packing.resources import call_depth, cores_here
+from zlb.calls.program.environment import EnvArgument, NamedVariables
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
@@ -63,7 +64,8 @@ class Grid(Executor):
     With peers, `max_workers` limits how many calls run at once. Each worker process first calls
     `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls. `requirements` are packages to install
     for the workers: a list, a requirements file, or "auto" for those that this program imports. Every call finds
-    the files and directories `files` at the same relative paths as this program does.
+    the files and directories `files` at the same relative paths as this program does. `env` sets environment
+    variables in the workers: a list of names, for this program's values, or a dict. No others are sent to peers.
 
     When the peers are gone, calls wait `wait` seconds for them: by default 30, and without limit in a map with a
     checkpoint.
@@ -91,6 +93,7 @@ class Grid(Executor):
         files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
         volunteers: bool = False,
         wait: float | None = None,
+        env: EnvArgument = None,
     ) -> None:
         if type(volunteers) is not bool:
             raise TypeError(f"volunteers must be True or False, not {volunteers!r}")
@@ -106,6 +109,7 @@ class Grid(Executor):
         self._worker_limit, self._state_dir = max_workers, state_dir
         self._uses_volunteers = volunteers
         self._target: GridTarget | None = None
+        variables = NamedVariables(env, self._runs_commands)
         if engine is not None:
             if where or volunteers:
                 raise TypeError("give either an engine or peers, not both")
@@ -113,6 +117,8 @@ class Grid(Executor):
                 raise ValueError(
                     "an engine starts its own workers: set initializer, max_tasks_per_child and requirements there"
                 )
+            if variables.names and not self._runs_commands:
+                raise ValueError("an engine starts its own workers: set the variables of env there")
             from zlb.calls.engines.connection import open_engine
 
             directory = Path(state_dir or default_state_dir())
@@ -121,7 +127,7 @@ class Grid(Executor):
         self._pid = os.getpid()
         self._calls = CallQueue(
             self._start,
-            _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements, files),
+            _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements, files, variables),
         )
         self._named_calls = _LazyTaskQueue()
 
@@ -177,6 +183,7 @@ class Grid(Executor):
         checkpoint: str | os.PathLike[str] | None = None,
         if_changed: IfChanged = "error",
         progress: bool | str = False,
+        version: str | None = None,
     ) -> Results[T]: ...
     def map(
         self,
@@ -191,6 +198,7 @@ class Grid(Executor):
         checkpoint: str | os.PathLike[str] | None = None,
         if_changed: IfChanged = "error",
         progress: bool | str = False,
+        version: str | None = None,
     ) -> Results[Any] | TaskJob:
         """Call `fn` for each item, as `map` does, in other processes.
 
@@ -203,12 +211,17 @@ class Grid(Executor):
 
         The file `checkpoint` stores each result as it arrives, and a later run computes only those that it lacks. If
         `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
+        With a `version`, you vouch for the code: only that text and the arguments are compared.
 
         Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
         """
         self._check_process()
         if not isinstance(progress, bool | str):
             raise TypeError(f"progress must be True, False or a label, not {progress!r}")
+        if not isinstance(version, str | None):
+            raise TypeError(f"version must be a string, not {version!r:.40}")
+        if version is not None and checkpoint is None:
+            raise ValueError("version needs a checkpoint")
         if (task := find_name(fn)) is not None:
             if checkpoint is not None or return_exceptions:
                 raise ValueError(
@@ -231,7 +244,7 @@ class Grid(Executor):
             iterables, order = order_by_cost(iterables, costs)
         if checkpoint is not None and options.wait is None:
             options = options._replace(wait=math.inf)
-        with self._open_checkpoint(checkpoint, if_changed, fn) as store:
+        with self._open_checkpoint(checkpoint, if_changed, fn, version) as store:
             calls = MapCalls(self._calls, options, fn, iterables, buffersize, ordered, store)
         return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)
 
@@ -246,7 +259,7 @@ class Grid(Executor):
 
     @contextmanager
     def _open_checkpoint(
-        self, path: str | os.PathLike[str] | None, if_changed: str, function: object
+        self, path: str | os.PathLike[str] | None, if_changed: str, function: object, version: str | None
     ) -> Iterator[MapCheckpoint | None]:
         """The checkpoint stays open for the map, unless the block raises."""
         if path is None:
@@ -255,7 +268,9 @@ class Grid(Executor):
         from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
 
         self._calls.check_open()
-        checkpoint = MapCheckpoint(path, if_changed, list_code(function, self._options, self._calls.program))
+        program = self._calls.program
+        code = list_code(function, self._options, program)
+        checkpoint = MapCheckpoint(path, if_changed, code, version=version, program=program)
         try:
             yield checkpoint
         except BaseException:
@@ -530,6 +545,7 @@ def _track_program(
     max_tasks_per_child: int | None,
     requirements: Iterable[str] | str | os.PathLike[str] | None,
     files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None,
+    variables: NamedVariables,
 ) -> ProgramTracker:
     if initializer is not None and not callable(initializer):
         raise TypeError(f"initializer must be a callable, not {initializer!r:.40}")
@@ -554,6 +570,7 @@ def _track_program(
         setup,
         None if initializer is None else partial(initializer, *initargs),
         common if common and common.files else None,
+        variables,
     )
 
 

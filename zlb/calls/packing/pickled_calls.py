@@ -35,7 +35,7 @@ from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.own_modules import find_own_modules
 from zlb.calls.packing.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
-from zlb.calls.worker.results import SCALARS
+from zlb.calls.worker.results import REPORT_MARK, SCALARS
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import escape_controls
@@ -65,6 +65,8 @@ if hasattr(os, "register_at_fork"):  # a fork's classes are copies
     os.register_at_fork(after_in_child=_sent.clear)
 
 _warned: set[str] = set()
+report_receivers: WeakValueDictionary[str, Any] = WeakValueDictionary()
+"""The `WorkerReports` of each grid, by its address."""
 
 
 class PackedFunction(NamedTuple):
@@ -496,12 +498,26 @@ def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], di
     """
     values, errors, each, *notices = _unpack(packed)
     for topic, text in notices:
-        warn_once(topic, f"{where}: {text}" if where else text)
+        if not pass_on_report(text, where):
+            warn_once(topic, f"{where}: {text}" if where else text)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
     return values, errors and {
         index: _revive(error, trace, where) for index, (error, trace) in errors.items()
     }
+
+
+def pass_on_report(notice: str, where: str) -> bool:
+    """Return whether a worker's notice is a report, and give that to its grid. See `worker/reports.py`."""
+    mark, _, rest = notice.partition(" ")
+    if mark != REPORT_MARK:
+        return False
+    address, *entries = rest.split(" ")
+    if receiver := report_receivers.get(address):
+        receiver.receive(
+            {name: digest for name, _, digest in (entry.partition("=") for entry in entries)}, where
+        )
+    return True
 
 
 def warn_once(topic: str, text: str) -> None:

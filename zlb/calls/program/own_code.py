@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import dis
 import sys
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec, resolve_name
+from itertools import pairwise
 from pathlib import Path
 from types import CodeType
 
 from zlb.calls.packing.own_modules import is_own_spec
 
 CODES_MAX = 1024
+_NOTES = ("__doc__", "__firstlineno__")
+_HAS_DOCSTRING = 0x4000000
+"""A flag of code since Python 3.14."""
 
 
 def is_own(module: str) -> bool:
@@ -23,13 +28,13 @@ def is_own(module: str) -> bool:
     top = module.partition(".")[0]
     if top == "__main__" or top == "zlb":
         return top == "__main__"
-    spec = _find_spec(module)
+    spec = find_module(module)
     if spec is None:  # made at run time, or missing
         return top not in sys.stdlib_module_names and (top == module or is_own(top))
     return is_own_spec(spec)
 
 
-def _find_spec(name: str) -> ModuleSpec | None:
+def find_module(name: str) -> ModuleSpec | None:
     """Unlike `find_spec`, this imports no parent package."""
     if (module := sys.modules.get(name)) is not None:
         spec = getattr(module, "__dict__", {}).get("__spec__")
@@ -38,26 +43,53 @@ def _find_spec(name: str) -> ModuleSpec | None:
     with suppress(ImportError, ValueError, KeyError):
         if not package:
             return find_spec(name)
-        if (parent := _find_spec(package)) and parent.submodule_search_locations:
+        if (parent := find_module(package)) and parent.submodule_search_locations:
             return PathFinder.find_spec(name, list(parent.submodule_search_locations))
     return None
 
 
 @lru_cache(CODES_MAX)
 def digest_code(code: CodeType) -> bytes:
-    arguments = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags
-    names = code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars
-    parts = code.co_code, code.co_exceptiontable, arguments, names, _describe(code.co_consts)
-    return sha256(ascii(parts).encode()).digest()
+    """Hash the instructions. Docstrings do not count, nor do those that only mark a line, as `try:` may."""
+    bytecode = dis.Bytecode(code)
+    steps = [step for step in bytecode if step.opname not in ("NOP", "EXTENDED_ARG")]
+    described = [
+        index for index, step in enumerate(steps) if step.opname == "STORE_NAME" and step.argval in _NOTES
+    ]
+    for index in reversed(described):
+        if steps[index - 1].opname in ("LOAD_CONST", "LOAD_SMALL_INT"):
+            del steps[index - 1 : index + 1]
+    place = partial(bisect_left, [step.offset for step in steps])
+
+    def describe(step: dis.Instruction) -> object:
+        if step.opcode in dis.hasjrel:
+            return place(step.argval)
+        if step.opcode in dis.hasconst and step.arg is not None:
+            return describe_constant(code.co_consts[step.arg], digest_code)
+        return step.argrepr if step.opcode in dis.hasname else step.arg
+
+    handlers = [
+        (place(entry.start), place(entry.end), place(entry.target), entry.depth, entry.lasti)
+        for entry in bytecode.exception_entries  # type: ignore[attr-defined]
+    ]
+    arguments = (
+        code.co_argcount,
+        code.co_posonlyargcount,
+        code.co_kwonlyargcount,
+        code.co_flags & ~_HAS_DOCSTRING,
+    )
+    names = code.co_varnames, code.co_freevars, code.co_cellvars
+    body = [(step.opname, describe(step)) for step in steps]
+    return sha256(ascii((body, handlers, arguments, names)).encode()).digest()
 
 
-def _describe(constant: object) -> object:
+def describe_constant(constant: object, digest: Callable[[CodeType], bytes]) -> object:
     if isinstance(constant, CodeType):
-        return "code", digest_code(constant)
+        return "code", digest(constant)
     if isinstance(constant, frozenset):  # of `x in {"a", "b"}`
-        return "set", sorted(ascii(_describe(item)) for item in constant)
+        return "set", sorted(ascii(describe_constant(item, digest)) for item in constant)
     if isinstance(constant, tuple):
-        return [_describe(item) for item in constant]
+        return [describe_constant(item, digest) for item in constant]
     return ("int", hex(constant)) if type(constant) is int else constant
 
 
@@ -78,13 +110,44 @@ def list_names(code: CodeType) -> tuple[list[str], list[str]]:
     return sorted(names), sorted(name for name in attributes if not name.startswith("__"))
 
 
+@lru_cache(CODES_MAX)
+def list_bare_names(code: CodeType) -> frozenset[str]:
+    """Return the variables and attributes that the code uses in another way than by naming one of their attributes.
+
+    After `import config as c`, such a use of `c` also adds `config`.
+    """
+    bare: set[str] = set()
+    aliases: list[tuple[str, str]] = []
+    for block in _walk(code):
+        imported = ""
+        for step, following in pairwise(block):
+            names = list(step.argval) if isinstance(step.argval, tuple) else [step.argval]  # 3.13 joins two
+            if step.opname in ("IMPORT_NAME", "IMPORT_FROM"):
+                imported = step.argval.rpartition(".")[2]
+            elif step.opname.startswith("STORE_") and imported:
+                aliases.append((names[0], imported))
+                imported = ""
+            is_for_closure = step.opname == "LOAD_CLOSURE"
+            if "LOAD_" in step.opname and step.opcode not in dis.hasconst and not is_for_closure:
+                is_named = following.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR")
+                bare.update(names[:-1] if is_named and not following.argval.startswith("__") else names)
+    return frozenset(bare | {original for alias, original in aliases if alias in bare})
+
+
+@lru_cache(CODES_MAX)
+def list_texts(code: CodeType) -> list[str]:
+    """Return the string constants that the code uses."""
+    steps = (step for block in _walk(code) for step in block)
+    return [step.argval for step in steps if step.opname == "LOAD_CONST" and type(step.argval) is str]
+
+
 def list_imports(code: CodeType, package: str | None) -> Iterator[str]:
     """Yield the modules that the code may import. After `from a import b` that includes `a.b`, if it exists."""
     for name, members in _read_imports(code):
         with suppress(ImportError):  # a relative import outside a package
             parts = resolve_name(name, package).split(".")
             yield from (".".join(parts[:end]) for end in range(1, len(parts) + 1))
-            yield from filter(_find_spec, (".".join([*parts, member]) for member in members))
+            yield from filter(find_module, (".".join([*parts, member]) for member in members))
 
 
 @lru_cache(CODES_MAX)
@@ -97,13 +160,13 @@ def _read_imports(code: CodeType) -> list[tuple[str, tuple[str, ...]]]:
     ]
 
 
-def digest_sources(module: str) -> dict[str, bytes]:
+def digest_sources(module: str, digest: Callable[[CodeType], bytes]) -> dict[str, bytes]:
     """Return a digest of the file of a module, and of each module of the program that it imports, in turn."""
     digests: dict[str, bytes] = {}
     wanted = [module]
     while wanted:
         name = wanted.pop()
-        if name in digests or name == "__main__" or not is_own(name) or (spec := _find_spec(name)) is None:
+        if name in digests or name == "__main__" or not is_own(name) or (spec := find_module(name)) is None:
             continue
         digests[name] = b""
         if not (spec.has_location and spec.origin):
@@ -113,6 +176,6 @@ def digest_sources(module: str) -> dict[str, bytes]:
             digests[name] = sha256(content).digest()
             if isinstance(spec.loader, SourceFileLoader):
                 code = compile(content, spec.origin, "exec", dont_inherit=True)
-                digests[name] = digest_code(code)
+                digests[name] = digest(code)
                 wanted += list_imports(code, spec.parent)
     return digests

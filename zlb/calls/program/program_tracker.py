@@ -20,7 +20,9 @@ from zlb.calls.packing.own_modules import (
     see_program,
 )
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
+from zlb.calls.program.environment import NamedVariables, Values, prepend_variables
 from zlb.calls.program.module_state import ModuleWatcher
+from zlb.calls.program.worker_reports import WorkerReports
 from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
 from zlb.calls.worker.module_variables import ModuleChanges
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
@@ -37,9 +39,16 @@ class ProgramTracker:
     """`setup` holds what stays the same for the whole run."""
 
     def __init__(
-        self, setup: RunSetup, initializer: Callable[[], object] | None, files: CommonFiles | None
+        self,
+        setup: RunSetup,
+        initializer: Callable[[], object] | None,
+        files: CommonFiles | None,
+        env: NamedVariables,
     ) -> None:
         self.setup, self.initializer, self.files = setup, initializer, files
+        self.env = env
+        self._env_values: Values = {}
+        self.reports = WorkerReports(env)
         self._initializer: tuple[Blob, ...] = ()
         if initializer:
             packed, has_files = collect_files(pack_function, initializer)
@@ -50,6 +59,7 @@ class ProgramTracker:
         features = {
             "initializer": initializer,
             "files=": files,
+            "env=": env.names,
             "max_tasks_per_child": setup.max_tasks_per_child,
             "requirements": setup.requirements,
         }
@@ -82,6 +92,12 @@ class ProgramTracker:
             if self.files and (blobs := self.files.pack()) != self._file_blobs:
                 self._file_blobs, self._state = blobs, None
                 self._generation += 1
+            if self.env.names and (values := self.env.read()) != self._env_values:
+                self._env_values, self._state = values, None
+                self._generation += 1  # modules and libraries may have read the old values
+                self.env.warn_if_too_late(is_remote)
+            if self.reports.agreeing:
+                self.reports.check_environment()
             if (scan := (function.key, len(sys.modules))) not in self._scanned:
                 if len(self._scanned) >= SCANNED_MAX:
                     self._scanned.clear()
@@ -106,7 +122,11 @@ class ProgramTracker:
                 self._state = machine, directory, argv, limit, numeric, variables = state
                 settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX, True)
                 settings = settings._replace(
-                    variables=variables, own_modules=self._own, versions=self._versions
+                    numeric=prepend_variables(self._env_values, numeric),
+                    variables=variables,
+                    report_to=self.reports.address,
+                    own_modules=self._own,
+                    versions=self._versions,
                 )
                 setup = replace(
                     self.setup,

@@ -51,7 +51,7 @@ def list_packages() -> dict[str, tuple[str, str]]:
     return found
 
 
-def _list_modules(metadata: str) -> set[str]:
+def list_modules(metadata: str) -> set[str]:
     """Return the modules and regular packages that an installed package provides, also within namespace packages."""
     try:
         with open(os.path.join(metadata, "RECORD"), encoding="utf-8", errors="replace") as file:
@@ -88,7 +88,7 @@ class ProgramFinder:
         for name, (version, metadata) in list_packages().items():
             if theirs.get(name, version) != version and name not in WORKER_PACKAGES:
                 mismatch = f"{name} is version {version} there and {theirs[name]} here"
-                self._mismatches |= dict.fromkeys(_list_modules(metadata), mismatch)
+                self._mismatches |= dict.fromkeys(list_modules(metadata), mismatch)
         for name in self._mismatches.keys() & sys.modules.keys():
             self._report_version(name)
 

@@ -13,6 +13,10 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
 SCALARS = frozenset((int, float, bool, type(None)))
 DISCARDED_TOPIC = "zlb: discarded files"
+REPORT_MARK = "zlb-report"
+"""The first word of a notice that is no warning: see `reports.py`."""
+NOTICES_MAX = 8
+"""A submitter reads no more with the results of a volunteer."""
 
 
 class Notices:
@@ -23,6 +27,8 @@ class Notices:
         """Submitters before release 0.3.0 could not unpack results with notices."""
         self._pending: list[tuple[str, str]] = []
         self._topics: set[str] = set()
+        self.before_next: list[Callable[[], None]] = []
+        """Each is called once, when the running batch has ended, and may add notices."""
 
     def add(self, text: str, topic: str = "") -> None:
         if self.are_understood and (topic := topic or text) not in self._topics:
@@ -35,7 +41,12 @@ class Notices:
         self._topics.clear()
 
     def take(self) -> list[tuple[str, str]]:
-        taken, self._pending = self._pending, []
+        while self.before_next:
+            self.before_next.pop()()
+        if not self._pending:
+            return []
+        count = NOTICES_MAX if result_format.is_data else len(self._pending)
+        taken, self._pending = self._pending[:count], self._pending[count:]
         return taken
 
 

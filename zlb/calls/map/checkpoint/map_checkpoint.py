@@ -14,38 +14,34 @@ import pickle
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
-from hashlib import sha256
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from zlb.calls.client.call_queue import Options
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.input_files import File
-from zlb.calls.map.checkpoint.store import ResultStore, StoredRow
+from zlb.calls.map.checkpoint.code_versions import CodeChanged, CurrentCode, RowKeys
+from zlb.calls.map.checkpoint.store import NewRow, ResultStore, StoredRow
 from zlb.calls.map.checkpoint.stored_outputs import check_output, describe_output
+from zlb.calls.map.checkpoint.watched_inputs import WatchedInputs, describe_files, find_changed_file
 from zlb.calls.map.input_reader import StoredResult
 from zlb.calls.packing.output_files import sync_outputs
-from zlb.calls.program.digests import FUNCTION, Cache, RowDigest, ValueWalk, digest_files, digest_row
+from zlb.calls.program.digests import FUNCTION, RowDigest
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.drivers.system.this_process import DirectoryReader
 
+__all__ = ["CodeChanged", "MapCheckpoint", "list_code"]
+
 COMMIT_S = 0.5
-NAMED_MAX = 5
-ORDER, CONTENTS = "the order of a dict", "the contents of common files"
-"""Parts whose change is only reported."""
+
+Row = Sequence[object]
+ListKeys = Callable[[int, Row], Sequence[Row]]
+"""Given a call's number and arguments, returns the rows to look for instead. A new result is stored under the first."""
 
 log = logging.getLogger("zlb")
-
-
-class CodeChanged(ZlbError):
-    """The checkpoint has the results of other code. A command catches this to word its own remedy."""
-
-    def __init__(self, summary: str) -> None:
-        remedy = 'Pass if_changed="restart" to start afresh, or if_changed="reuse" to accept the old results'
-        super().__init__(f"{summary}. {remedy}", ExitCode.USAGE)
 
 
 class _Arrival(NamedTuple):
@@ -62,61 +58,64 @@ def list_code(function: object, options: Options, program: ProgramTracker) -> di
         FUNCTION: function,
         "the initializer": program.initializer,
         "the list of files": program.files.files if program.files else [],
+        "env": program.env.read(),
         "the outputs": set(options.outputs),
         "the numeric settings": pickle.loads(settings) if affects_results(settings) else {},
     }
 
 
 class MapCheckpoint:
-    """`code` is from `list_code`. Raise `ZlbError`."""
+    """`code` is from `list_code`. Raise `ZlbError`.
 
-    def __init__(self, path: str | os.PathLike[str], if_changed: str, code: dict[str, object]) -> None:
-        walk = ValueWalk()
-        for name, value in code.items():
-            walk.add(name, value)
-        self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
-        self._salt = sha256(digest_files(walk.files)).digest()
-        """Files that all calls read count as arguments: results of other contents are kept, but not found."""
-        self._common_files = [file for file, _ in walk.files]
-        self._cache = Cache()
+    With `program`, changes to its libraries, files and environment cause warnings. A read-only checkpoint serves only
+    `find` and `discard`.
+    """
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        if_changed: str,
+        code: dict[str, object],
+        list_keys: ListKeys | None = None,
+        is_read_only: bool = False,
+        version: str | None = None,
+        program: ProgramTracker | None = None,
+    ) -> None:
         self._directory = DirectoryReader().read()
+        current = CurrentCode(code, version, path)
+        walk = current.walk
+        self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
+        self._common_files = [file for file, _ in walk.files]
+        self._list_keys, self._accepts_changes = list_keys, if_changed == "reuse"
         self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
+        self._looked_up = self._matched = 0
         self._arrivals: SimpleQueue[_Arrival | None] = SimpleQueue()
         self._lock = threading.RLock()
-        self._is_finishing = False
+        self._is_finishing = self._is_handed_over = False
         self._warned: set[str] = set()
-        self._store = ResultStore(path)
+        self._inputs = WatchedInputs(walk, program.reports, path) if program and version is None else None
+        store = self._store = ResultStore(path, is_read_only)
         try:
-            self._compare(walk.parts | {ORDER: walk.order.digest(), CONTENTS: self._salt}, if_changed)
-            self._shared_outputs = self._store.read_shared_outputs()
-            self._check_outside_inputs([File(path).name])
+            self._version = current.choose_version(store.versions, store.counts, if_changed, store.name)
+            self._keys = RowKeys(self._version, current)
+            self._shared_outputs = set(self._version.shared_outputs)
+            self._expects_matches = self._version.number in store.counts and not current.has_other_files
+            store.use_version(self._version.number)
+            if self._inputs:
+                self._inputs.compare(self._version.inputs, self._accepts_changes, store.name)
+            if not is_read_only:
+                store.write_version(self._version)
+                store.commit()
+                self._check_outside_inputs([File(path).name])
         except BaseException:
-            self._store.close()
+            store.close()
             raise
+        store.hand_over = self._hand_over
 
-    def _compare(self, parts: dict[str, bytes], if_changed: str) -> None:
-        store = self._store
-        known = {} if store.is_empty else store.read_code()
-        # A part comes or goes only with a change to another, or because a module has been imported meanwhile.
-        changed = sorted(name for name in parts.keys() & known.keys() if parts[name] != known[name])
-        if changed == [ORDER]:
-            log.warning("reusing %s, although a dict that the function uses has another order", store.name)
-        elif CONTENTS in changed and {*changed} <= {ORDER, CONTENTS}:
-            log.warning(
-                "%s: stored results are not used, because a file that all calls get has changed",
-                store.name,
-            )
-        changed = sorted({*changed} - {ORDER, CONTENTS}, key=lambda name: (name != FUNCTION, name))
-        if changed and if_changed == "error":
-            more = f" and {len(changed) - NAMED_MAX} more" if len(changed) > NAMED_MAX else ""
-            raise CodeChanged(
-                f"{store.name} was written before a change to {', '.join(changed[:NAMED_MAX])}{more}"
-            )
-        if changed and if_changed == "restart":
-            store.write_code(parts, keeps_results=False)
-        else:
-            store.write_code(known | parts, keeps_results=True)
+    def _hand_over(self) -> None:
+        self._is_handed_over = True
+        self.finish()
 
     def _check_outside_inputs(self, written: Sequence[str]) -> None:
         """Warn at once if this run changes its own common files, rather than after it has crashed."""
@@ -139,29 +138,70 @@ class MapCheckpoint:
 
     # -- reading
 
-    def find(self, first: int, rows: Sequence[Sequence[object]]) -> list[StoredResult | None]:
-        """Return the stored result of each row, or None if the call has to run."""
-        digests = [self._digest(number, row) for number, row in enumerate(rows, first)]
+    def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
+        """Return the stored result of each row, or None if the call has to run. No rows mean the end of the input."""
+        if not rows:
+            self._report_no_match()
+        list_keys = self._list_keys
+        choices = [list_keys(number, row) if list_keys else (row,) for number, row in enumerate(rows, first)]
+        digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
+        has_other_keys = self._version.number in self._store.counts and (list_keys or self._keys.has_others)
         found: list[StoredResult | None] = []
-        for number, (digest, stored) in enumerate(zip(digests, taken, strict=True), first):
+        for index, digest in enumerate(digests):
+            stored, matched = taken[index], digest
+            if digest and not stored and has_other_keys:
+                stored, matched = self._take_under_other_keys(choices[index])
             found.append(result := self._load(stored) if stored else None)
+            self._matched += stored is not None
             if digest and not result:
-                self._digests[number] = digest
-            elif digest and stored and stored.order != digest.order:
-                self._warn(
-                    "reusing results although a dict among the arguments has another order", f"call {number}"
-                )
+                self._digests[first + index] = digest
+            elif digest and matched and stored:
+                self._check_match(first + index, stored, matched, digest.texts)
+        self._looked_up += len(rows)
         return found
 
-    def _digest(self, number: int, row: Sequence[object]) -> RowDigest | None:
+    def _digest(self, number: int, row: Row) -> RowDigest | None:
         try:
-            return digest_row(row, self._cache, self._salt)
+            digest = self._keys.digest(row)
         except Exception as error:  # noqa: BLE001 - a missing file or a failed future also fails the call
+            why = repr(error)
+        else:
+            if not digest.opaque:
+                return digest
+            why = f"it has a {digest.opaque[0]}"
+        self._warn("calls are not stored if their arguments cannot be compared", f"call {number}: {why}")
+        return None
+
+    def _take_under_other_keys(self, rows: Sequence[Row]) -> tuple[StoredRow | None, RowDigest | None]:
+        for digest in self._keys.list_others(rows):
+            if stored := self._store.take([digest.key])[0]:
+                return stored, digest
+        return None, None
+
+    def _check_match(self, number: int, stored: StoredRow, matched: RowDigest, texts: Sequence[str]) -> None:
+        if stored.order != matched.order:
             self._warn(
-                "calls are not stored if their arguments cannot be compared", f"call {number}: {error!r}"
+                "reusing results although a dict among the arguments has another order", f"call {number}"
             )
-            return None
+        if matched.opaque:
+            text = "reusing results of zlb 0.3.0, which could not compare all of their arguments"
+            self._warn(text, f"call {number} has a {matched.opaque[0]}")
+        if stored.inputs and (name := find_changed_file(self._directory, stored.inputs, texts)):
+            if not self._accepts_changes:
+                remedy = "to run such calls again, pass the path as zlb.File(path), or with zlb run --send"
+                self._warn(
+                    f"reusing results although a file that an argument names has changed; {remedy}", name
+                )
+            elif not self._store.is_read_only:
+                self._store.replace_inputs(stored.row, describe_files(self._directory, texts))
+
+    def _report_no_match(self) -> None:
+        if self._expects_matches and self._looked_up and not self._matched:
+            count = self._store.counts[self._version.number]
+            self._warn(
+                "no stored result matches the arguments of this map, so all calls run", f"it has {count:,}"
+            )
 
     def _load(self, stored: StoredRow) -> StoredResult | None:
         try:
@@ -174,7 +214,8 @@ class MapCheckpoint:
                 "calls run again if their output files are missing or changed, or their results cannot be loaded",
                 str(error),
             )
-            self._store.remove(stored.row)
+            if not self._store.is_read_only:
+                self._store.remove(stored.row)
             return None
         return StoredResult(value, len(data))
 
@@ -203,6 +244,11 @@ class MapCheckpoint:
         failure = None
         try:
             self._write_arrivals()
+            self._report_no_match()
+            if self._is_handed_over:
+                raise ZlbError(
+                    f"a newer map of this program has taken over {self._store.name}", ExitCode.USAGE
+                )
         except ZlbError as error:
             failure = error
         except BaseException as error:  # noqa: BLE001 - the map must end in any case
@@ -229,8 +275,10 @@ class MapCheckpoint:
                     commit_at = commit_at or time.monotonic() + COMMIT_S
                     unsynced += arrival.outputs
                     self._store_arrival(arrival)
-            if commit_at and (not is_open or time.monotonic() >= commit_at):
+            if not is_open or (commit_at and time.monotonic() >= commit_at):
                 sync_outputs(self._directory, unsynced)
+                if self._inputs and commit_at and self._inputs.update(self._version.inputs):
+                    self._store.write_version(self._version)
                 self._store.commit()
                 commit_at, unsynced = None, []
 
@@ -241,17 +289,19 @@ class MapCheckpoint:
             self._check_outside_inputs(outputs)
             digests = [self._digests.pop(first + index, None) for index in range(delivery.calls)]
             results = [
-                (
+                NewRow(
                     first + index,
                     (digest.after(outputs) if outputs else digest).key + digest.order,
                     self._dump(value),
+                    describe_files(self._directory, digest.texts) if digest.texts else (),
                 )
                 for index, (digest, value) in enumerate(zip(digests, unpacked.values, strict=True))
                 if digest and index not in unpacked.errors
             ]
             self._store.add(results, [describe_output(self._directory, name) for name in outputs])
-            if shared:
-                self._store.add_shared_outputs(shared)
+            if added := set(shared).difference(self._version.shared_outputs):
+                self._version.shared_outputs += added
+                self._store.write_version(self._version)
         finally:
             self._deliver(first, delivery._replace(results=unpacked))
 

@@ -3,30 +3,36 @@
 It has a rollback journal instead of a write-ahead log, so that it works on network file systems, and is complete
 without a second file when it is copied after a crash.
 
-Results are only appended. Keys are random, so an index in the file would make each commit rewrite a page or two for
-every result. The index is built when the file is opened instead, and takes 20 bytes of memory for each stored result.
+Each result belongs to a version of the code, and only those of one version are in use. Results are only appended. Keys
+are random, so an index in the file would make each commit rewrite a page or two for every result. The index is built
+when a version is chosen instead, and takes 20 bytes of memory for each stored result.
+
+Format 1 had a single version, in the tables `code` and `shared_outputs`. The first commit migrates it.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import os
 import sqlite3
 import struct
 import threading
+import time
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zlb.calls.map.checkpoint.code_versions import CodeVersion
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
-from zlb.drivers.system.private_files import is_own_temporary
+from zlb.drivers.system.private_files import create_file, is_own_temporary
 
-FORMAT = StoredFormat("map checkpoint", 1)
+FORMAT = StoredFormat("map checkpoint", 2)
 APPLICATION_ID = int.from_bytes(b"zlbm")
 HEADER = struct.Struct(">16s44xI4xI")
 """SQLite's mark, `user_version` and `application_id`."""
@@ -36,18 +42,31 @@ ROWS_PER_QUERY = 512
 """A query for each row would take a third of the time of resuming. SQLite before 3.32 allows 999 parameters."""
 BUSY_S = 2.0
 """How long to wait for a writer that may be about to close the file."""
-SCHEMA = (
+HAND_OVER_S = 60.0
+"""How long an earlier map of this process may take to write its last results."""
+FORMAT_1_SCHEMA = (
     f"PRAGMA application_id = {APPLICATION_ID}",
-    f"PRAGMA user_version = {FORMAT.version}",
-    "CREATE TABLE IF NOT EXISTS code (part TEXT PRIMARY KEY, digest BLOB NOT NULL)",
-    "CREATE TABLE IF NOT EXISTS shared_outputs (name BLOB PRIMARY KEY)",
-    """CREATE TABLE IF NOT EXISTS results (
+    "CREATE TABLE code (part TEXT PRIMARY KEY, digest BLOB NOT NULL)",
+    "CREATE TABLE shared_outputs (name BLOB PRIMARY KEY)",
+    """CREATE TABLE results (
         id INTEGER PRIMARY KEY,
         tag INTEGER,     -- the first 8 bytes of the key; NULL in the further pieces of a result, which follow it
         number INTEGER,  -- of the call in its map, which orders the results of equal arguments
         key BLOB,        -- followed by a digest of the order of dicts, if the arguments are not all scalars
         pieces INTEGER, outputs TEXT, pickle BLOB NOT NULL)""",
 )
+MIGRATION = (
+    "PRAGMA user_version = 2",
+    "ALTER TABLE results ADD COLUMN version INTEGER DEFAULT 1",
+    "ALTER TABLE results ADD COLUMN inputs TEXT",  # see `NewRow.inputs`
+    "CREATE TABLE versions (id INTEGER PRIMARY KEY, record TEXT NOT NULL)",  # a `CodeVersion` as JSON
+    "DROP TABLE code",
+    "DROP TABLE shared_outputs",
+)
+"""From format 1. New files take the same way, so that there is only one layout."""
+FORMAT_1_VIEW = "CREATE TEMP VIEW results AS SELECT *, 1 AS version, NULL AS inputs FROM main.results"
+
+log = logging.getLogger("zlb")
 
 
 class StoredRow(NamedTuple):
@@ -55,46 +74,70 @@ class StoredRow(NamedTuple):
     data: bytes
     outputs: Sequence[StoredOutput]
     order: bytes
+    inputs: Sequence[Sequence[str]]
 
 
-_open_paths: set[Path] = set()
+class NewRow(NamedTuple):
+    number: int
+    key: bytes
+    data: bytes
+    inputs: Sequence[Sequence[str]]
+    """The files that plain paths among the arguments named, as `watched_inputs.describe_files` returns them."""
+
+
+_open_stores: dict[Path, ResultStore] = {}
 """SQLite's locks belong to the process, and are lost when any descriptor of the file is closed. So a file that this
-process has open is refused before its header is read."""
+process has open must be closed before its header is read."""
 _closed = threading.Condition()
 
 
 class ResultStore:
-    """All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it."""
+    """All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it.
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    A read-only store neither creates nor changes a file, and only its reading methods may be called.
+    """
+
+    def __init__(self, path: str | os.PathLike[str], is_read_only: bool = False) -> None:
         self.name = f"the checkpoint {os.fspath(path)}"
-        self._path = Path(path).resolve()
+        self.path, self.is_read_only = Path(path).resolve(), is_read_only
+        self.hand_over: Callable[[], None] = lambda: None
+        """Makes the owner close this store soon, because a newer map of this process wants the file."""
+        self.versions: list[CodeVersion] = []
+        """Those that have results, the most recently used one first."""
+        self.counts: dict[int, int] = {}
+        """The number of results of each."""
+        self._version = 0
         self._lock = threading.RLock()
         self._tags, self._rows = array("q"), array("q")
         """The index: the tags of earlier runs' results in ascending order, and the row of each."""
         self._taken = array("I")
         """At the first place of each tag, how many of its results this run has used."""
-        with _closed:
-            if not _closed.wait_for(lambda: self._path not in _open_paths, BUSY_S):
-                raise self._refuse(
-                    "is in use by another map of this program: close() its results, or choose another file"
-                )
-            _open_paths.add(self._path)
+        self._status: os.stat_result | None = None
+        """Of the file after the latest commit. None if it is no longer watched."""
+        self._claim_path()
         try:
             with self._using("opened"):
-                self._check_header()
                 self._open()
         except BaseException:
             self.close()
             raise
 
+    def _claim_path(self) -> None:
+        """An earlier map may be about to end. Otherwise it is a leftover, such as that of a notebook cell."""
+        with _closed:
+            _closed.wait_for(lambda: self.path not in _open_stores, BUSY_S)
+            if (earlier := _open_stores.get(self.path)) and not self.is_read_only:
+                earlier.hand_over()
+                _closed.wait_for(lambda: self.path not in _open_stores, HAND_OVER_S)
+            if self.path in _open_stores:
+                raise self._refuse(
+                    "is in use by another map of this program: close() its results, or choose another file"
+                )
+            _open_stores[self.path] = self
+
     def _check_header(self) -> None:
-        try:
-            with open(self._path, "rb") as file:
-                header = file.read(HEADER.size)
-        except FileNotFoundError:
-            self._path.touch()
-            return
+        with open(self.path, "rb") as file:
+            header = file.read(HEADER.size)
         if header:
             mark, version, application = HEADER.unpack(header.ljust(HEADER.size))
             if (mark, application) != (b"SQLite format 3\0", APPLICATION_ID):
@@ -102,39 +145,61 @@ class ResultStore:
                     "is not a checkpoint of a map, and was left unchanged: choose another file"
                 )
             FORMAT.check(version, self.name)
-        if not is_own_temporary(self._path):
+        if not is_own_temporary(self.path):
             raise self._refuse("belongs to another user, and contains pickles: copy it if you trust them")
 
+    def _connect(self) -> None:
+        self._db = sqlite3.connect(self.path, BUSY_S, check_same_thread=False)
+        if not self.is_read_only:
+            self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
+            self._db.execute("PRAGMA fullfsync = ON")
+            self._db.execute("BEGIN EXCLUSIVE")
+            self._status = self.path.stat()
+
     def _open(self) -> None:
-        db = self._db = sqlite3.connect(self._path, BUSY_S, check_same_thread=False)
-        db.execute("PRAGMA locking_mode = EXCLUSIVE")
-        db.execute("PRAGMA fullfsync = ON")
-        db.execute("BEGIN EXCLUSIVE")
-        for statement in SCHEMA if not db.execute("PRAGMA user_version").fetchone()[0] else ():
+        if not self.path.exists():
+            if self.is_read_only:
+                return
+            with suppress(FileExistsError):
+                os.close(create_file(self.path, 0o600))
+        self._check_header()
+        self._connect()
+        db = self._db
+        (found,) = db.execute("PRAGMA user_version").fetchone()
+        if not found and self.is_read_only:
+            return
+        for statement in () if found else FORMAT_1_SCHEMA:
             db.execute(statement)
-        for tag, row in db.execute("SELECT tag, id FROM results WHERE tag NOT NULL ORDER BY tag, number, id"):
-            self._tags.append(tag)
-            self._rows.append(row)
+        if found == FORMAT.version:
+            versions = [CodeVersion.decode(*row) for row in db.execute("SELECT id, record FROM versions")]
+        else:
+            shared = [os.fsdecode(name) for (name,) in db.execute("SELECT name FROM shared_outputs")]
+            versions = [CodeVersion.from_format_1(dict(db.execute("SELECT part, digest FROM code")), shared)]
+            for statement in [FORMAT_1_VIEW] if self.is_read_only else MIGRATION:
+                db.execute(statement)
+            if not self.is_read_only:
+                self.write_version(versions[0])
+        self.counts = dict(
+            db.execute("SELECT version, count(*) FROM results WHERE tag NOT NULL GROUP BY version")
+        )
+        self.versions = [version for version in versions if version.number in self.counts]
+        self.versions.sort(key=lambda version: -version.last_run)
+
+    def use_version(self, number: int) -> None:
+        """Find and add results of this version from now on."""
+        self._version = number
+        query = "SELECT tag, id FROM results WHERE tag NOT NULL AND version = ? ORDER BY tag, number, id"
+        with self._using("read"):
+            for tag, row in self._db.execute(query, [number]) if number in self.counts else ():
+                self._tags.append(tag)
+                self._rows.append(row)
         self._taken = array("I", [0]) * len(self._tags)
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether it had no results when it was opened or cleared."""
-        return not self._tags
-
-    def read_code(self) -> dict[str, bytes]:
-        with self._using("read"):
-            return dict(self._db.execute("SELECT part, digest FROM code"))
-
-    def write_code(self, parts: dict[str, bytes], keeps_results: bool) -> None:
-        with self._using("written"):
-            if not keeps_results:
-                self._db.execute("DELETE FROM results")
-                self._db.execute("DELETE FROM shared_outputs")
-                del self._tags[:]
-            self._db.execute("DELETE FROM code")
-            self._db.executemany("INSERT INTO code VALUES (?, ?)", parts.items())
-            self._db.commit()
+    def write_version(self, version: CodeVersion) -> None:
+        with self._writing():
+            self._db.execute(
+                "INSERT OR REPLACE INTO versions VALUES (?, ?)", (version.number, version.encode())
+            )
 
     def take(self, keys: Sequence[bytes | None]) -> list[StoredRow | None]:
         """Return a result of an earlier run for each key. Each is returned once, so repeated items stay separate."""
@@ -158,31 +223,30 @@ class ResultStore:
         self._taken[first] += 1
         return self._rows[index]
 
-    def _select(self, rows: list[int]) -> Iterator[tuple[int, bytes, int, str | None, bytes]]:
+    def _select(self, rows: list[int]) -> Iterator[tuple[int, bytes, int, str | None, str | None, bytes]]:
         for start in range(0, len(rows), ROWS_PER_QUERY):
             some = rows[start : start + ROWS_PER_QUERY]
             marks = ",".join("?" * len(some))
-            query = f"SELECT id, key, pieces, outputs, pickle FROM results WHERE id IN ({marks})"
+            query = f"SELECT id, key, pieces, outputs, inputs, pickle FROM results WHERE id IN ({marks})"
             yield from self._db.execute(query, some).fetchall()
 
     def _to_stored(
-        self, key: bytes, row: int, whole_key: bytes, pieces: int, outputs: str | None, data: bytes
+        self,
+        key: bytes,
+        row: int,
+        whole_key: bytes,
+        pieces: int,
+        outputs: str | None,
+        inputs: str | None,
+        data: bytes,
     ) -> StoredRow | None:
         if pieces > 1:
             query = "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?"
             data = b"".join(piece for (piece,) in self._db.execute(query, (row, pieces)))
         files = [StoredOutput(*output) for output in json.loads(outputs)] if outputs else ()
-        return StoredRow(row, data, files, whole_key[len(key) :]) if whole_key.startswith(key) else None
-
-    def read_shared_outputs(self) -> set[str]:
-        """Return the names of the files that several calls of one map have written."""
-        with self._using("read"):
-            return {os.fsdecode(name) for (name,) in self._db.execute("SELECT name FROM shared_outputs")}
-
-    def add_shared_outputs(self, names: Iterable[str]) -> None:
-        with self._using("written"):
-            rows = [(os.fsencode(name),) for name in names]
-            self._db.executemany("INSERT OR IGNORE INTO shared_outputs VALUES (?)", rows)
+        if not whole_key.startswith(key):
+            return None
+        return StoredRow(row, data, files, whole_key[len(key) :], json.loads(inputs) if inputs else ())
 
     def remove(self, row: int) -> None:
         with self._using("written"):
@@ -192,20 +256,54 @@ class ResultStore:
                 )
                 self._db.execute(query, (row, row, row))
 
-    def add(self, results: Sequence[tuple[int, bytes, bytes]], outputs: Sequence[StoredOutput]) -> None:
-        """Append results, each with the number and key of its call."""
+    def replace_inputs(self, row: int, inputs: Sequence[Sequence[str]]) -> None:
+        with self._using("written"):
+            if self._tags:
+                self._db.execute("UPDATE results SET inputs = ? WHERE id = ?", (json.dumps(inputs), row))
+
+    def add(self, results: Sequence[NewRow], outputs: Sequence[StoredOutput]) -> None:
         names = json.dumps(outputs) if outputs else None
         rows: list[tuple[object, ...]] = []
-        for number, key, data in results:
+        for number, key, data, inputs in results:
             starts = range(0, len(data), PIECE_BYTES)
-            rows.append((_tag(key), number, key, len(starts), names, data[:PIECE_BYTES]))
-            rows += ((*[None] * 5, memoryview(data)[start : start + PIECE_BYTES]) for start in starts[1:])
-        with self._using("written"):
-            self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?)", rows)
+            described = json.dumps(inputs) if inputs else None
+            rows.append(
+                (_tag(key), number, key, len(starts), names, data[:PIECE_BYTES], self._version, described)
+            )
+            pieces = (memoryview(data)[start : start + PIECE_BYTES] for start in starts[1:])
+            rows += ((*[None] * 5, piece, self._version, None) for piece in pieces)
+        with self._writing():
+            self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
 
     def commit(self) -> None:
         with self._using("written"):
             self._db.commit()
+            if self._status is None:
+                return
+            if self.path.exists() and os.path.samestat(self.path.stat(), self._status):
+                self._status = self.path.stat()
+            elif self.path.parent.is_dir():
+                self._write_again()
+            else:
+                self._status = None
+                log.warning(
+                    "the folder of %s was moved or removed: later runs will not find it there", self.name
+                )
+
+    def _write_again(self) -> None:
+        """Put the open database back under its name. What has taken its place is kept beside it."""
+        what = "was removed during this run"
+        with suppress(FileNotFoundError):
+            os.rename(self.path, kept := self.path.with_name(f"{self.path.name}.replaced-{time.time_ns()}"))
+            what = f"was replaced during this run by what is now {kept.name}"
+        os.close(create_file(self.path, 0o600))
+        with closing(sqlite3.connect(self.path)) as copy:
+            copy.execute("PRAGMA journal_mode = MEMORY")  # the journal's name still belongs to the old file
+            self._db.backup(copy)
+        self._db.close()
+        self._connect()
+        self._db.commit()
+        log.warning("%s %s, and has been written again with all results", self.name, what)
 
     def close(self) -> None:
         """Discard what was not committed."""
@@ -216,8 +314,28 @@ class ResultStore:
             del self._tags[:]  # the input may still be being read
             self._db.close()
         with _closed:
-            _open_paths.discard(self._path)
+            if _open_stores.get(self.path) is self:
+                del _open_stores[self.path]
             _closed.notify_all()
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        with self._using("written"):
+            if self._status and not self._db.in_transaction:
+                self._check_untouched(self._status)
+            yield
+
+    def _check_untouched(self, known: os.stat_result) -> None:
+        """Notice a copy that was written over the file, for which SQLite's lock is no obstacle."""
+        with suppress(FileNotFoundError):
+            now = self.path.stat()
+            if os.path.samestat(now, known) and (now.st_size, now.st_mtime_ns) != (
+                known.st_size,
+                known.st_mtime_ns,
+            ):
+                log.warning(
+                    "%s was modified by another program during this run, and may be damaged", self.name
+                )
 
     @contextmanager
     def _using(self, action: str) -> Iterator[None]:

@@ -1,0 +1,44 @@
+"""`Grid(env=...)` sets variables before anything is imported, and no other variable travels."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import zlb
+from zlb.calls.packing import pickled_calls
+
+
+@pytest.fixture(autouse=True)
+def forget_warnings(monkeypatch):
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+
+
+@pytest.mark.slow
+def test_given_values_are_set_before_the_initializer_and_leave_the_program_alone(monkeypatch, caplog):
+    monkeypatch.setenv("LAB_GONE", "1")
+    env = {"LAB_RATE": "5", "LAB_GONE": None, "PYTHONHASHSEED": "77"}
+    with zlb.Grid(1, env=env, initializer=exec, initargs=["import os; os.environ['LAB_RATE']"]) as grid:
+        assert list(grid.map(os.getenv, env)) == list(env.values())
+    assert "LAB_RATE" not in os.environ
+    [warning] = caplog.messages
+    assert "PYTHONHASHSEED is read when a process starts" in warning
+
+
+@pytest.mark.slow
+def test_a_named_variable_follows_the_program(monkeypatch):
+    with zlb.Grid(1, env="LAB_RATE") as grid:
+        for rate in "12":
+            monkeypatch.setenv("LAB_RATE", rate)
+            assert grid.submit(os.getenv, "LAB_RATE").result() == rate
+
+
+@pytest.mark.parametrize("env", [5, [5], [""], ["RATE=5"], {"RATE": 5}, {"RATE": "\0"}])
+def test_invalid_variables_are_refused(env):
+    with pytest.raises((TypeError, ValueError), match="env"):
+        zlb.Grid(1, env=env)
+
+
+def test_an_engine_takes_no_variables():
+    with ThreadPoolExecutor(1) as engine, pytest.raises(ValueError, match="env"):
+        zlb.Grid(engine=engine, env=["RATE"])

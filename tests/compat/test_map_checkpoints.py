@@ -1,0 +1,36 @@
+"""A map resumes from a checkpoint of release 0.3.0 without running anything again."""
+
+import pickle
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).parent
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="digests depend on the bytecode"),
+]
+
+
+def test_results_of_format_1_are_found_before_and_after_the_migration(tmp_path):
+    def run(old="", new=""):
+        (tmp_path / "main.py").write_text((HERE / "checkpoint_program.py").read_text().replace(old, new))
+        ended = subprocess.run(
+            [sys.executable, "-B", "main.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+        return ended.stdout.split(), ended.stderr
+
+    checkpoint = Path(shutil.copy(HERE / "releases/aacb65c4-map.db", tmp_path / "sweep.db"))
+    original = checkpoint.read_bytes()
+    with closing(sqlite3.connect(checkpoint)) as db:
+        stored = [pickle.loads(data) for (data,) in db.execute("SELECT pickle FROM results ORDER BY number")]
+    assert len(stored) == 16
+    assert "before a change to lab.RATE" in run("lab.RATE = 3", "lab.RATE = 4")[1]
+    assert checkpoint.read_bytes() == original  # so the old release can still open it
+    assert run() == (stored, "")
+    assert run("Another one.", "An edited docstring.") == (stored, "")

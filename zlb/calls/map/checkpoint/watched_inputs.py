@@ -1,0 +1,150 @@
+"""What calls may depend on besides their code and arguments: libraries, files that are only named, the environment.
+
+zlb cannot know whether a change to these matters, so it causes a warning and the results are still used.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import stat
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+
+from zlb.calls.map.checkpoint.code_versions import list_some
+from zlb.calls.packing.own_modules import list_own_names
+from zlb.calls.packing.package_files import find_files
+from zlb.calls.program.digests import ValueWalk
+from zlb.calls.program.own_code import find_module, is_own
+from zlb.calls.program.worker_reports import WorkerReports
+from zlb.calls.worker.imports import WORKER_PACKAGES, list_modules, list_packages
+from zlb.calls.worker.reports import digest_text
+from zlb.core.humanize import escape_controls
+from zlb.core.limits import READ_FILE_BYTES_MAX
+
+PACKAGE, FILE, ENVIRONMENT, VARIABLE = (
+    "the package ",
+    "the file ",
+    "the environment variable ",
+    "the variable ",
+)
+_OWN_DEPENDENCIES = WORKER_PACKAGES | {"pyzmq", "cryptography", "click", "rich"}
+
+Records = dict[str, list[str]]
+"""By a name for messages. An empty record marks a file that the run itself has changed, such as a log."""
+
+
+def _sign_file(path: str) -> str:
+    """Return the size and time of a regular file, and nothing for any other text."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return ""
+    return f"{status.st_size} {status.st_mtime_ns}" if stat.S_ISREG(status.st_mode) else ""
+
+
+def _describe_file(path: str) -> list[str]:
+    """Return a file's signature, and the digest of a small one, so that a copy counts as unchanged."""
+    if not (signature := _sign_file(path)):
+        return []
+    if int(signature.split()[0]) <= READ_FILE_BYTES_MAX:
+        with suppress(OSError), open(path, "rb") as file:
+            return [signature, hashlib.file_digest(file, "sha256").hexdigest()[:32]]
+    return [signature, signature]
+
+
+def _has_changed(path: str, record: Sequence[str]) -> bool:
+    return _sign_file(path) not in ("", record[0]) and _describe_file(path)[1:] != [record[1]]
+
+
+def describe_files(directory: str, texts: Iterable[str]) -> list[list[str]]:
+    """Describe the files that strings among a call's arguments name. Each record ends with the index of its string."""
+    records = (_describe_file(os.path.join(directory, text)) for text in texts)
+    return [[*record, str(index)] for index, record in enumerate(records) if record]
+
+
+def find_changed_file(directory: str, records: Iterable[Sequence[str]], texts: Sequence[str]) -> str:
+    """Return the name of a file that is no longer as `describe_files` found it. A deleted one does not count."""
+    for record in records:
+        index = int(record[2])
+        if index < len(texts) and _has_changed(os.path.join(directory, texts[index]), record):
+            return texts[index]
+    return ""
+
+
+class WatchedInputs:
+    """Those of a function as a whole. `walk` has been through its code."""
+
+    def __init__(self, walk: ValueWalk, reports: WorkerReports, checkpoint: str | os.PathLike[str]) -> None:
+        self._reports = reports
+        self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
+        named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
+        own = os.path.realpath(checkpoint)
+        self._files = {
+            FILE + name: path
+            for name, path in (named | dict(_list_package_files(walk))).items()
+            if not os.path.realpath(path).startswith(own)  # also its journal
+        }
+        self._signatures = {
+            name: _sign_file(path) for name, path in self._files.items() if name[len(FILE) :] in named
+        }
+        """Of the files that calls may write too, as long as they have not."""
+
+    def compare(self, records: Records, is_accepted: bool, checkpoint: str) -> None:
+        """Warn about changes since `records` were made, and add what is new. Accepted changes are forgotten."""
+        packages = list_packages()
+        changed = [
+            name for name, record in records.items() if record and self._differs(name, record, packages)
+        ]
+        if changed and is_accepted:
+            for name in changed:
+                del records[name]
+        elif changed:
+            text = "reusing %s, although its results were computed with another state of %s. %s"
+            remedy = 'Pass if_changed="reuse" to accept that, or use another checkpoint.'
+            logging.getLogger("zlb").warning(text, checkpoint, escape_controls(list_some(changed)), remedy)
+        for package, (version, _) in packages.items():
+            records.setdefault(PACKAGE + package, [version])
+        for name in self._files.keys() - records.keys():
+            records[name] = _describe_file(self._files[name])
+
+    def _differs(self, name: str, record: Sequence[str], packages: dict[str, tuple[str, str]]) -> bool:
+        if name.startswith(ENVIRONMENT):
+            return digest_text(os.environ.get(name.removeprefix(ENVIRONMENT))) != record[0]
+        if name.startswith(FILE):
+            return name in self._files and _has_changed(self._files[name], record)
+        if name.startswith(VARIABLE):
+            return True
+        package = name.removeprefix(PACKAGE)
+        version, metadata = packages.get(package, (record[0], ""))
+        if version == record[0]:
+            return False
+        used = self._modules | (set() if package in _OWN_DEPENDENCIES else sys.modules.keys())
+        return package != "zlb" and not used.isdisjoint(list_modules(metadata))
+
+    def update(self, records: Records) -> bool:
+        """Add what the run has shown so far. Return whether that was anything new."""
+        news: Records = {VARIABLE + name: ["differed in a worker"] for name in list(self._reports.differing)}
+        for variable, digest in list(self._reports.environment.items()):
+            if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
+                news[ENVIRONMENT + variable] = [digest]
+        for name, signature in list(self._signatures.items()):
+            if _sign_file(self._files[name]) != signature:
+                del self._signatures[name]
+                news[name] = []
+        is_new = any(records.get(name) != record for name, record in news.items())
+        records |= news
+        return is_new
+
+
+def _list_package_files(walk: ValueWalk) -> Iterator[tuple[str, str]]:
+    """Yield the data files of the program's packages that calls use, and the code that they may import by name."""
+    used = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
+    script = getattr(sys.modules.get("__main__"), "__file__", None) or ""
+    for name in used | (list_own_names() if walk.imports_by_name else set()):
+        if name != "__main__" and is_own(name) and (spec := find_module(name)):
+            for file in find_files(spec, {}):
+                if (walk.imports_by_name or not file.is_code) and str(file.path) != os.path.abspath(script):
+                    yield file.name, str(file.path)

@@ -1,0 +1,83 @@
+"""The environment variables of `Grid(env=...)`. No others travel to peers, because they may hold secrets."""
+
+from __future__ import annotations
+
+import os
+import pickle
+from collections.abc import Iterable, Mapping
+from operator import getitem, methodcaller
+from pkgutil import resolve_name
+
+from zlb.calls.packing.pickled_calls import warn_once
+from zlb.calls.packing.process_state import CallOnLoad
+
+EnvArgument = Mapping[str, str | os.PathLike[str] | None] | Iterable[str] | str | None
+Values = dict[str, str | None]
+"""None means that the variable is not set."""
+
+_START_PREFIXES = ("LD_", "DYLD_", "MALLOC_", "PYTHON", "LC_")
+_START_NAMES = ("GLIBC_TUNABLES", "LANG", "TZ")
+"""The loader, the C library or Python reads these before a worker can set them."""
+
+
+class NamedVariables:
+    """A name without a value follows this process's variable. Raises `TypeError` or `ValueError`."""
+
+    def __init__(self, env: EnvArgument = None, is_for_commands: bool = False) -> None:
+        if not isinstance(env, Iterable | None):
+            raise TypeError(f"env must be a list of names or a dict, not {env!r:.40}")
+        self.names = [env] if isinstance(env, str) else list(env or ())
+        for name in self.names:
+            if not isinstance(name, str):
+                raise TypeError(f"the names in env must be strings, not {name!r:.40}")
+            if not name or "=" in name or "\0" in name:
+                raise ValueError(
+                    f'{name!r} is not a variable name: use env=["NAME"] or env={{"NAME": "value"}}'
+                )
+        self._given: Values = {}
+        if isinstance(env, Mapping):
+            self._given = {name: _check_value(name, value) for name, value in env.items()}
+        self.is_for_commands = is_for_commands
+
+    def read(self) -> Values:
+        return {name: os.environ.get(name) for name in self.names} | self._given
+
+    def warn_if_too_late(self, is_remote: bool) -> None:
+        """Local workers inherit this process's variables, and a command is a new process anyway."""
+        for name, value in self.read().items():
+            is_read_at_start = name.startswith(_START_PREFIXES) or name in _START_NAMES
+            if is_read_at_start and not self.is_for_commands and (is_remote or value != os.environ.get(name)):
+                warn_once(
+                    f"env {name}",
+                    f"{name} is read when a process starts, so env= affects only the programs that calls start. "
+                    f"For the calls themselves, set it before you start {'the peers' if is_remote else 'Python'}.",
+                )
+
+
+def _check_value(name: str, value: object) -> str | None:
+    if value is None:
+        return None
+    if not isinstance(value, str | os.PathLike):
+        raise TypeError(f"env[{name!r}] must be a string, a path or None, not {type(value).__name__}")
+    if "\0" in os.fsdecode(value):
+        raise ValueError(f"env[{name!r}] contains a null character")
+    return os.fsdecode(value)
+
+
+def prepend_variables(values: Values, numeric: bytes) -> bytes:
+    """Return pickled numeric settings that set these variables when they are loaded.
+
+    Workers of every release since 0.2.0 load those settings before they import anything of the program. They would
+    silently ignore a new field.
+    """
+    if not values:
+        return numeric
+    environ = CallOnLoad(resolve_name, "os:environ")
+    steps = [
+        CallOnLoad(
+            methodcaller("pop", name, None) if value is None else methodcaller("update", {name: value}),
+            environ,
+        )
+        for name, value in values.items()
+    ]
+    return pickle.dumps(CallOnLoad(getitem, (steps, pickle.loads(numeric) if numeric else {}), 1), 5)

@@ -1,0 +1,93 @@
+"""Tells the submitter what this worker really has, so that it can compare: see `program/worker_reports.py`.
+
+The comparison happens there because the submitter's values may be secrets, and even their digests stay at home. A
+report is a notice with the words `REPORT_MARK`, the grid's address, and `name=digest` for each value. An environment
+variable's name begins with `$`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from types import FrameType
+from typing import Any
+
+from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.results import REPORT_MARK, notices
+
+REPORT_LENGTH_MAX = 400
+"""Within `limits.TEXT_BYTES_MAX`, at which the notices of volunteers are cut."""
+_PLUMBING = frozenset({"os", "collections.abc", "_collections_abc", __name__})
+
+
+def digest_text(value: str | None) -> str:
+    from hashlib import sha256  # most programs read no variable
+
+    return sha256(ascii(value).encode()).hexdigest()[:16]
+
+
+class Reporter:
+    def __init__(self) -> None:
+        self._address = ""
+        self._environment: dict[str, str] = {}
+        """As it was before any code of the program ran."""
+        self._read: set[str | bytes] = set()
+        self._copying: tuple[object, int] | None = None
+        """The instruction that last iterated over the environment. What it reads is a copy, not a setting."""
+
+    def start(self, address: str) -> None:
+        """Begin to report the environment variables that the program's own code reads."""
+        if self._address or not address:
+            return
+        self._address, self._environment = address, dict(os.environ)
+        kind: Any = type(os.environ)
+        get_item, iterate = kind.__getitem__, kind.__iter__
+
+        def watch_item(environ: object, key: Any) -> object:
+            if isinstance(key, str | bytes) and key not in self._read:
+                self._note_read(key)
+            return get_item(environ, key)
+
+        def watch_iteration(environ: object) -> Iterator[object]:
+            frame = _find_caller()
+            self._copying = frame.f_code, frame.f_lasti
+            return iterate(environ)  # type: ignore[no-any-return]
+
+        kind.__getitem__, kind.__iter__ = watch_item, watch_iteration
+
+    def _note_read(self, key: str | bytes) -> None:
+        frame = _find_caller()
+        path = frame.f_code.co_filename
+        is_zlb = str(frame.f_globals.get("__name__")).startswith("zlb.")
+        if (
+            is_zlb
+            or is_installed(path)
+            or path.startswith("<frozen")
+            or self._copying == (frame.f_code, frame.f_lasti)
+        ):
+            return
+        name = os.fsdecode(key).upper() if sys.platform == "win32" else os.fsdecode(key)
+        self._read |= {key, name}
+        value = os.environ.get(name)
+        if value == self._environment.get(name) and name.split() == [
+            name
+        ]:  # else the program has set it here
+            self.send({f"${name}": digest_text(value)})
+
+    def send(self, digests: dict[str, str]) -> None:
+        start = text = f"{REPORT_MARK} {self._address}"
+        for name, digest in digests.items():
+            if len(text) + len(name) > REPORT_LENGTH_MAX:
+                notices.add(text)
+                text = start
+            text += f" {name}={digest}"
+        if self._address and text != start:
+            notices.add(text)
+
+
+def _find_caller() -> FrameType:
+    frame = sys._getframe(1)
+    while frame.f_back and frame.f_globals.get("__name__") in _PLUMBING:
+        frame = frame.f_back
+    return frame
