@@ -20,7 +20,7 @@ from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import EndpointSilent, Event, FalseResult, LoadHeard, TaskEnded
+from zlb.core.events import EndpointSilent, Event, FalseResult, LoadHeard, Notice, TaskEnded
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND, TASK_FILE_BYTES_MAX
 from zlb.core.range_syntax import parse_range
@@ -93,6 +93,8 @@ def tasks(
             click.echo(f"no answer at {event.endpoint} yet; still trying", err=True)
         elif isinstance(event, FalseResult):
             click.echo(f"{event.node} returned a false result; its tasks are repeated elsewhere", err=True)
+        elif isinstance(event, Notice):
+            click.echo(f"warning: {event.text}", err=True)
 
     with record_run(record, wanted) as write_down:
         with stop_on_signals() as stop:

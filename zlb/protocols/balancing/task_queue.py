@@ -10,6 +10,7 @@
 A node answers for what it gave away until the result has come back the same way. If a neighbour is lost, its tasks go
 to others. So no task is lost while its owner lives; a task may run twice, and its first result counts.
 A result with a false hit does not count: the task runs again, and the neighbour that sent it is distrusted.
+A task that fails on a neighbour runs again elsewhere: see `failing_peers.py`.
 """
 
 from __future__ import annotations
@@ -31,11 +32,12 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Hit, Outcome, SearchRange, Task
+from zlb.protocols.balancing.failing_peers import FailingPeers, Failure, MissingKernels
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.protocols.balancing.policy import Move, Policy, Position, Queue
 from zlb.protocols.balancing.result_checks import ResultChecks, Unverifiable
-from zlb.protocols.balancing.task_table import HeldTask, TaskRuns, TaskTable
+from zlb.protocols.balancing.task_table import ERROR_LENGTH_MAX, HeldTask, TaskRuns, TaskTable
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.balancing_messages import (
     SentTask,
@@ -88,6 +90,8 @@ class TaskQueue(Core):
         """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice."""
         self._rng = rng
         self._checks = None if checker is None else ResultChecks(checker)
+        self._missing = None if checker is None else MissingKernels(checker)
+        self._failing = FailingPeers(self)
         self._runs = TaskRuns(me, capacity or Capacity(slots), run_ids)
         self._results: Outbox[TaskResult] = Outbox()
         self._cancels: Outbox[str] = Outbox()
@@ -249,9 +253,13 @@ class TaskQueue(Core):
             case TasksDone(results, load_ns):
                 self._send(src, TasksDoneAck(tuple(result.task for result in results)))
                 for result in results:
-                    self._cancels.acknowledge(src, result.task)
+                    is_cancelled = self._cancels.acknowledge(src, result.task) is not None
                     held = self._tasks.held.get(result.task)
-                    if held is not None and _accepts_result(held, src):
+                    if held is None or not _accepts_result(held, src):
+                        continue
+                    if _may_repeat(held, result) and not is_cancelled:
+                        self._on_failure(now, src, held, result)
+                    else:
                         self._on_result(now, src, held, result)
                 self._view.note_load(now, src, load_ns)
             case TransferProgress():
@@ -281,6 +289,8 @@ class TaskQueue(Core):
                 self._tasks.wait(held)
             else:
                 self.finished += 1
+                if held.failures and not result.error:
+                    self._failing.on_success(now, self.me, held.task.search.kernel, held.failures)
                 self._finish(held, result)
         return self._end_step(now)
 
@@ -303,21 +313,28 @@ class TaskQueue(Core):
                 taken.append(sent.task)
             elif self._is_welcome(src, sent):
                 taken.append(sent.task)
-                search = SearchRange(
-                    sent.kernel, sent.params, sent.start, sent.start + sent.count, sent.hits_max
-                )
-                held = self._tasks.hold(Task(sent.task, search, sent.cost_ns), src, sent.hops)
-                if (
-                    sent.to != self.me
-                    and self._may_give(NodeId(sent.to))
-                    and sent.hops < limits.TASK_HOPS_MAX
-                ):
-                    self._tasks.give(now, held, NodeId(sent.to))
-                else:
-                    self._route(now, held)
+                self._take(now, src, sent)
             else:
                 refused.append(sent.task)
         self._send(src, TasksMoved(tuple(taken), tuple(refused), self.estimate_wait_ns(now)))
+
+    def _take(self, now: int, src: NodeId, sent: SentTask) -> None:
+        """Without its kernel, answer with an error. A task listed as refused would be offered again for ever."""
+        if self._missing and sent.kernel != KERNEL and (error := self._missing.explain(now, sent)):
+            self._results.put(src, sent.task, TaskResult(sent.task, (), 0, error[:ERROR_LENGTH_MAX], self.me))
+            return
+        search = SearchRange(sent.kernel, sent.params, sent.start, sent.start + sent.count, sent.hits_max)
+        held = self._tasks.hold(Task(sent.task, search, sent.cost_ns), src, sent.hops)
+        to = NodeId(sent.to)
+        if (
+            to != self.me
+            and self._may_give(to)
+            and sent.hops < limits.TASK_HOPS_MAX
+            and self._admits(now, to, held)
+        ):
+            self._give(now, held, to)
+        else:
+            self._route(now, held)
 
     def _is_welcome(self, src: NodeId, sent: SentTask) -> bool:
         """Return whether to take a new task: if there is room, and no other answer to the same offer was accepted."""
@@ -345,6 +362,26 @@ class TaskQueue(Core):
         """Return whether `node` is a candidate that the policy lets have tasks."""
         return node in self._view and not (self.policy.avoids_distrusted and self._view.is_distrusted(node))
 
+    def _admits(self, now: int, node: NodeId, held: HeldTask) -> bool:
+        return self._failing.admits(now, node, held.task.search.kernel, held.failures)
+
+    def _give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
+        self._failing.on_given(now, to, held.task.search.kernel)
+        self._tasks.give(now, held, to, offer, final)
+
+    def _find_substitute(self, now: int, held: HeldTask) -> NodeId | None:
+        """Return the least busy neighbour that is not known to fail this task, preferring those that fail none."""
+        kernel = held.task.search.kernel
+        return min(
+            (node for node in self._view.others if self._admits(now, node, held)),
+            key=lambda node: (
+                self._view.is_distrusted(node),
+                self._failing.has_just_failed(node, kernel),
+                self._view.see(now, node).wait_ns,
+            ),
+            default=None,
+        )
+
     def _route(self, now: int, held: HeldTask) -> None:
         """Let the policy choose who gets a new task."""
         route, me = self.policy.route, self._view.my_index
@@ -358,9 +395,14 @@ class TaskQueue(Core):
         if index == me:
             self._view.note_choice(index, 0)
             self._tasks.wait(held)
-        else:
-            to, final = self._view.note_choice(index, held.task.cost_ns)
-            self._tasks.give(now, held, to, final=final)
+            return
+        to, final = self._view.note_choice(index, held.task.cost_ns)
+        if self._admits(now, to, held):
+            self._give(now, held, to, final=final)
+        elif self.slots:
+            self._tasks.wait(held)
+        else:  # if no better one is left, an error serves the user better than a wait without end
+            self._give(now, held, self._find_substitute(now, held) or to)
 
     def _replace(self, now: int, node: NodeId) -> None:
         """Give the tasks of `node` to others, and choose it no more until it reports its load."""
@@ -400,12 +442,16 @@ class TaskQueue(Core):
         if not self._may_give(to):
             return
         theirs_ns = self._view.see(now, to).wait_ns
-        waiting = [held for held in self._tasks.waiting.values() if held.hops < limits.TASK_HOPS_MAX]
+        waiting = [
+            held
+            for held in self._tasks.waiting.values()
+            if held.hops < limits.TASK_HOPS_MAX and self._admits(now, to, held)
+        ]
         wait_ns, costs = self.estimate_wait_ns(now), [held.task.cost_ns for held in waiting]
         queue = Queue(wait_ns, costs, self._view.bound_average(wait_ns))
         for index in move.gives(queue, theirs_ns):
             self._tasks.stop_waiting(waiting[index])
-            self._tasks.give(now, waiting[index], to, offer)
+            self._give(now, waiting[index], to, offer)
 
     def _describe(self, now: int) -> Queue:
         wait_ns = self.estimate_wait_ns(now)
@@ -422,6 +468,8 @@ class TaskQueue(Core):
             self._finish(held, result if held.source is not None else _fail(result, str(error)))
             return
         if not why:
+            if not result.error and (result.worker == src or held.failures):
+                self._failing.on_success(now, src, held.task.search.kernel, held.failures)
             self._finish(held, result)
             return
         if self._view.note_false_result(now, src):
@@ -431,16 +479,44 @@ class TaskQueue(Core):
             self._tasks.take_back(held)
             self._repeat(now, held, _fail(result, why))
 
+    def _on_failure(self, now: int, src: NodeId, held: HeldTask, result: TaskResult) -> None:
+        """Run a task elsewhere after an error, unless that is hopeless.
+
+        A peer runs it itself, if its neighbour was the worker. A submitter picks the peer, which must not pass it on.
+        """
+        if held.to != src:  # it has moved on already
+            return
+        kernel, failure = held.task.search.kernel, Failure(result, result.worker == src)
+        held.failures += (failure,)
+        self._failing.on_failure(now, kernel, failure)
+        self._tasks.take_back(held)
+        if self.slots:
+            if failure.is_direct:
+                self._run_here(now, held)
+            else:
+                self._finish(held, _fail(result, result.error))
+        elif not self._failing.is_hopeless(kernel, held.failures) and (
+            to := self._find_substitute(now, held)
+        ):
+            held.task = held.task._replace(stays=True)
+            self._give(now, held, to)
+        else:
+            last = next((one for one in reversed(held.failures) if not one.is_refusal), failure).result
+            self._finish(held, _fail(last, last.error))
+
+    def _run_here(self, now: int, held: HeldTask) -> None:
+        held.hops = limits.TASK_HOPS_MAX
+        self._tasks.wait(held)
+        if self._rests:
+            self._give_back(now)
+
     def _repeat(self, now: int, held: HeldTask, failure: TaskResult) -> None:
         """Run a task again after a false result, or end it with `failure` if that is hopeless.
 
         A peer runs it itself. A submitter picks the peer, which must not pass the task on: it might not check results.
         """
         if self.slots:
-            held.hops = limits.TASK_HOPS_MAX
-            self._tasks.wait(held)
-            if self._rests:
-                self._give_back(now)
+            self._run_here(now, held)
             return
         others, failed_last = self._view.others, {node: turn for turn, node in enumerate(held.false_from)}
         trusted = [node for node in others if not self._view.is_distrusted(node)]
@@ -513,6 +589,11 @@ class TaskQueue(Core):
 
 def _fail(result: TaskResult, error: str) -> TaskResult:
     return replace(result, hits=(), error=error)
+
+
+def _may_repeat(held: HeldTask, result: TaskResult) -> bool:
+    """Return whether the result is an error that another machine may not have. Calls count their own attempts."""
+    return result.error not in ("", CANCELLED) and held.task.search.kernel != KERNEL
 
 
 def _accepts_result(held: HeldTask, src: NodeId) -> bool:

@@ -10,6 +10,7 @@ from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
 from zlb.core.work import Called, Failed, Hit, Outcome, Searched, Task
+from zlb.protocols.balancing.failing_peers import Failure
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.wire.balancing_messages import SentTask, TaskResult
@@ -21,6 +22,7 @@ PACE_MIN, PACE_MAX = 1e-3, 1e3
 WAITING_MIN = 4
 """Tasks that have to wait for each slot before one is made ready there. In shorter queues, one that can still move to
 another peer gains more than the gap between two tasks costs."""
+ERROR_LENGTH_MAX = 128
 REMINDER_NS = 5 * SECOND
 """A task that was given away and has no result is given again after this time, in case it was forgotten."""
 
@@ -43,6 +45,8 @@ class HeldTask:
     """Whether its run was stopped so that it can move: it waits again then, unless it was done already."""
     false_from: tuple[NodeId, ...] = ()
     """The neighbours that returned a false result for it, in order."""
+    failures: tuple[Failure, ...] = ()
+    """The errors that neighbours have returned for it, in order."""
 
     def pack(self, is_move: bool, offer: int = 0, final: str = "") -> SentTask:
         """Return the task as it is sent. `final` is the node that gets it in the end.
@@ -141,7 +145,7 @@ class TaskRuns(Core):
             case Called():
                 value, busy_ns = outcome.value, outcome.busy_ns
             case Failed(detail):
-                error = detail[:128] or "failed"
+                error = detail[:ERROR_LENGTH_MAX] or "failed"
         return TaskResult(held.task.id, hits, busy_ns, error, self._me, value)
 
 
