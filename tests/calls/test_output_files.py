@@ -1,7 +1,9 @@
 """No written file, no declared output and no earlier line is lost in silence."""
 
+import importlib
 import os
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -9,10 +11,12 @@ from pathlib import Path
 import pytest
 
 import zlb
+from tests.support.nodes import RunningNode
 from zlb.calls.input_files import OutputPatterns, open_placed
 from zlb.calls.packing import expected_outputs, pickled_calls
 from zlb.calls.packing.places import place_path
 from zlb.calls.packing.spool import Spool
+from zlb.calls.program import program_tracker
 from zlb.calls.worker import call_files
 
 pytestmark = pytest.mark.slow
@@ -150,6 +154,31 @@ def test_a_pattern_without_any_file_is_reported(grid, directory, caplog):
     list(grid.options(outputs=["a.*", "figures/*.svg"]).map(shell, ["touch a.png"]))
     grid.options(outputs="c.*").submit(abs, 1).result()
     assert ["'figures/*.svg'" in caplog.messages[0], "'c.*'" in caplog.messages[1]] == [True, True]
+
+
+def test_files_written_beside_the_modules_on_a_peer_are_returned_or_reported(
+    monkeypatch, request, state_dir, directory, caplog
+):
+    Path("plots_module.py").write_text(
+        "from pathlib import Path\n"
+        "def draw(name):\n"
+        "    (path := Path(__file__).parent / name).parent.mkdir(exist_ok=True)\n"
+        "    path.write_text(__file__)\n"
+    )
+    monkeypatch.setenv("ZLB_STATE_DIR", state_dir)
+    monkeypatch.syspath_prepend(directory)
+    monkeypatch.setattr(program_tracker, "identify_machine", lambda: "another machine")
+    peer = RunningNode("peer", "--listen", "tcp://127.0.0.1:*", "--nice", "0", "--slots", "1")
+    request.addfinalizer(peer.end)
+    draw = importlib.import_module("plots_module").draw
+    request.addfinalizer(lambda: sys.modules.pop("plots_module"))
+    with zlb.Grid(peer.endpoint) as grid:
+        list(grid.options(outputs="figures/*.svg").map(draw, ["figures/a.svg", "figures/b.svg"]))
+    assert sorted(read_all("figures")) == ["a.svg", "b.svg"] and not caplog.messages
+    assert str(directory) not in Path("figures/a.svg").read_text()
+    with zlb.Grid(peer.endpoint) as grid:
+        grid.submit(draw, "tables/a.csv").result()
+    assert "tables/a.csv beside your modules" in caplog.text
 
 
 def test_links_in_a_returned_directory_become_copies_or_are_reported(grid, caplog):

@@ -188,6 +188,14 @@ def test_files_and_large_results_arrive_and_links_do_not(peer, grid, call, tmp_p
         with_output.submit(os.symlink, peer.home / "diary", "out").result()
 
 
+def test_a_huge_file_is_shared_read_only_instead_of_copied(call, tmp_path, monkeypatch):
+    monkeypatch.setattr("zlb.calls.input_files.SHARED_FILE_BYTES_MIN", MB)
+    (tmp_path / "huge").write_bytes(data := os.urandom(3 * MB))
+    assert call(Path.read_bytes, zlb.File(tmp_path / "huge")) == data
+    with pytest.raises(OSError, match="Read-only"):
+        call(Path.write_bytes, zlb.File(tmp_path / "huge"), b"")
+
+
 def test_commands_are_confined(peer, tmp_path):
     command = [sys.executable, "-m", "zlb", "run", "--peer", peer.endpoint, "cat", "{}"]
     items = f"{peer.home}/shared/table\n{peer.home}/diary\n"

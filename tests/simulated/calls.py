@@ -60,6 +60,7 @@ class Data:
     """With an `origin` it has the content of that result."""
 
     is_streamed = is_lent = False
+    cache_name = b""
 
     def __init__(self, number: int, size: int, origin: ResultPart | None = None) -> None:
         self.id, self.size, self.origin = number, size, origin

@@ -220,6 +220,14 @@ class ReleaseResult(CallItem, frozen=True, tag=19):
     result: Count
 
 
+class BlobCached(CallItem, frozen=True, tag=30):
+    """Take this blob from the cache of input files. If it is not there, ask for it, and keep it for later runs."""
+
+    blob: Count
+    digest: DataName
+    size: Count
+
+
 FrameItem = (
     BlobOffered
     | BlobStored
@@ -236,6 +244,7 @@ FrameItem = (
     | RunProgress
     | BlobInResult
     | ReleaseResult
+    | BlobCached
 )
 
 
@@ -263,6 +272,8 @@ class RunOpened(Message, frozen=True):
     """Equal among peers that can share files. Empty: it shares none."""
     keeps_results: bool = False
     """Only then may it get `BlobInResult` and `ReleaseResult`."""
+    caches_files: bool = False
+    """Only then may it get `BlobCached`."""
 
 
 class RunClosed(Message, frozen=True):

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from zlb.calls.host.file_cache import CacheThread
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.calls.packing.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
@@ -22,7 +23,6 @@ from zlb.drivers.system.this_process import expect_large_messages
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls.peer import (
-    BlobChange,
     DiscardRun,
     HostEvent,
     Report,
@@ -34,6 +34,7 @@ from zlb.protocols.calls.peer import (
 )
 from zlb.wire.call_messages import (
     BatchEnded,
+    BlobCached,
     BlobNearby,
     BlobPiece,
     BlobStored,
@@ -55,6 +56,9 @@ class _RunResources:
     blobs: dict[int, Blob] = field(default_factory=dict)
     batches: dict[int, Batch] = field(default_factory=dict)
     storage_error: str = ""
+    cache: CacheThread | None = None
+    digests: dict[int, bytes] = field(default_factory=dict)
+    """Of the blobs that are being looked up in the cache, or go there once they have arrived."""
 
 
 class HostedRuns:
@@ -89,11 +93,15 @@ class HostedRuns:
                 run.group.python_version = "" if event.python == PYTHON else event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
                 pool.submit(run.group, filter(None, batches))
-            case UpdateBlobs(_, change):
+            case UpdateBlobs(_, BlobCached() as wanted):
+                self._look_up(number, run, wanted)
+            case UpdateBlobs(_, SmallBlob() | BlobPiece() | BlobNearby() | ReleaseBlobs() as change):
                 _update_blobs(run, change)
                 if isinstance(change, BlobNearby) or (isinstance(change, BlobPiece) and change.is_last):
                     blob = None if run.group.confinement else run.blobs.get(change.blob)
                     self._report(number, BlobStored(change.blob, blob.location if blob else ""))
+                    if blob and run.cache and (digest := run.digests.pop(change.blob, None)):
+                        run.cache.keep(digest, blob)
             case StopBatches(_, recall):
                 pool.stop(run.group, filter(None, map(run.batches.get, recall.numbers)), recall.running)
             case ThrottleRun():
@@ -101,6 +109,22 @@ class HostedRuns:
                 pool.mute(run.group, event.is_congested)
             case DiscardRun():
                 pool.close_group(self._runs.pop(number).group)
+                if run.cache:
+                    run.cache.close()
+
+    def _look_up(self, number: int, run: _RunResources, wanted: BlobCached) -> None:
+        def on_taken(blob: Blob | None, now: int) -> list[Effect]:
+            if blob and run.digests.pop(wanted.blob, None):  # else it was released meanwhile
+                run.blobs[wanted.blob] = blob
+            self._report(number, BlobStored(wanted.blob, blob.location if blob else ""))
+            return []
+
+        if run.group.confinement:
+            self._report(number, BlobStored(wanted.blob, ""))
+            return
+        run.cache = run.cache or CacheThread(self._peer.calls.find_key(number))
+        run.digests[wanted.blob] = wanted.digest
+        run.cache.take(wanted.digest, wanted.size, lambda blob: self._reactor.call(partial(on_taken, blob)))
 
     def _make_batch(self, number: int, run: _RunResources, setup: RunSetup, sent: CallBatch) -> Batch | None:
         find = run.blobs.__getitem__
@@ -162,12 +186,13 @@ def _has_disk_room() -> bool:
         return False
 
 
-def _update_blobs(run: _RunResources, change: BlobChange) -> None:
+def _update_blobs(run: _RunResources, change: SmallBlob | BlobPiece | BlobNearby | ReleaseBlobs) -> None:
     if isinstance(change, SmallBlob):
         run.blobs[change.blob] = Blob(change.data)
     elif isinstance(change, ReleaseBlobs):
         for blob in change.blobs:
             run.blobs.pop(blob, None)
+            run.digests.pop(blob, None)
     else:
         confinement = run.group.confinement
         try:

@@ -62,6 +62,11 @@ class Blob:
         return blob
 
     @property
+    def path(self) -> str:
+        """Of its file; empty if it has none."""
+        return self._path
+
+    @property
     def location(self) -> str:
         """Names its file for `link_file_blob` in another process."""
         return "/".join(Path(self._path).parts[-2:])

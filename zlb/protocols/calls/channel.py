@@ -48,6 +48,8 @@ class BlobData(Protocol):
     """It is from `Grid.put`, and so is meant for many calls."""
     origin: ResultPart | None
     """Where a peer probably has the same content."""
+    cache_name: bytes
+    """Its SHA-256, if peers should keep it between runs; otherwise empty."""
 
     def read(self, offset: int, size: int) -> memoryview: ...
 

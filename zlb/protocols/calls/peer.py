@@ -38,6 +38,7 @@ from zlb.wire.call_messages import (
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     BatchEnded,
+    BlobCached,
     BlobInResult,
     BlobNearby,
     BlobOffered,
@@ -73,7 +74,7 @@ Reported = BatchEnded | CallOutput | BlobStored | BlobWanted | str
 """A text says why batches wait."""
 Report = tuple[int, Reported, BlobData | None]
 """From the driver: a run, what has happened, and the blob with the results."""
-BlobChange = SmallBlob | BlobPiece | BlobNearby | ReleaseBlobs
+BlobChange = SmallBlob | BlobPiece | BlobNearby | BlobCached | ReleaseBlobs
 SLOTS_TAKEN = "its slots are busy with other programs"
 DRAINING = "it is finishing its calls, and will then exit"
 
@@ -97,7 +98,7 @@ class StopBatches(HostEvent, frozen=True):
 
 
 class UpdateBlobs(HostEvent, frozen=True):
-    """Report `BlobStored` after a last piece and after `BlobNearby`."""
+    """Report `BlobStored` after a last piece, `BlobNearby` and `BlobCached`."""
 
     change: BlobChange
 
@@ -136,7 +137,7 @@ class _HostedRun:
     offered: dict[int, bytes] = field(default_factory=dict)
     """The names of all offered blobs. `TaskData` has a copy of each for other peers."""
     linking: set[int] = field(default_factory=set)
-    """Blobs that the driver is taking from another peer on this machine."""
+    """Blobs that the driver is taking from another peer on this machine, or from its cache."""
     waiting: dict[int, tuple[RunSetup, CallBatch]] = field(default_factory=dict)
     """Batches that lack a blob."""
     started: dict[int, str] = field(default_factory=dict)
@@ -352,7 +353,9 @@ class CallHost(Core):
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
         machine = b"" if self.is_confined(request.key) else self.machine
         reply = derive_token(request.secret), nonce, self._describe(""), refusal, machine
-        self._send(src, RunOpened(*reply, keeps_results=run is not None and run.keeps_results))
+        keeps_results = run is not None and run.keeps_results
+        # What a confined run leaves in the cache would escape its quota.
+        self._send(src, RunOpened(*reply, keeps_results, caches_files=not self.is_confined(request.key)))
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory
@@ -380,7 +383,7 @@ class CallHost(Core):
                     self._emit(UpdateBlobs(run.number, item))
                     if isinstance(item, SmallBlob) or item.is_last:
                         run.blobs.add(item.blob)
-                case BlobNearby():
+                case BlobNearby() | BlobCached():
                     self._emit(UpdateBlobs(run.number, item))
                     run.linking.add(item.blob)
                 case ReleaseBlobs():

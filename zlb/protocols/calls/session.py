@@ -20,6 +20,7 @@ from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
 from zlb.wire.call_messages import (
     BatchEnded,
+    BlobCached,
     BlobInResult,
     BlobNearby,
     BlobOffered,
@@ -131,6 +132,7 @@ class PeerSession:
         self.awaited: dict[int, BlobData] = {}
         """Blobs that this peer needs, and that are on their way to a sibling or are being taken from a result."""
         self.keeps_results = opened.keeps_results
+        self._caches_files = opened.caches_files
         self._locations: dict[int, str] = {}
         self.channel = CallChannel(token)
         self.attempts: dict[int, CallAttempt] = {}
@@ -397,6 +399,8 @@ class PeerSession:
                 self.channel.put(SmallBlob(blob.id, blob.to_bytes()), blob.size)
             elif blob.id not in self._offsets and self._list_holders(blob.id):
                 self.awaited[blob.id] = blob
+            elif blob.id not in self._offsets and self._caches_files and blob.cache_name:
+                self.channel.put(BlobCached(blob.id, blob.cache_name, blob.size))
             elif blob.id not in self._offsets and (maker := self._ask_maker(now, blob)):
                 if maker is not self:
                     self.awaited[blob.id] = blob
