@@ -84,6 +84,15 @@ def test_closing_aborts_a_download(tmp_path, monkeypatch):
     assert "uv exited" in str(environment.python.exception(0))
 
 
+def test_the_error_for_the_submitter_lacks_the_url_of_the_package_index(monkeypatch, caplog):
+    def fail(_):
+        raise OSError("failed to fetch `https://index.lab/t0ken/simple/` for (https://example.org/a.whl)")
+
+    monkeypatch.setattr(RunEnvironment, "_provide", fail)
+    error = str(RunEnvironment(["a @ https://example.org/a.whl"]).python.exception(ENOUGH_S))
+    assert "index.lab" not in error and "for (https://example.org/a.whl)" in error and "t0ken" in caplog.text
+
+
 def build_1000_bytes(directory):
     directory.mkdir()
     (directory / "data").write_bytes(bytes(1000))

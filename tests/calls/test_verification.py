@@ -3,15 +3,18 @@
 from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 
 import zlb
 from zlb.calls.client.answer_comparison import PeerAnswer
-from zlb.calls.client.verification import Check, Referee
+from zlb.calls.client.referee import Referee
+from zlb.calls.client.verification import Check
 from zlb.calls.packing.call_batch import Returned
-from zlb.calls.packing.volunteer_results import DataResults
+from zlb.calls.packing.volunteer_results import DataResults, decode_results
 from zlb.calls.worker.plain_data import encode_results
+from zlb.cli import main
 from zlb.drivers.state_dir import State
-from zlb.protocols.verification.trust import PROBATION
+from zlb.protocols.verification.trust import PROBATION, STRANGER
 from zlb.search.request import parse_call_verification
 
 ME = "lab.mine.g-1"
@@ -39,7 +42,7 @@ def test_a_short_answer_settles_only_the_calls_that_it_has(referee):
 def test_the_vote_of_a_machine_that_was_banned_meanwhile_does_not_count(referee, tmp_path):
     first, second = (Check(referee, 2, 0).open_poll() for _ in range(2))
     second.add(say("eve.key.p-2", 0))
-    for answer in (say("eve.key.p-1", 0), say("ann", 1), say("bob", 1)):
+    for answer in (say("eve.key.p-1", 0), say("ann", 1), say("bob", 1), say("lab", 1), say("lab", 1)):
         first.add(answer)
     assert second.add(say("mallory", 0)) is None
     referee.close()
@@ -85,12 +88,139 @@ def test_a_map_redoes_the_waiting_and_the_held_results_of_a_caught_peer(referee,
         waiting, sampled, held, last = (take(0) for _ in range(4))
         for batch in (waiting, sampled, held):
             answer(batch, "eve", "forged")
-        answer(take(0), "lab", "right")
+        for _ in range(2):
+            answer(take(0), "lab", "right")
         while batch := take(0):
             answer(batch, "ann", "right")
         answer(last, "eve", "forged")
         answer(take(0), "ann", "right")
         assert list(results) == ["right"] * 4 and referee.banned == {"eve"}
+
+
+def fail(name, error):
+    return PeerAnswer(name, [None], {0: error})
+
+
+NOT_RUN = zlb.JobFailed("no trusted machine can repeat it")
+AB, BA = {"a": 1, "b": 2}, {"b": 2, "a": 1}
+# Machines whose names begin with "lab" are trusted. A verdict is given as the index of an answer.
+POLLS = {
+    "volunteers agree": ("quorum:2", [say("ann", 1), say("bob", 1)], 0, ""),
+    "a trusted voter is preferred": ("quorum:2", [say("ann", AB), say("lab", BA)], 1, ""),
+    "volunteers do not outvote it": ("quorum:2", [say("eve", 0), say("lab", 1), say("lab", 1)], 1, "eve"),
+    "nor its error": (
+        "quorum:2",
+        [fail("lab", OSError()), say("eve", 0), say("mal", 0), fail("lab", OSError())],
+        0,
+        "",
+    ),
+    "unless that does not recur": (
+        "quorum:2",
+        [fail("lab", OSError()), say("ann", 1), say("bob", 1), say("lab", 1)],
+        3,
+        "",
+    ),
+    "the minority was right": (
+        "quorum:2",
+        [say("ann", 1), say("eve", 0), say("mal", 0), say("lab", 1), say("lab", 1)],
+        3,
+        "eve mal",
+    ),
+    "volunteers do not decide between trusted machines": (
+        "quorum:2",
+        [say("lab1", 0), say("lab2", 1), say("eve", 0), say("lab3", 1)],
+        1,
+        "eve lab1",
+    ),
+    "no ban without a trusted run": (
+        "quorum:2",
+        [say("eve", 0), say("ann", 1), say("bob", 1), fail("lab", NOT_RUN)],
+        1,
+        "",
+    ),
+    "no ban after only one": ("spot:1", [say("eve", 0), say("lab", 1), fail("lab", NOT_RUN)], 1, ""),
+    "nor if the two differ slightly": (
+        "spot:1",
+        [say("ann", 0.5), say("lab", 0.1), say("lab", 0.1 + 1e-9)],
+        1,
+        "",
+    ),
+    "nor for rounding in a set": ("spot:1", [say("ann", {0.3, "a"}), say("lab", {0.1 + 0.2, "a"})], 1, ""),
+    "the order of a dict": ("quorum:2", [say("eve", BA), say("ann", AB), say("lab", AB)], 2, ""),
+    "the sign of a zero": ("quorum:2", [say("eve", -0.0), say("ann", 0.0), say("lab", 0.0)], 2, ""),
+    "the text of an error": (
+        "quorum:2",
+        [fail("eve", KeyError("lie")), fail("ann", KeyError("a")), fail("lab", KeyError("a"))],
+        2,
+        "",
+    ),
+}
+
+
+@pytest.mark.parametrize(("verify", "answers", "winner", "banned"), POLLS.values(), ids=POLLS)
+def test_the_last_answer_brings_the_verdict(referee, verify, answers, winner, banned):
+    poll = Check(referee, *parse_call_verification(verify)).open_poll()
+    for answer in answers[:-1]:
+        assert poll.add(answer) is None and not referee.banned
+    assert poll.eligibility.needs_trust == (
+        answers[-1].where == "lab" and len(answers) > 2 or "spot" in verify
+    )
+    verdict = poll.add(answers[-1])
+    assert verdict[:3] == answers[winner][:3] and referee.banned == set(banned.split())
+
+
+def test_a_call_that_is_not_deterministic_is_reported_and_bans_nobody(referee, caplog, monkeypatch):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    answers = say("ann", 7, 0.1), say("lab", 7, 0.2), say("lab", 7, 0.3)
+    quorum, spot = Check(referee, 2, 0), Check(referee, 1, 1e-30)
+    *_, verdict = map(quorum.open_poll().add, answers)
+    assert (
+        verdict.values[0] == 7 and list(verdict.errors) == [1] and "not deterministic" in str(verdict.errors)
+    )
+    *_, verdict = map(spot.open_poll().add, answers)
+    assert verdict == answers[1] and "not deterministic" in caplog.text
+    *_, by_chance = map(quorum.open_poll().add, (answers[0], answers[1], answers[1]))
+    assert by_chance == answers[1] and not referee.banned
+    monkeypatch.setattr(referee, "is_on_probation", lambda node: False)
+    assert list(map(spot.open_poll().add, answers[:2])) == [None, answers[1]]
+
+
+@pytest.mark.parametrize(
+    "hosts",
+    [("10.0.0.1", "[::ffff:10.0.0.1]"), ("[2001:db8::1]", "[2001:db8::2]"), ("localhost", "127.0.0.2")],
+)
+def test_guests_at_one_address_count_once(referee, hosts):
+    poll = Check(referee, 2, 0).open_poll()
+    for name, host in zip(("eve", "mal", "ann"), (*hosts, "10.0.0.2"), strict=True):
+        referee.note_guest(name, f"tcp://{host}:7401")
+    assert poll.add(say("eve", 1)) is None and poll.eligibility.avoided == {"eve", "mal"}
+    assert poll.add(say("mal", 1)) is None and "count once" in poll.explain_deadlock()
+    assert poll.add(say("ann", 1)).values == [1]
+
+
+def test_the_order_in_which_a_set_was_sent_does_not_show():
+    sent = [{0, 8}, {8, 0}]
+    assert list(sent[0]) != list(sent[1])
+    first, second = decode_results(DataResults(encode_results(sent, {}, [], None)), 2).values
+    assert list(first) == list(second)
+
+
+def test_a_ban_outlasts_any_number_of_right_answers_until_it_is_lifted(referee, tmp_path):
+    def run(*words):
+        return CliRunner().invoke(main.zlb, ["grid", *words, "--state-dir", tmp_path])
+
+    def open_later():
+        return Referee(State(tmp_path), ME, bool, print)
+
+    for _ in range(1000):
+        referee.credit("eve.key.p-1")
+    list(map(Check(referee, 1, 1).open_poll().add, (say("eve.key.p-1", 0), say("lab", 1), say("lab", 1))))
+    referee.close()
+    with State(tmp_path) as state:
+        state.save([STRANGER.add_failure().to_standing("old.key2.p-1")])
+    assert open_later().banned == {"key", "key2"} and len(run("bans").stdout.splitlines()) == 3
+    assert [run("unban", name).exit_code for name in ("eve", "eve", "old.key2.p-1")] == [0, 2, 0]
+    assert not open_later().banned and open_later().is_on_probation("eve.key.p-1")
 
 
 def test_verify_is_parsed():

@@ -17,10 +17,11 @@ from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
 from zlb.calls.commands.execution import ShellCommand
 from zlb.calls.map.result_iterator import CallOutcome
+from zlb.calls.packing.volunteer_setup import WITHHELD
 from zlb.cli.output.run_report import _read_ending
 from zlb.core.endpoints import shown, with_key
 from zlb.drivers.curve import own_curve_key
-from zlb.drivers.state_dir import State
+from zlb.membership.bans import list_bans
 from zlb.protocols.membership.permissions import GridRole
 
 pytestmark = pytest.mark.slow
@@ -31,8 +32,9 @@ def volunteers(environment, tmp_path_factory):
     machines = GridMachines(SimpleNamespace(add_host=lambda: None), tmp_path_factory.mktemp("volunteers"))
     lab, endpoints, state_dirs = machines.add("lab"), {}, {}
     with spawning(environment) as spawn:
-        for name in ("ann", "bob", "eve"):
-            state_dir = state_dirs[name] = machines.add(name, GridRole.WORKER).state_dir
+        for name in ("ann", "bob", "eve", "trusted"):
+            role = GridRole.SUBMITTER if name == "trusted" else GridRole.WORKER
+            state_dir = state_dirs[name] = machines.add(name, role).state_dir
             more = {"ZLB_STATE_DIR": str(state_dir), "IS_HOSTILE": "yes" * (name == "eve")}
             peer = start_peer(spawn, "--functions-from", lab.fingerprint, "--nice", "0", more=more)
             endpoints[name] = with_key(shown(peer.endpoint), own_curve_key(state_dir).public)
@@ -42,7 +44,8 @@ def volunteers(environment, tmp_path_factory):
 @pytest.fixture
 def open_grid(volunteers, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (volunteers.state_dir / "trust.json").unlink(missing_ok=True)
+    for name in ("trust.json", "bans.json"):
+        (volunteers.state_dir / name).unlink(missing_ok=True)
 
     def open_grid(*names, slots=None, **options):
         where = [volunteers.endpoints[name] for name in names]
@@ -63,7 +66,7 @@ def forge_square(n):
 
 
 def list_distrusted(volunteers):
-    return [s.node.partition(".")[0] for s in State(volunteers.state_dir).standings() if s[2] > 0]
+    return [ban.node.partition(".")[0] for ban in list_bans(volunteers.state_dir).values()]
 
 
 def test_volunteers_are_idle_unless_the_program_asks_for_them(open_grid):
@@ -100,6 +103,16 @@ def test_results_and_exceptions_arrive_as_data(open_grid):
         assert printer.result() is None and printer.output.endswith("is dropped]\n")
 
 
+def test_a_trusted_peer_follows_the_same_rules_in_a_program_with_volunteers(open_grid, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["/home/me/job.py", "--token", "secret"])
+    for name in ("ann", "trusted"):
+        with open_grid(name) as grid:
+            assert type(grid.submit(OrderedDict).exception()) is TypeError
+            assert grid.submit(lambda: sys.argv).result() == ["job.py", WITHHELD]
+    with open_grid("trusted", volunteers=False) as grid:
+        assert grid.submit(lambda: OrderedDict(argv=sys.argv)).result() == {"argv": sys.argv}
+
+
 @pytest.mark.parametrize("padding", [0, 100_000])
 def test_a_pickle_of_a_volunteer_is_never_loaded(open_grid, tmp_path, padding):
     class Trap:
@@ -134,7 +147,7 @@ def test_a_map_under_quorum_is_exact_and_the_forger_is_banned(open_grid, volunte
     assert ban.startswith("eve.") and list_distrusted(volunteers) == ["eve"]
     with open_grid("ann", "eve", slots=1) as grid:
         assert list(grid.map(forge_square, range(3001), checkpoint="db")) == [n * n for n in range(3001)]
-        wait_until(lambda: "see trust.json" in caplog.text)
+        wait_until(lambda: "see zlb grid bans" in caplog.text)
 
 
 def test_only_agreed_files_are_written_and_an_error_is_only_a_vote(open_grid, volunteers):
@@ -142,6 +155,7 @@ def test_only_agreed_files_are_written_and_an_error_is_only_a_vote(open_grid, vo
         if is_hostile() and n < 3:
             raise MemoryError
         Path(f"{n}.txt").write_text("forged" if is_hostile() else str(n))
+        os.utime(f"{n}.txt", (4e9, 4e9))
 
     with open_grid("ann", "bob", "eve") as grid:
         checked = grid.options(verify="quorum:2", outputs="*.txt")
@@ -150,6 +164,7 @@ def test_only_agreed_files_are_written_and_an_error_is_only_a_vote(open_grid, vo
         list(checked.map(write, range(3, 9)))
         assert type(checked.submit(divmod, 1, 0).exception()) is ZeroDivisionError
     assert [path.read_text() for path in sorted(Path().iterdir())] == list("012345678")
+    assert all(path.stat().st_mtime < 4e9 for path in Path().iterdir())
     assert list_distrusted(volunteers) == ["eve"]
 
 
@@ -208,7 +223,7 @@ def test_a_command_passes_a_volunteer_that_lacks_it_and_reports_a_forged_result(
 
 
 def test_commands_run_on_volunteers_under_a_quorum(open_grid, volunteers, environment):
-    peers = [word for endpoint in volunteers.endpoints.values() for word in ("--peer", endpoint)]
+    peers = [word for name in ("ann", "bob", "eve") for word in ("--peer", volunteers.endpoints[name])]
     script = "echo {}$IS_HOSTILE; echo e >&2; echo {} > {}.out; exit $(({} == 5 ? 7 : 0))"
     options = "--volunteers", "--verify", "quorum:2", "--json", "-k", "--return", "{}.out"
     variables = environment | {"ZLB_STATE_DIR": str(volunteers.state_dir)}

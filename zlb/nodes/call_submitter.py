@@ -181,6 +181,8 @@ class CallSubmitter(LinkedNode):
     def _on_peer(self, now: int, node: NodeId) -> None:
         is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
         why = self._explain_unused(node) if is_volunteer else ""
+        if find_machine(node) in self.banned:
+            why = "it has failed a check earlier, and is banned (see zlb grid bans)"
         self.calls.set_volunteer(now, node, is_volunteer)
         if why:
             self.calls.on_gone(now, node)
@@ -204,8 +206,6 @@ class CallSubmitter(LinkedNode):
         if not self.uses_volunteers:
             is_account = isinstance(role, LocalRole)
             return explain_denial(role, Operation.RETURN_PICKLES) if is_account else IDLE_VOLUNTEER
-        if find_machine(node) in self.banned:
-            return "it has failed a check earlier, and is banned (see trust.json)"
         return (
             "" if self.neighbours.supports(node, Capability.CALLS) else "a volunteer needs zlb 0.3.0 or newer"
         )

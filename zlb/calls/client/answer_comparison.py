@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import cmath
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -17,7 +17,8 @@ from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.output_files import digest_outputs, has_outputs
 from zlb.calls.packing.pickled_calls import ADVICE, warn_once
 from zlb.calls.packing.volunteer_results import NOTICES_MAX, DataResults, decode_results
-from zlb.core.grid_errors import JobFailed
+from zlb.calls.worker.plain_data import DataWriter
+from zlb.core.grid_errors import JobFailed, WorkerLost
 
 ROUNDING = 1e-5
 """Floats that differ by less than this, relatively or absolutely, may both be honest."""
@@ -37,6 +38,11 @@ class PeerAnswer(NamedTuple):
     files: Mapping[str, bytes] = MappingProxyType({})
     """The digest of each output file. They are still in `container`."""
     container: bytes | Blob = b""
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the calls did not run to their end, or their results were unreadable."""
+        return any(isinstance(error, JobFailed | WorkerLost) for error in self.errors.values())
 
     def cut(self, count: int) -> PeerAnswer:
         errors = {index: error for index, error in self.errors.items() if index < count}
@@ -81,13 +87,40 @@ def agree(first: PeerAnswer, second: PeerAnswer) -> bool:
     return first.files == second.files
 
 
+def is_identical(first: PeerAnswer, second: PeerAnswer) -> bool:
+    """Return whether answers that agree also have the same order of keys, signs of zeros, and texts of errors."""
+    if first.errors and (first.container or second.container):  # the files of a failure are not compared
+        return False
+    if any(error.args != second.errors[index].args for index, error in first.errors.items()):
+        return False
+    try:
+        return all(
+            _encode(one) == _encode(other) for one, other in zip(first.values, second.values, strict=True)
+        )
+    except (TypeError, ValueError):  # no honest worker would have sent it
+        return False
+
+
+def _encode(value: object) -> bytearray:
+    writer = DataWriter()
+    writer.add(value)
+    return writer.document
+
+
 def contradict(first: PeerAnswer, second: PeerAnswer) -> bool:
     """Return whether two answers differ by more than rounding, or an error that one machine may have had, explains."""
+    return first is not second and bool(list_contradictions(first, second))
+
+
+def list_contradictions(first: PeerAnswer, second: PeerAnswer) -> list[int]:
+    """Return the indexes of the calls in which two answers contradict each other. Files belong to all calls."""
     failed = first.errors.keys() | second.errors.keys()
-    return (not failed and first.files != second.files) or any(
-        index not in failed and not is_same(one, other, ROUNDING)
+    have_other_files = not failed and first.files != second.files
+    return [
+        index
         for index, (one, other) in enumerate(zip(first.values, second.values, strict=False))
-    )
+        if have_other_files or (index not in failed and not is_same(one, other, ROUNDING))
+    ]
 
 
 def _identify_error(error: BaseException | None) -> object:
@@ -104,10 +137,12 @@ def is_same(one: Any, other: Any, tolerance: float = 0) -> bool:
         return len(one) == len(other) and all(map(is_same, one, other, [tolerance] * len(one)))
     if kind is dict:
         ours, theirs = ({_identify_key(key): value for key, value in side.items()} for side in (one, other))
-        return ours.keys() == theirs.keys() and all(
-            is_same(ours[key], theirs[key], tolerance) for key in ours
-        )
+        if ours.keys() != theirs.keys():
+            return bool(tolerance) and _differ_in_floats_only(one, other)
+        return all(is_same(ours[key], theirs[key], tolerance) for key in ours)
     if kind is set or kind is frozenset:
+        if tolerance:
+            return _differ_in_floats_only(one, other)
         return len(one) == len(other) and set(map(_identify_key, one)) == set(map(_identify_key, other))
     if kind is float or kind is complex:
         is_close = cmath.isclose(one, other, rel_tol=tolerance, abs_tol=tolerance)
@@ -122,6 +157,19 @@ def _identify_key(key: Any) -> object:
     if kind.__module__ == "numpy":  # some have no `repr`
         return kind, key.dtype.str, key.tobytes()
     return kind, key if kind in (int, str, bytes) else repr(key)
+
+
+def _differ_in_floats_only(one: Iterable[Any], other: Iterable[Any]) -> bool:
+    """Rounding can merge or reorder keys, so there is no telling which floats of two sets belong together."""
+    return set(map(_blank_floats, one)) == set(map(_blank_floats, other))
+
+
+def _blank_floats(key: Any) -> object:
+    kind = type(key)
+    if kind is tuple or kind is frozenset:
+        return kind, kind(map(_blank_floats, key))
+    is_float = kind in (float, complex) or (kind.__module__ == "numpy" and key.dtype.kind in "fc")
+    return kind if is_float else _identify_key(key)
 
 
 def _is_same_array(one: Any, other: Any, tolerance: float) -> bool:

@@ -33,7 +33,8 @@ from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.drivers.system.signals import limit_wait
 
 if TYPE_CHECKING:
-    from zlb.calls.client.verification import Check, Referee
+    from zlb.calls.client.referee import Referee
+    from zlb.calls.client.verification import Check
     from zlb.calls.packing.spool import Spool
 
 _live: dict[CallQueue, bool] = {}

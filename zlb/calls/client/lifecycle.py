@@ -320,8 +320,9 @@ class Call(ABC):
         """Return the results without the files."""
         options = self._spec.options
         patterns = self._patterns if options.keeps_failed_outputs or not has_failed else ()
+        directory, is_verified = self._directory or os.getcwd(), self._poll is not None
         results, self.outputs = write_outputs(
-            container, self._directory or os.getcwd(), patterns, is_wanted, has_failed, options.spool
+            container, directory, patterns, is_wanted, has_failed, options.spool, is_verified
         )
         return results
 
@@ -366,7 +367,7 @@ class Call(ABC):
             if is_repeated:
                 self.history += (attempt,)
         if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
-            if answer or batch.where:
+            if answer or batch.where or (self._poll and self._poll.fallback):
                 self._weigh(batch, answer or self._make_failure(batch, end))
                 return
             if self._poll and end == NONE_ELIGIBLE:

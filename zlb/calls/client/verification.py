@@ -1,100 +1,49 @@
 """`verify=` for functions and commands: decides whether a call runs again, where, and whose answer counts.
 
-There is no scheduler here. A `Call` hands each answer to its `Poll`. Until that has a verdict, the call queues again
-like a retry, with an `Eligibility` that keeps it off the machines that have answered. So the copies run one after
-another, which doubles the latency of a call but costs no more work, and needs no cancelling of spare copies.
+There is no scheduler here, and no I/O. A `Call` hands each answer to its `Poll`. Until that has a verdict, the call
+queues again like a retry, with an `Eligibility` that says where it may run. So the copies run one after another, which
+doubles the latency of a call but costs no more work, and needs no cancelling of spare copies.
 
-The `Referee` keeps what one grid has learned about machines. Answers arrive in the runner's thread and in the thread
-that handles large results, so it has a lock.
+A difference between two answers proves nothing, since the call may measure time or draw random numbers. So a dispute
+goes to arbitration: the call runs on a trusted peer, or else on this machine, and that answer counts. If a volunteer
+has contradicted it, the call runs there once more. Only two equal trusted runs get the volunteer banned.
 """
 
 from __future__ import annotations
 
-import logging
 import random
-import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import NamedTuple
-from weakref import WeakMethod
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from zlb.calls.client.answer_comparison import PeerAnswer, agree, contradict
-from zlb.core.ids import NodeId, find_machine
-from zlb.drivers.state_dir import State
+from zlb.calls.client.answer_comparison import (
+    PeerAnswer,
+    agree,
+    contradict,
+    is_identical,
+    list_contradictions,
+)
+from zlb.calls.packing.pickled_calls import warn_once
+from zlb.core.grid_errors import JobFailed
+from zlb.core.ids import find_machine
 from zlb.protocols.calls.session import Eligibility
-from zlb.protocols.verification.trust import PROBATION, STRANGER, read_standing
 
-log = logging.getLogger("zlb")
+if TYPE_CHECKING:
+    from zlb.calls.client.referee import Referee
 
-
-class Referee:
-    """Trust is shared with searches, through `state`. `expel` ends the runs on a machine; `me` is never expelled."""
-
-    def __init__(
-        self, state: State, me: str, is_volunteer: Callable[[str], bool], expel: Callable[[str], None]
-    ) -> None:
-        self._state, self._machine, self._expel = state, find_machine(me), expel
-        self.is_volunteer = is_volunteer
-        self._trust = {standing.node: read_standing(standing) for standing in state.standings()}
-        self._changed: set[NodeId] = set()
-        self.banned = frozenset(
-            find_machine(node) for node, trust in self._trust.items() if not trust.accepted
-        ) - {self._machine}
-        """Machines, because a peer can choose another name, but not another key."""
-        self.lock = threading.RLock()
-        self.open_checks: dict[str, SpotCheck] = {}
-        """For each machine, the latest sample that is being repeated."""
-        self._watchers: list[WeakMethod[Callable[[str], None]]] = []
-
-    def is_banned(self, node: str) -> bool:
-        return find_machine(node) in self.banned
-
-    def is_on_probation(self, node: str) -> bool:
-        return self._trust.get(NodeId(node), STRANGER).in_a_row < PROBATION
-
-    def watch(self, on_ban: Callable[[str], None]) -> None:
-        """Call a method with each machine that is banned, for as long as its object lives."""
-        with self.lock:
-            self._watchers = [*(watcher for watcher in self._watchers if watcher()), WeakMethod(on_ban)]
-
-    def judge(self, answer: PeerAnswer, verdict: PeerAnswer, why: str) -> None:
-        """Credit a peer for an answer that was right, or ban it for one that cannot be honest."""
-        node, machine = NodeId(answer.where), find_machine(answer.where)
-        is_right = answer is verdict or agree(answer, verdict)
-        if not (is_right or contradict(answer, verdict)):
-            return
-        with self.lock:
-            if machine in self.banned or machine == self._machine:
-                return
-            trust = self._trust.get(node, STRANGER)
-            self._trust[node] = trust.add_success() if is_right else trust.add_failure()
-            self._changed.add(node)
-            if is_right:
-                return
-            self.banned |= {machine}
-            self._save()
-        log.warning("%s is banned: %s", node, why)
-        self._expel(machine)
-        for watcher in self._watchers:
-            if on_ban := watcher():
-                on_ban(machine)
-
-    def close(self) -> None:
-        with self._state, self.lock:
-            self._save()
-
-    def _save(self) -> None:
-        if self._changed:
-            self._state.save([self._trust[node].to_standing(node) for node in self._changed])
-            self._changed.clear()
+NOT_DETERMINISTIC = "the call is not deterministic: two runs on a trusted machine gave different results"
 
 
-class Check(NamedTuple):
-    """`quorum:copies`, or `spot:share` if `share` is not 0."""
+@dataclass(eq=False)
+class Check:
+    """`quorum:copies`, or `spot:share` if `share` is not 0, for one `map` or `submit`."""
 
     referee: Referee
     copies: int
     share: float
+    is_deterministic: bool = True
+    """Until two trusted runs have differed. After that, two equal ones may be chance."""
 
     def open_poll(self) -> Poll:
         return SpotCheck(self) if self.share else Quorum(self)
@@ -108,15 +57,27 @@ class Poll(ABC):
         self.answers: list[PeerAnswer] = []
         self.is_unchecked = False
         """Whether the verdict is the word of one volunteer."""
+        self.fallback: PeerAnswer | None = None
+        """During arbitration: the verdict if no trusted machine can run the call to its end."""
+        self._is_arbitrating = False
 
     @property
-    @abstractmethod
     def eligibility(self) -> Eligibility:
         """Where the next attempt may run."""
+        if self._is_arbitrating:
+            return Eligibility(self._referee.banned, needs_trust=True)
+        voters = (self._referee.list_aliases(answer.where) for answer in self.answers)
+        return Eligibility(self._referee.banned.union(*voters))
 
-    @abstractmethod
     def add(self, answer: PeerAnswer) -> PeerAnswer | None:
         """Return the answer that counts; None if the call must run again."""
+        self.is_unchecked = False
+        if not self._is_arbitrating:
+            return self._add_vote(answer)
+        if answer.is_aborted:
+            return self.fallback or answer
+        self.answers.append(answer)
+        return self._arbitrate()
 
     def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         """Return True if a verdict has to wait. `resume` is called when it no longer does."""
@@ -124,41 +85,114 @@ class Poll(ABC):
 
     def close(self) -> None:
         """Called when the call has ended, in whatever way."""
-        self.answers = []
+        self.answers, self.fallback = [], None
 
     def explain_deadlock(self) -> str:
         """Return why there is no verdict, when no eligible machine is left."""
         return "no machine that is not banned can run it"
 
+    @abstractmethod
+    def _add_vote(self, answer: PeerAnswer) -> PeerAnswer | None:
+        """Like `add`, before arbitration."""
+
+    @abstractmethod
+    def _settle_nondeterministic(self, first: PeerAnswer, second: PeerAnswer) -> PeerAnswer:
+        """Return the verdict when two trusted runs contradict each other."""
+
+    def _list_answers(self) -> list[PeerAnswer]:
+        """A short answer can agree with two longer ones that differ, so only the calls that all have are settled."""
+        count = min((len(answer.values) for answer in self.answers), default=0)
+        return [answer.cut(count) for answer in self.answers if not self._referee.is_banned(answer.where)]
+
+    def _list_trusted(self, answers: list[PeerAnswer]) -> list[PeerAnswer]:
+        return [one for one in answers if not (one.is_aborted or self._referee.is_volunteer(one.where))]
+
+    def _arbitrate(self) -> PeerAnswer | None:
+        self._is_arbitrating = True
+        answers = self._list_answers()
+        runs = self._list_trusted(answers)
+        if not runs:
+            return None
+        first, last = runs[0], runs[-1]
+        suspects = [answer.where for answer in answers if contradict(answer, first)]
+        for node in filter(self._referee.is_volunteer, suspects):
+            self._referee.doubt(node)
+        may_be_mishap = bool(first.errors) and not all(agree(answer, first) for answer in answers)
+        if len(runs) == 1 and (suspects or may_be_mishap):
+            self.fallback = first
+            return None
+        if contradict(first, last):
+            self._check.is_deterministic = False
+            return self._settle_nondeterministic(first, last)
+        verdict = min(runs, key=lambda run: len(run.errors))
+        self._judge(answers, verdict, is_proven=len(runs) > 1 and agree(first, last))
+        return verdict
+
+    def _judge(self, answers: list[PeerAnswer], verdict: PeerAnswer, is_proven: bool) -> None:
+        """Credit the volunteers that were right. If the verdict is proven, ban those that contradict it."""
+        for answer in answers:
+            if answer is verdict or agree(answer, verdict):
+                if self._referee.is_volunteer(answer.where):
+                    self._referee.credit(answer.where)
+            elif is_proven and self._check.is_deterministic and contradict(answer, verdict):
+                earlier = ", and its results that were already delivered may be wrong" * bool(
+                    self._check.share
+                )
+                self._referee.ban(answer.where, f"two trusted runs agree on another result{earlier}")
+
 
 class Quorum(Poll):
-    """An error is a vote like any other, so one machine can neither forge a result nor fail the call."""
+    """An error is a vote like any other, so one volunteer can neither forge a result nor fail the call."""
 
-    @property
-    def eligibility(self) -> Eligibility:
-        return Eligibility(self._referee.banned | {find_machine(answer.where) for answer in self.answers})
-
-    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
+    def _add_vote(self, answer: PeerAnswer) -> PeerAnswer | None:
         self.answers.append(answer)
-        answers = [given for given in self.answers if not self._referee.is_banned(given.where)]
-        # A short answer can agree with two longer ones that differ, so only the calls that all have are settled.
-        count = min(len(given.values) for given in self.answers)
-        latest = answer.cut(count)
-        majority = [given for given in answers if given is answer or agree(given, latest)]
-        if len(majority) < self._check.copies:
+        answers = self._list_answers()
+        trusted = self._list_trusted(answers)
+        if not all(agree(trusted[0], other) for other in trusted[1:]):  # volunteers have no say in that
+            if majority := self._find_majority(trusted):
+                self._judge(answers, majority[0], is_proven=True)
+            return majority[0] if majority else None
+        majority = self._find_majority(answers)
+        if not (trusted or majority):
             return None
-        # What is not compared, such as the text of an exception, is taken from a trusted machine if possible.
-        verdict = min(majority, key=lambda given: self._referee.is_volunteer(given.where)).cut(count)
-        for given in answers:
-            self._referee.judge(given, verdict, f"{len(majority)} other machines have outvoted its result")
-        return verdict
+        leader = (trusted or majority)[0]
+        is_disputed = any(contradict(other, leader) for other in answers if other is not leader)
+        if majority and trusted:
+            is_disputed |= not any(voter is leader for voter in majority)
+        elif majority and not leader.is_aborted:
+            # What agreement ignores, such as the order of a dict, must not be one volunteer's choice.
+            is_disputed |= not all(is_identical(leader, voter) for voter in majority[1:])
+        if is_disputed:
+            self.fallback = leader
+            return self._arbitrate()
+        if not majority:
+            return None
+        self._judge(answers, leader, is_proven=False)
+        return leader
+
+    def _find_majority(self, answers: list[PeerAnswer]) -> list[PeerAnswer]:
+        """Return answers that agree and have enough votes; else none."""
+        for candidate in answers[: max(0, len(answers) - self._check.copies + 1)]:
+            group = [answer for answer in answers if answer is candidate or agree(answer, candidate)]
+            if len({min(self._referee.list_aliases(answer.where)) for answer in group}) >= self._check.copies:
+                return group
+        return []
+
+    def _settle_nondeterministic(self, first: PeerAnswer, second: PeerAnswer) -> PeerAnswer:
+        error = JobFailed(
+            f"verify=quorum:{self._check.copies} cannot check a result, because {NOT_DETERMINISTIC}"
+        )
+        failed = dict.fromkeys(list_contradictions(first, second), error)
+        return first._replace(errors=first.errors | failed, files={}, container=b"")
 
     def explain_deadlock(self) -> str:
         needed = f"verify=quorum:{self._check.copies} needs {self._check.copies} machines that agree"
-        answers = [given for given in self.answers if not self._referee.is_banned(given.where)]
+        answers = self._list_answers()
         names = ", ".join(given.where for given in answers)
         if all(agree(answers[0], given) for given in answers[1:]):
-            return f"{needed}, but {f'only {names}' if names else 'none'} can run it: add a machine"
+            has_aliases = any(len(self._referee.list_aliases(given.where)) > 1 for given in answers)
+            remedy = "add a machine" + " (guests at one address count once)" * has_aliases
+            return f"{needed}, but {f'only {names}' if names else 'none'} can run it: {remedy}"
         if error := next((error for given in answers for error in given.errors.values()), None):
             return f"{needed}, but {names} differ, and one has raised {error!r:.200}"
         if any(contradict(answers[0], given) for given in answers[1:]):
@@ -167,7 +201,7 @@ class Quorum(Poll):
 
 
 class SpotCheck(Poll):
-    """Repeats a volunteer's first results, its errors, and a random share of the rest, on a trusted machine.
+    """Sends a volunteer's first results, its errors, and a random share of the rest to arbitration.
 
     While a sample is being repeated, later results of that volunteer wait for it.
     """
@@ -176,41 +210,48 @@ class SpotCheck(Poll):
         super().__init__(check)
         self._held: list[Callable[[], None]] = []
 
-    @property
-    def eligibility(self) -> Eligibility:
-        return Eligibility(self._referee.banned, needs_trust=bool(self.answers))
-
-    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
-        referee, self.is_unchecked = self._referee, False
-        if self.answers:
-            why = "a trusted machine got another result. Its results that were already delivered may be wrong"
-            referee.judge(self.answers[0], answer, why)
-            return answer
+    def _add_vote(self, answer: PeerAnswer) -> PeerAnswer | None:
+        referee = self._referee
         if not referee.is_volunteer(answer.where):
             return answer
         if referee.is_banned(answer.where):
             return None
         is_sampled = random.SystemRandom().random() < self._check.share
-        if not (is_sampled or answer.errors or referee.is_on_probation(answer.where)):
+        is_useless = not self._check.is_deterministic  # nothing that a volunteer says can be checked
+        if not (is_sampled or answer.errors or is_useless or referee.is_on_probation(answer.where)):
             self.is_unchecked = True
             return answer
         with referee.lock:
             self.answers.append(answer)
-            referee.open_checks[find_machine(answer.where)] = self
-        return None
+            referee.open_checks[find_machine(answer.where)] = self._held
+        return self._arbitrate()
+
+    def _arbitrate(self) -> PeerAnswer | None:
+        if len(self.answers) > 1 and not self._check.is_deterministic:
+            return self.answers[-1]
+        return super()._arbitrate()
+
+    def _settle_nondeterministic(self, first: PeerAnswer, second: PeerAnswer) -> PeerAnswer:
+        consequence = "Nobody is banned, and results are taken from trusted machines"
+        warn_once(
+            "nondeterministic",
+            f"verify=spot cannot check volunteers, because {NOT_DETERMINISTIC}. {consequence}",
+        )
+        return first
 
     def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         with self._referee.lock:
-            sample = self._referee.open_checks.get(find_machine(verdict.where)) if self.is_unchecked else None
-            if sample:
-                sample._held.append(resume)
-        return sample is not None
+            held = self._referee.open_checks.get(find_machine(verdict.where)) if self.is_unchecked else None
+            if held is not None:
+                held.append(resume)
+        return held is not None
 
     def close(self) -> None:
         with self._referee.lock:
             for machine in [find_machine(answer.where) for answer in self.answers]:
-                if self._referee.open_checks.get(machine) is self:
+                if self._referee.open_checks.get(machine) is self._held:
                     del self._referee.open_checks[machine]
-            held, self._held, self.answers = self._held, [], []
+            held, self._held = self._held, []
+            super().close()
         for resume in held:
             resume()

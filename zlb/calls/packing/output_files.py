@@ -18,6 +18,7 @@ import os
 import stat
 import struct
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -79,10 +80,12 @@ def write_outputs(
     is_wanted: Callable[[], bool],
     has_failed: bool = False,
     spool: Spool | None = None,
+    is_verified: bool = False,
 ) -> tuple[Blob, Written]:
     """Return the results without the files, and the names of these. Raise `OSError` or `ValueError`.
 
-    All files are written under temporary names first, and then put in place if they are still wanted.
+    All files are written under temporary names first, and then put in place if they are still wanted. Those of a
+    call that `is_verified` get the present time and the default permissions, because theirs were not compared.
     """
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
@@ -91,6 +94,9 @@ def write_outputs(
     try:
         for output in outputs:
             row = output.row
+            if is_verified:
+                row.mode = 0o777 if row.mode & stat.S_IXUSR else 0o666
+                row.mtime_ns = time.time_ns()
             if spool and SPOOLED_NAME.fullmatch(row.name):
                 target = _prepare_spooled(results, output, spool)
             else:

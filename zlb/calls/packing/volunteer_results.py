@@ -129,7 +129,8 @@ class _DataReader:
             case Tag.TUPLE, items:
                 return tuple(items)
             case Tag.SET | Tag.FROZENSET, items:
-                return (set if tag is Tag.SET else frozenset)(_check_keys(items))
+                # Sorted, because the order of insertion shows when a set is iterated.
+                return (set if tag is Tag.SET else frozenset)(sorted(_check_keys(items), key=hash))
             case Tag.BYTEARRAY, [bytes(data)]:
                 return bytearray(data)
             case Tag.BIG_INT, [bytes(data)]:

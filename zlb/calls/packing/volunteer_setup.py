@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 from weakref import WeakKeyDictionary
 
@@ -11,16 +12,28 @@ from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.call_batch import Program
 from zlb.wire.call_messages import RunSetup
 
-_variants: WeakKeyDictionary[Blob, dict[RunSetup, tuple[RunSetup, Blob]]] = WeakKeyDictionary()
+WITHHELD = "<zlb withholds sys.argv when volunteers are used>"
+"""Stands for the program's arguments, so that code which parses them fails instead of using its defaults."""
+
+_variants: WeakKeyDictionary[Blob, dict[tuple[RunSetup, bool], tuple[RunSetup, Blob | None]]] = (
+    WeakKeyDictionary()
+)
 """By the original settings. A set-up is sent again unless it is the same object as for the previous batch."""
 
 
-def ask_for_data(program: Program) -> Program:
-    """The result keeps the blobs of `program`, so that a batch can go out with either set-up."""
+def ask_for_data(program: Program, for_volunteers: bool = False) -> Program:
+    """Return `program` with results as data. `for_volunteers` also hides its command line, which may have secrets."""
     original = program.blobs[program.setup.settings]
-    variants = _variants.setdefault(original, {})
-    if program.setup not in variants:
-        settings = intern(pickle.dumps(pickle.loads(original.view()) | {"returns_data": True}))
-        variants[program.setup] = replace(program.setup, settings=settings.id), settings
-    setup, settings = variants[program.setup]
-    return Program(setup, program.blobs | {settings.id: settings}, program.needs)
+    variants, key = _variants.setdefault(original, {}), (program.setup, for_volunteers)
+    if key not in variants:
+        fields = pickle.loads(original.view()) | {"returns_data": True}
+        if for_volunteers and (argv := fields["argv"]):
+            fields["argv"] = (os.path.basename(argv[0]), *[WITHHELD] * (len(argv) > 1))
+        settings = intern(pickle.dumps(fields))
+        # A value that refers to its own key would never be freed.
+        variants[key] = (
+            replace(program.setup, settings=settings.id),
+            None if settings is original else settings,
+        )
+    setup, changed = variants[key]
+    return Program(setup, program.blobs | {setup.settings: changed or original}, program.needs)

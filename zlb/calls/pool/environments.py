@@ -11,6 +11,7 @@ new environment. Its interpreter is never started outside the sandbox afterwards
 from __future__ import annotations
 
 import hashlib
+import logging
 import os
 import re
 import shutil
@@ -28,13 +29,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.calls.pool.environment_cache import use_environment
-from zlb.core import limits
+from zlb.core import humanize, limits
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.process_trees import ProcessTree
 
 if TYPE_CHECKING:
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
+
+log = logging.getLogger("zlb")
+URL = re.compile(r"[a-z][a-z0-9+.-]{0,15}://\S+", re.IGNORECASE)
+URL_TRAILERS = "`'\").,;:"
 
 
 class InstallFailed(Exception):
@@ -76,8 +81,16 @@ class RunEnvironment:
                 wanted = [f"Python {self._version}"] * bool(self._version) + self._requirements
                 names, more = ", ".join(wanted[:3]), len(wanted) - 3
                 names = _shorten(names, 100) + (f" and {more} more" if more > 0 else "")
-                cause = _shorten(str(error), limits.INSTALL_ERROR_CHARACTERS_MAX)
+                cause = _shorten(self._hide_urls(str(error)), limits.INSTALL_ERROR_CHARACTERS_MAX)
                 self.python.set_exception(InstallFailed(f"cannot install {names}: {cause}"))
+
+    def _hide_urls(self, text: str) -> str:
+        """The error goes to the submitter, and the URL of the owner's package index may contain a token."""
+        own = {url.rstrip(URL_TRAILERS) for url in URL.findall(" ".join(self._requirements))}
+        hidden = URL.sub(lambda url: url[0] if url[0].rstrip(URL_TRAILERS) in own else "<URL hidden>", text)
+        if hidden != text:
+            log.warning("cannot install requirements: %s", humanize.text(text))
+        return hidden
 
     def _provide(self) -> None:
         from zlb.calls.packing.requirements import read_requirements

@@ -42,6 +42,7 @@ from zlb.core.call_progress import ProgramProgress
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import (
+    REMOVED,
     SILENT,
     Event,
     FunctionsAnswered,
@@ -51,12 +52,13 @@ from zlb.core.events import (
     TaskEnded,
 )
 from zlb.core.grid_errors import Refused, Unreachable
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.timers import NEVER
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.this_process import expect_large_messages
+from zlb.membership.bans import read_bans
 from zlb.membership.connections import open_bus
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
@@ -73,10 +75,11 @@ from zlb.protocols.calls.events import (
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
+from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.call_messages import PEER_LEFT, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
 
 if TYPE_CHECKING:
-    from zlb.calls.client.verification import Referee
+    from zlb.calls.client.referee import Referee
 
 CONNECT_S = 5.0
 """How long the first call waits for a peer that runs functions."""
@@ -132,6 +135,9 @@ class PeerRunner:
         self._released: deque[int] = deque()
         self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
         """The results that peers keep for us, by peer and blob."""
+        self._return_data: set[NodeId] = set()
+        """The peers that can return plain data. With volunteers all do, so that no result depends on its peer."""
+        banned = frozenset(read_bans(state_dir))
         expect_large_messages()
         name = draw_node_id("g")
         self._context = zmq.Context()
@@ -143,8 +149,9 @@ class PeerRunner:
         )
         self._calls, self._node.progress.read = self._node.calls, read_progress
         self._calls.batches_max = batches_max or NEVER
-        if uses_volunteers:
-            self._node.uses_volunteers, self._node.banned = True, self.referee.banned
+        self._node.uses_volunteers = uses_volunteers
+        self._node.banned = self.referee.banned if uses_volunteers else banned
+        self._keys = bus.keys
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
         self._failure = ""
@@ -166,14 +173,14 @@ class PeerRunner:
 
     @cached_property
     def referee(self) -> Referee:
-        from zlb.calls.client.verification import Referee
+        from zlb.calls.client.referee import Referee
         from zlb.drivers.state_dir import State
 
         return Referee(State(self._state_dir), self._me, self._calls.volunteers.__contains__, self._expel)
 
-    def _expel(self, machine: str) -> None:
+    def _expel(self, machine: str, why: str = "it is banned") -> None:
         def step(now: int) -> list[Effect]:
-            self._calls.expel(now, machine, "it is banned")
+            self._calls.expel(now, machine, why)
             return self._node.dispatch(now)
 
         self._reactor.call(step)
@@ -262,11 +269,10 @@ class PeerRunner:
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
         (key, code), (head, tail, buffers) = batch.function, batch.arguments
+        if self._node.uses_volunteers:
+            batch.program = ask_for_data(batch.program, for_volunteers=True)
         program = batch.program
-        for_volunteers = (
-            ask_for_data(program) if self._node.uses_volunteers and not batch.eligibility else program
-        )
-        blobs, setup_blobs = code + head + buffers + batch.files, for_volunteers.blobs.values()
+        blobs, setup_blobs = code + head + buffers + batch.files, program.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
@@ -295,7 +301,7 @@ class PeerRunner:
         attempt.wait_ns = (
             limits.NO_PEER_NS_MAX if batch.wait_s is None else int(min(batch.wait_s * limits.SECOND, NEVER))
         )
-        attempt.eligibility, attempt.data_setup = batch.eligibility, for_volunteers.setup
+        attempt.eligibility = batch.eligibility
         if buffers:
             attempt.reused = [blob for blob in buffers if blob.origin]
         return attempt
@@ -364,6 +370,8 @@ class PeerRunner:
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
                 self._on_answer(NodeId(where), f"{where}: it refused: {detail}")
+            case NeighbourLost(node, _) if self._is_cut_off_from(node):
+                self._expel(find_machine(node), f"this machine {REMOVED}")
             case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
                 threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
             case SendToLegacy(number):
@@ -372,7 +380,21 @@ class PeerRunner:
                 batch = self._batches[int(event.task.rpartition("/")[2])]
                 self._end_legacy(batch.number, legacy.read_end(event, batch))
 
+    def _is_cut_off_from(self, node: NodeId) -> bool:
+        """Return whether this machine is revoked, so that there is no use in waiting for that peer to return."""
+        is_revoked = self._keys is not None and self._keys.rules.is_revoked(self._keys.own.public)
+        return is_revoked and find_machine(node) != find_machine(self._me)
+
+    def _note_volunteer_run(self, node: NodeId) -> None:
+        """Called when a peer has accepted a program that uses volunteers."""
+        if (session := self._calls.sessions.get(node)) and session.returns_data:
+            self._return_data.add(node)
+        if self._node.neighbours.role_of(node) is GridRole.GUEST:
+            self.referee.note_guest(node, self._node.neighbours.route_of(node))
+
     def _on_answer(self, node: NodeId, refusal: str) -> None:
+        if self._node.uses_volunteers and not refusal:
+            self._note_volunteer_run(node)
         with self._answered:
             if refusal:
                 self._refusals[refusal.endswith(IDLE_VOLUNTEER)] = refusal
@@ -416,7 +438,7 @@ class PeerRunner:
                 batch.end(INTERRUPTED_END)
             else:
                 results = Blob(data) if isinstance(data, memoryview) else data
-                if type(outcome) is FinishedWithData:
+                if type(outcome) is FinishedWithData or node in self._return_data:
                     batch.data, results = DataResults(results), b""
                 elif isinstance(packed, int) and isinstance(results, Blob) and not batch.eligibility:
                     self._note_result(node, packed, results)

@@ -257,6 +257,33 @@ def revoke(**given: Any) -> None:
         click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
 
 
+@grid.command("bans")
+@_state_option
+@_json_option
+def bans(**given: Any) -> None:
+    """List the peers that get no calls from this machine, because they have returned forged results."""
+    from zlb.membership.bans import list_bans
+
+    rows = []
+    for ban in list_bans(given["state_dir"]).values():
+        if given["json"]:
+            click.echo(shared.as_json({"event": "ban", "node": ban.node, "why": ban.why, "at_s": ban.at_s}))
+        since = "-" if ban.at_s is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(ban.at_s))
+        rows.append((humanize.text(ban.node), since, humanize.text(ban.why)))
+    if not given["json"]:
+        click.echo("\n".join(humanize.table(("PEER", "SINCE", "REASON"), rows)) if rows else "no bans")
+
+
+@grid.command("unban")
+@click.argument("name")
+@_state_option
+def unban(**given: Any) -> None:
+    """Lift a ban for later programs. NAME is a machine's name, or a PEER from zlb grid bans."""
+    from zlb.membership.bans import lift_ban
+
+    click.echo(f"{humanize.text(lift_ban(given['state_dir'], given['name']).node)} is no longer banned")
+
+
 def _find(given: dict[str, Any]) -> GridMembership:
     """Return this machine's place in its grid; raise `ZlbError` if it has none."""
     from zlb.membership.grid_membership import NO_GRID, find_grid

@@ -1,0 +1,115 @@
+"""What one grid has learned about the machines that answer its calls. `verification.py` decides; this remembers.
+
+Answers arrive in the runner's thread and in the thread that handles large results, so there is a lock.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from ipaddress import IPv6Address, ip_address
+from weakref import WeakMethod
+
+from zlb.core import endpoints
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint, NodeId, find_machine
+from zlb.drivers.dns import resolve_now
+from zlb.drivers.state_dir import State
+from zlb.membership.bans import Ban, list_bans, save_ban
+from zlb.protocols.verification.trust import PROBATION, STRANGER, Trust, read_standing
+
+log = logging.getLogger("zlb")
+
+
+class Referee:
+    """Bans and passed checks are stored in `state`. `expel` ends the runs on a machine; `me` is never expelled."""
+
+    def __init__(
+        self, state: State, me: str, is_volunteer: Callable[[str], bool], expel: Callable[[str], None]
+    ) -> None:
+        self._state, self._machine, self._expel = state, find_machine(me), expel
+        self.is_volunteer = is_volunteer
+        self._trust = {standing.node: read_standing(standing) for standing in state.standings()}
+        self._changed: set[NodeId] = set()
+        self.banned = frozenset(list_bans(state.path)) - {self._machine}
+        """Machines, as `find_machine` names them."""
+        self._guests: dict[str, str] = {}
+        """The address of each machine that is only a guest, and so can make any number of keys."""
+        self.lock = threading.RLock()
+        self.open_checks: dict[str, list[Callable[[], None]]] = {}
+        """For each machine, the results that wait for its latest sample to be repeated."""
+        self._watchers: list[WeakMethod[Callable[[str], None]]] = []
+
+    def is_banned(self, node: str) -> bool:
+        return find_machine(node) in self.banned
+
+    def is_on_probation(self, node: str) -> bool:
+        return self._trust.get(NodeId(node), STRANGER).in_a_row < PROBATION
+
+    def note_guest(self, node: str, endpoint: str) -> None:
+        """Note where we have reached a guest."""
+        self._guests = self._guests | {
+            find_machine(node): _find_address(endpoint)
+        }  # other threads iterate over it
+
+    def list_aliases(self, node: str) -> set[str]:
+        """Return the machines that share one vote with that node, including its own."""
+        machine = find_machine(node)
+        address = self._guests.get(machine)
+        return {machine, *(other for other, known in self._guests.items() if known == address)}
+
+    def watch(self, on_ban: Callable[[str], None]) -> None:
+        """Call a method with each machine that is banned, for as long as its object lives."""
+        with self.lock:
+            self._watchers = [*(watcher for watcher in self._watchers if watcher()), WeakMethod(on_ban)]
+
+    def credit(self, node: str) -> None:
+        """Count an answer that was right."""
+        self._change_trust(node, Trust.add_success)
+
+    def doubt(self, node: str) -> None:
+        """Put a peer on probation again."""
+        self._change_trust(node, lambda trust: trust._replace(in_a_row=0))
+
+    def ban(self, node: str, why: str) -> None:
+        """Stop using a machine, in this program and in later ones."""
+        machine = find_machine(node)
+        with self.lock:
+            if machine in self.banned or machine == self._machine:
+                return
+            self.banned |= {machine}
+        log.warning("%s is banned: %s. To lift the ban: zlb grid unban", node, why)
+        self._expel(machine)
+        for watcher in self._watchers:
+            if on_ban := watcher():
+                on_ban(machine)
+        try:
+            save_ban(self._state.path, Ban(node, why, int(time.time())))
+        except ZlbError as error:
+            log.warning("the ban ends with this program: %s", error)
+
+    def close(self) -> None:
+        with self._state, self.lock:
+            if self._changed:
+                self._state.save([self._trust[node].to_standing(node) for node in self._changed])
+                self._changed.clear()
+
+    def _change_trust(self, node: str, change: Callable[[Trust], Trust]) -> None:
+        with self.lock:
+            self._trust[NodeId(node)] = change(self._trust.get(NodeId(node), STRANGER))
+            self._changed.add(NodeId(node))
+
+
+def _find_address(endpoint: str) -> str:
+    """Return what all endpoints of one machine probably share. It is empty for all whose address is unknown."""
+    try:
+        address = ip_address(endpoints.parse(resolve_now(Endpoint(endpoint)) or "").host.strip("[]"))
+    except ValueError:
+        return ""
+    if isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    if address.is_loopback:
+        return "loopback"
+    return address.packed[:8].hex()  # a machine has a whole IPv6 /64

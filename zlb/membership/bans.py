@@ -1,0 +1,70 @@
+"""`bans.json`: the machines that were proven to forge results of calls. They stay banned until the user lifts that."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec import Struct, field
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import find_machine
+from zlb.drivers.state_dir import State
+from zlb.membership.grid_files import change_record, read_record
+from zlb.protocols.verification.trust import STRANGER, read_standing
+
+FILE = "bans.json"
+LOW_TRUST = "it has failed checks of searches, or of calls before zlb 0.4.0"
+
+
+class Ban(Struct, frozen=True):
+    """`at_s` is in seconds since 1970; None if it is not known."""
+
+    node: str
+    why: str
+    at_s: int | None = None
+
+
+class BanRecord(Struct):
+    bans: dict[str, Ban] = field(default_factory=dict)
+    """By `find_machine`, because a peer can choose another name, but not another key."""
+
+
+def read_bans(state_dir: Path) -> dict[str, Ban]:
+    """Return the proven forgers. Raise `ZlbError` if the file is damaged."""
+    return (read_record(state_dir / FILE, BanRecord) or BanRecord()).bans
+
+
+def list_bans(state_dir: Path) -> dict[str, Ban]:
+    """Return the proven forgers, and the peers that are no volunteers because of their score in `trust.json`."""
+    standings = State(state_dir).standings()
+    distrusted = [standing.node for standing in standings if not read_standing(standing).accepted]
+    return {find_machine(node): Ban(node, LOW_TRUST) for node in distrusted} | read_bans(state_dir)
+
+
+def save_ban(state_dir: Path, ban: Ban) -> None:
+    """Raise `ZlbError` if the file cannot be written."""
+
+    def add(record: BanRecord | None) -> BanRecord:
+        return BanRecord((record or BanRecord()).bans | {find_machine(ban.node): ban})
+
+    change_record(state_dir / FILE, BanRecord, add)
+
+
+def lift_ban(state_dir: Path, name: str) -> Ban:
+    """Make a newcomer of the machine with that name or node id. Raise `ZlbError` unless exactly one is banned."""
+    found = [ban for ban in list_bans(state_dir).values() if name in (ban.node, ban.node.partition(".")[0])]
+    if len(found) != 1:
+        problem = "several banned machines are" if found else "no banned machine is"
+        raise ZlbError(f"{problem} called {name}: give a PEER from zlb grid bans", ExitCode.USAGE)
+    machine = find_machine(found[0].node)
+
+    def remove(record: BanRecord | None) -> BanRecord:
+        return BanRecord(
+            {other: ban for other, ban in (record or BanRecord()).bans.items() if other != machine}
+        )
+
+    change_record(state_dir / FILE, BanRecord, remove)
+    with State(state_dir) as state:
+        nodes = [standing.node for standing in state.standings() if find_machine(standing.node) == machine]
+        state.save([STRANGER.to_standing(node) for node in nodes])
+    return found[0]
