@@ -9,8 +9,10 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from zipfile import ZipFile
 
 import cloudpickle
@@ -194,6 +196,24 @@ def test_a_huge_file_is_shared_read_only_instead_of_copied(call, tmp_path, monke
     assert call(Path.read_bytes, zlb.File(tmp_path / "huge")) == data
     with pytest.raises(OSError, match="Read-only"):
         call(Path.write_bytes, zlb.File(tmp_path / "huge"), b"")
+
+
+def test_a_large_result_is_complete_before_the_worker_can_change_its_memory(call):
+    def send_and_overwrite():
+        link, data = find_link(), bytearray(b"x" * (5 * MB + 1))
+        reader, replies = os.pipe()
+        sender = SimpleNamespace(_replies=replies)
+        with open(reader, "rb", 0) as pipe, ThreadPoolExecutor(1) as thread:
+            written = thread.submit(type(link).write, sender, memoryview(data))
+            received = b""
+            while len(received) < len(data) - mmap.PAGESIZE:
+                received += pipe.read(min(MB, len(data) - mmap.PAGESIZE - len(received)))
+            written.result()
+            data[:] = bytes(len(data))
+            os.close(replies)
+            return received + pipe.readall()
+
+    assert call(send_and_overwrite) == b"x" * (5 * MB + 1)
 
 
 def test_commands_are_confined(peer, tmp_path):

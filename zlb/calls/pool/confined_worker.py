@@ -30,8 +30,8 @@ from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.sandbox import usage
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.sandbox.mounts import INPUTS, SCRATCH, list_python_paths
-from zlb.drivers.system.sandbox.pipes import WIDE_BYTES, FileFromPipe
-from zlb.drivers.system.workers import READ_BYTES, REPLIES
+from zlb.drivers.system.sandbox.pipes import FileFromPipe
+from zlb.drivers.system.workers import PIPE_BYTES_MAX, READ_BYTES, REPLIES
 from zlb.wire.call_messages import RunSetup
 
 READS_MAX = 32
@@ -214,7 +214,7 @@ class ConfinedWorker(WorkerHandle):
                 self._unchecked += data
                 while self._check_next():
                     self._end_answered(on_end)
-                if self._result and not self._result_file and self._result.size > WIDE_BYTES:
+                if self._result and not self._result_file and self._result.size > PIPE_BYTES_MAX:
                     path = str(self._result.to_source())
                     self._result_file = FileFromPipe(self.descriptors[REPLIES], path, self._result.size)
                 elif len(data) < READ_BYTES:

@@ -7,7 +7,7 @@ import os
 import sys
 from contextlib import suppress
 
-WIDE_BYTES, NORMAL_BYTES = 1 << 20, 1 << 16
+from zlb.drivers.system.workers import PIPE_BYTES_MAX, READ_BYTES
 
 
 class FileFromPipe:
@@ -20,12 +20,12 @@ class FileFromPipe:
         self._pipe, self._size = pipe, size
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o666)
         self._can_splice = hasattr(os, "splice")
-        self._resize_pipe(WIDE_BYTES)
+        self._resize_pipe(PIPE_BYTES_MAX)
 
     def receive(self, offset: int) -> int:
         """Store at `offset` what the pipe holds now, and return the number of bytes. Raise `OSError`."""
         assert sys.platform == "linux"
-        count = min(self._size - offset, WIDE_BYTES)
+        count = min(self._size - offset, PIPE_BYTES_MAX)
         with suppress(OSError):  # see `write_reserved`
             os.posix_fallocate(self._file, offset, count)
         with suppress(BlockingIOError):
@@ -44,7 +44,7 @@ class FileFromPipe:
 
     def close(self) -> None:
         os.close(self._file)
-        self._resize_pipe(NORMAL_BYTES)
+        self._resize_pipe(READ_BYTES)
 
     def _resize_pipe(self, size: int) -> None:
         if sys.platform == "linux":

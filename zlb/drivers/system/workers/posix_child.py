@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import cache
 from types import FrameType
 
-from zlb.drivers.system.workers import TICKET_BYTES
+from zlb.drivers.system.workers import PIPE_BYTES_MAX, TICKET_BYTES
 
 assert sys.platform != "win32"
 
@@ -39,6 +39,9 @@ class ParentLink:
             self._unread.register(descriptor, select.POLLIN)
 
     def write(self, data: bytes | memoryview) -> None:
+        if len(data) > 2 * PIPE_BYTES_MAX:
+            # The end is copied. That fills the pipe, so no lent page is still in it when the next call changes them.
+            data = memoryview(data)[_lend_pages(self._replies, data, len(data) - PIPE_BYTES_MAX) :]
         while (written := os.write(self._replies, data)) < len(data):
             data = memoryview(data)[written:]
 
@@ -58,6 +61,26 @@ class ParentLink:
 
     def handle_interrupts(self, handler: Callable[[int, FrameType | None], None]) -> None:
         signal.signal(signal.SIGINT, handler)
+
+
+def _lend_pages(pipe: int, data: bytes | memoryview, count: int) -> int:
+    """Put up to `count` bytes into a pipe without copying them. Return how many; the caller writes the others."""
+    lent = 0
+    if sys.platform == "linux":
+        with suppress(ImportError, TypeError):  # there is no ctypes, or it cannot locate a read-only view
+            import ctypes
+
+            if isinstance(data, bytes):
+                address = ctypes.cast(ctypes.c_char_p(data), ctypes.c_void_p).value or 0
+            else:
+                address = ctypes.addressof(ctypes.c_char.from_buffer(data))
+            vmsplice = ctypes.CDLL(None).vmsplice  # it moves less than 2 GiB at once, which fits an int
+            while lent < count:
+                span = (ctypes.c_size_t * 2)(address + lent, count - lent)
+                if (moved := vmsplice(pipe, span, ctypes.c_size_t(1), 0)) <= 0:
+                    break
+                lent += moved
+    return lent
 
 
 @cache
