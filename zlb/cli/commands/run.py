@@ -92,7 +92,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=LIMITS,
     type=types.CountType(),
     metavar="BYTES",
-    help="Memory to reserve for each command, such as 2Gi; also the limit of each of its processes.",
+    help="Memory to reserve for each command, such as 2Gi; also the limit of its processes together.",
 )
 @shared.option("--cores", heading=LIMITS, type=types.NumberType(1, SLOTS_MAX), help="Slots for each command.")
 @shared.option(
