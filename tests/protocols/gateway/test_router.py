@@ -33,6 +33,13 @@ def test_a_server_that_turns_slow_gets_next_to_nothing_and_returns_by_itself() -
     assert again[victim] > 0.15 * again.total()
 
 
+def test_simulated_clients_that_give_up_are_not_served() -> None:
+    model = GatewayModel(1, servers=1, draw=lambda _rng: ("/", SECOND), queues=False, patience_ns=MS)
+    model.run(1, load=0.5)
+    backend = model.routers[0].backends["s1"]
+    assert backend.in_flight < 5 < len(model.took_ns) and backend.served == 0
+
+
 def test_gateways_that_tell_each_other_are_faster_than_those_that_do_not() -> None:
     talking, silent = measure(8, 0.5, requests=2000), measure(8, None, requests=2000)
     assert talking.mean < 0.85 * silent.mean
