@@ -4,6 +4,7 @@ Three trackers and four peers each get a network namespace. Two peers and the us
 one of those peers loses its network for a minute. Where namespaces are not permitted, everything runs on loopback.
 Users submit searches to the trackers or directly to peers, and Python calls to the peers behind NAT. Meanwhile
 processes are killed, paused, stopped and started again: any of them, the leader, a coordinator, a client, all at once.
+The peers that run functions also rest, and some calls hide the interrupt that a stop sends them.
 After the first power cut one tracker and one peer are only paused, so that leaks have time to show.
 
 Each job must bring exactly the known hits, test all of its range, and have a certificate that verifies. No process may
@@ -46,7 +47,15 @@ FUNCTION_PEERS = PEERS[2:]
 OUTAGE_S = 60
 LANES = "tracker", "tracker", "peer"
 """Where each user submits jobs, one after another."""
-ACTS = {"kill": 30, "pause": 30, "stop": 14, "kill leader": 8, "kill coordinator": 14, "power cut": 4}
+ACTS = {
+    "kill": 30,
+    "pause": 20,
+    "rest": 10,
+    "stop": 14,
+    "kill leader": 8,
+    "kill coordinator": 14,
+    "power cut": 4,
+}
 """What happens to processes, and how many times in a hundred."""
 CALM_S = 20
 """The part of `--seconds` that is left for the last jobs and the search for leaks."""
@@ -104,6 +113,8 @@ class Storm:
             name, seconds = dice.choice(list(self.daemons)), dice.choice((0.1, 0.5, 1, 2, 4, 6, 12))
             if act == "power cut":
                 self._cut_power(dice, self.spared)
+            elif act == "rest":
+                self._rest(dice.choice(FUNCTION_PEERS), seconds)
             else:
                 await self._strike(act, name, seconds)
         self.is_raging = False
@@ -154,7 +165,12 @@ class Storm:
         share = self.network.function_options if name in FUNCTION_PEERS else ("--max-cpu", "30")
         lent = "--slots", "1", "--nice", "0", *share
         listen = "--listen", dice.choice(endpoints[name])
-        return ["zlb.cli.commands.peer", "-v", *lent, *listen, *self.options("tracker", dice)]
+        module = (
+            ["storm_peer", str(self._quiet_file(name))]
+            if name in FUNCTION_PEERS
+            else ["zlb.cli.commands.peer"]
+        )
+        return [*module, "-v", *lent, *listen, *self.options("tracker", dice)]
 
     async def _strike(self, act: str, name: str, seconds: float) -> None:
         """Do `act` to the process, or to the leader or coordinator it names, for `seconds`. Only pause those spared."""
@@ -177,6 +193,17 @@ class Storm:
             daemon.kill(seconds)
         self.logbook.counts[act] += 1
         self.logbook.say(f"{act}: {name}, for {seconds} s")
+
+    def _quiet_file(self, name: str) -> Path:
+        return self.logbook.folder / f"{name}.quiet"
+
+    def _rest(self, name: str, seconds: float) -> None:
+        """Give a peer quiet hours. It looks only once a second, so they last that much longer."""
+        switch = self._quiet_file(name)
+        switch.touch()
+        asyncio.get_running_loop().call_later(1 + seconds, partial(switch.unlink, missing_ok=True))
+        self.logbook.counts["rest"] += 1
+        self.logbook.say(f"rest: {name}, for {seconds} s")
 
     def _cut_power(self, dice: random.Random, spared: tuple[str, ...]) -> None:
         for name, daemon in self.daemons.items():

@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
 import zlb
 from zlb.core.errors import ExitCode
@@ -21,12 +21,30 @@ from zlb.core.errors import ExitCode
 CALLS = 30
 RETRIES = 100
 """The storm may hit one call many times."""
+STEPS = 15
 
 
 def transform(data: bytes) -> tuple[bytes, float]:
     """Also return when the call ran."""
     time.sleep(0.1)
     return hashlib.shake_128(data).digest(len(data)), time.time()
+
+
+def catch_interrupt() -> int:
+    """Return the steps so far when interrupted, as scikit-learn's `MLPRegressor.fit` does."""
+    done = 0
+    with suppress(KeyboardInterrupt):
+        while done < STEPS:
+            time.sleep(0.1)
+            done += 1
+    return done
+
+
+def use_system() -> int:
+    """`os.system` ignores the interrupt that ends its command."""
+    with tempfile.NamedTemporaryFile() as file:
+        os.system(f"for step in $(seq {STEPS}); do sleep 0.1; echo $step; done >{file.name}")
+        return len(file.readlines())
 
 
 def run_until_killed(
@@ -58,9 +76,11 @@ def main(seed: str, *endpoints: str) -> None:
             stored, resumed_at = count_stored(checkpoint), time.time()
             with zlb.Grid(*endpoints) as connection:
                 grid = connection.options(retries=RETRIES)
+                steps = [grid.submit(catch_interrupt), grid.submit(use_system)]
                 futures = [grid.submit(transform, data) for data in single]
                 rest = list(grid.map(transform, mapped, checkpoint=checkpoint))
                 results = [future.result() for future in futures] + rest
+                assert [future.result() for future in steps] == [STEPS, STEPS]
     except (zlb.Unreachable, zlb.Refused, zlb.JobFailed) as error:
         # The peers that run functions may all be down, at the start or for longer than calls wait.
         if isinstance(error, zlb.JobFailed) and "all peers have been gone" not in str(error):

@@ -4,20 +4,24 @@ import ctypes
 import os
 import pickle
 import signal
+import subprocess
 import sys
 import time
 from contextlib import closing
+from functools import partial
 from queue import SimpleQueue
 from unittest.mock import Mock
 
 import psutil
 import pytest
 
+from tests.support.waiting import wait_until
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch
 from zlb.calls.packing.pickled_calls import PackedArguments, pack_function, unpack_results
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.drivers.lending import LendingPolicy
+from zlb.drivers.system.stray_processes import MARK_VARIABLE, StrayProcesses
 from zlb.wire.call_messages import Died, NotRun, Recalled
 
 pytestmark = pytest.mark.slow
@@ -124,6 +128,80 @@ def test_a_suspended_group_is_frozen_and_does_not_time_out(pool):
     assert call.ends.empty()
     pool.suspend(group, False)
     assert (call.result(), call.expired) == (1, False)
+
+
+def wait_for_status(pids, is_stopped):
+    wait_until(
+        lambda: all((psutil.Process(pid).status() == psutil.STATUS_STOPPED) == is_stopped for pid in pids)
+    )
+
+
+def leave_sleepers():
+    """Start an orphan in the worker's process group, a child outside it, and an orphan outside it."""
+    orphan = ["sh", "-c", "sleep 100 >/dev/null & echo $!"]
+    return [
+        int(subprocess.check_output(orphan)),
+        subprocess.Popen(["sleep", "100"], start_new_session=True, env={}).pid,
+        int(subprocess.check_output(orphan, start_new_session=True)),
+    ]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
+def test_a_pause_freezes_what_calls_have_left_behind_and_nothing_else(pool):
+    sleepers = run(pool, group := WorkerGroup(), leave_sleepers)
+    try:
+        for freeze in (pool.pause, partial(pool.suspend, group)):
+            freeze(True)
+            wait_for_status(sleepers, is_stopped=True)
+            assert psutil.Process(os.getppid()).status() != psutil.STATUS_STOPPED
+            freeze(False)
+            wait_for_status(sleepers, is_stopped=False)
+    finally:
+        for pid in sleepers:
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
+def test_frozen_strays_continue_when_their_peer_is_killed():
+    script = f"import os, sys, {StrayProcesses.__module__} as module\n"
+    script += "(strays := module.StrayProcesses()).update({}, (sys.argv[1],)); input()"
+    mark = f"test {os.getpid()}"
+    with (
+        subprocess.Popen(["sleep", "100"], env=os.environ | {MARK_VARIABLE: mark}) as stray,
+        subprocess.Popen([sys.executable, "-c", script, mark], stdin=subprocess.PIPE) as peer,
+    ):
+        try:
+            wait_for_status([stray.pid], is_stopped=True)
+            peer.kill()
+            wait_for_status([stray.pid], is_stopped=False)
+        finally:
+            stray.kill()
+
+
+def test_a_frozen_call_gives_way_only_when_memory_is_short(pool, monkeypatch):
+    answers = SimpleQueue()
+    for is_short in (False, True):
+        answers.put(is_short)
+    monkeypatch.setattr("zlb.calls.pool.freezer.is_memory_short", lambda: answers.empty() or answers.get())
+    pool.submit(group := WorkerGroup(), [call := Call(time.sleep, DEADLINE_S)])
+    pool.suspend(group, True)
+    pool.pause(True)
+    assert isinstance(call.wait(), Died) and answers.empty()
+
+
+def test_what_a_call_returns_after_catching_the_interrupt_is_no_result(pool, tmp_path):
+    def catch(path):
+        try:
+            path.touch()
+            time.sleep(DEADLINE_S)
+        except KeyboardInterrupt:
+            return "partial"
+
+    pool.submit(group := WorkerGroup(), [call := Call(catch, tmp_path / "started")])
+    wait_until((tmp_path / "started").exists)
+    pool.stop(group, [call])
+    end = call.wait()
+    assert isinstance(end, Died) or (end.interrupted and not end.results)  # a slow machine kills it first
 
 
 def test_workers_keep_to_the_cpu_share():

@@ -57,7 +57,7 @@ class FakeServe:
         self.asked: PeerOptions | None = None
 
     def __call__(
-        self, options: PeerOptions, state: State, on_event: Callable[[Any], None], stop: StopToken
+        self, options: PeerOptions, state: State, on_event: Callable[[Any], None], *tokens: StopToken
     ) -> None:
         self.asked, self.state_dir = options, state.path
         if self.error is not None:

@@ -23,7 +23,7 @@ def start(tmp_path, monkeypatch):
     """Run a command on the machine `lab`. Return its result, with the options that its peer would run with."""
     started = []
 
-    def serve(options, state, on_event, stop):
+    def serve(options, state, on_event, *tokens):
         started.append(apply_settings(options))
         on_event(run_peer.PeerStarted(f"lab.{'a' * 16}.p-1", options.listen, "", 1))
         for node in (f"lab.{'a' * 16}.c-1", f"far.{'b' * 16}.c-1", f"far.{'b' * 16}.p-1"):

@@ -6,7 +6,18 @@ import sys
 
 import click
 
-from tests.simulated import calls, feeds, founders, grid, lost_disks, mixed_work, raft, tracker, two_clusters
+from tests.simulated import (
+    calls,
+    feeds,
+    founders,
+    grid,
+    lost_disks,
+    mixed_work,
+    night,
+    raft,
+    tracker,
+    two_clusters,
+)
 from tests.simulated.fault_mixes import (
     FAULT_MIX,
     LEASE_FAULTS,
@@ -23,6 +34,7 @@ SCENARIOS = {
     "feeds": feeds,
     "calls": calls,
     "mixed": mixed_work,
+    "night": night,
 }
 GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 
@@ -47,7 +59,7 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
     """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
-    trackers that lose disks, feeds, Python calls, or calls mixed with searches and tasks.
+    trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, or a night of long calls.
     Each seed has other faults."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")

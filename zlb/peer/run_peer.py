@@ -62,9 +62,13 @@ PeerEvent = Event | PeerStarted | WorkBegan | WorkDone
 
 
 def run_peer(
-    options: PeerOptions, state: State, on_event: Callable[[PeerEvent], None], stop: StopToken | None = None
+    options: PeerOptions,
+    state: State,
+    on_event: Callable[[PeerEvent], None],
+    stop: StopToken | None = None,
+    drain: StopToken | None = None,
 ) -> None:
-    """Be a peer until `stop` is requested. Blocks.
+    """Be a peer until `stop` is requested, or until its running calls have ended after `drain` was. Blocks.
 
     If another running node has the same name, go on under a new one. Raise `ZlbError`: BIND when an endpoint is taken,
     USAGE when it may not be bound.
@@ -72,11 +76,11 @@ def run_peer(
     stop, options = stop or StopToken(), apply_settings(options)
     # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
     me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
-    listened = _run_as(me, options, state, on_event, stop, gives_way=True)
+    listened = _run_as(me, options, state, on_event, stop, drain, gives_way=True)
     if listened is not None:
         new = state.replace_identity()
         on_event(Notice(f"another running peer is also called {me.node}: this one is now {new.node}"))
-        _run_as(new, replace(options, listen=listened), state, on_event, stop, gives_way=False)
+        _run_as(new, replace(options, listen=listened), state, on_event, stop, drain, gives_way=False)
 
 
 def make_peer_reactor(
@@ -154,6 +158,7 @@ def _run_as(
     state: State,
     on_event: Callable[[PeerEvent], None],
     stop: StopToken,
+    drain: StopToken | None,
     gives_way: bool,
 ) -> Endpoint | None:
     """Be the peer `me` until `stop` is requested; or, if it `gives_way`, until another node turns out to have its name.
@@ -209,6 +214,8 @@ def _run_as(
         reactor.node.host = read_host_name()
         reactor.node.functions = describe_functions(options.settings)
         on_event(Notice(f"this peer runs {reactor.node.functions}"))
+    if drain is not None:
+        drain.on_request(partial(reactor.call, reactor.node.on_drain))
     _serve(reactor, bus, options, on_event, stop)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
@@ -334,12 +341,12 @@ def _rest_when_due(
                 return [Emit(Notice(f"still resting: {why}"))]
             return peer.on_rest(now, why)
 
-        workers.kernels.hold()
+        workers.pause(True)
         reactor.call(step)
 
     def resume() -> None:
         def step(now: int) -> list[Effect]:
-            workers.kernels.release()
+            workers.pause(False)
             return peer.on_resume(now)
 
         reactor.call(step)

@@ -68,6 +68,15 @@ class FunctionRuns(RunExecutor):
         """Return a finished run and its outcome; None if there is none yet."""
         return super().take() or self.kernels.take()
 
+    def pause(self, is_paused: bool) -> None:
+        """Stop or continue the kernels and the idle workers at once. Any thread may call this."""
+        if is_paused:
+            self.kernels.hold()
+        else:
+            self.kernels.release()
+        if self._pool is not None:
+            self._pool.pause(is_paused)
+
     def children(self) -> list[int]:
         """The ids of all child processes."""
         return self.kernels.children() + ([] if self._pool is None else self._pool.pids())

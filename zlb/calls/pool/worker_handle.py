@@ -30,6 +30,7 @@ from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.process_trees import find_descendants
+from zlb.drivers.system.stray_processes import MARK_VARIABLE
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.wire.call_messages import RunSetup
@@ -45,6 +46,11 @@ SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
 _tickets = itertools.count(1)
 
 
+def make_mark(scratch: str) -> str:
+    """Return the value by which the processes of a run are recognised. That of "" begins those of all our runs."""
+    return f"{os.getpid()}:{os.path.basename(scratch)}"
+
+
 class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
@@ -53,7 +59,8 @@ class WorkerHandle(WorkerProcess):
     def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, cores: int, nice: int) -> None:
         # Without -u, C libraries buffer their output until exit.
         command = [python or sys.executable, "-Pu", start.__file__]
-        super().__init__(command, make_worker_environment(slots, cores, setup.depth, python))
+        environment = make_worker_environment(slots, cores, setup.depth, python)
+        super().__init__(command, environment | {MARK_VARIABLE: make_mark(scratch)})
         self.generation, self._cores = setup.generation, cores
         self.batches: deque[Batch] = deque()
         """The running one first."""
@@ -63,7 +70,7 @@ class WorkerHandle(WorkerProcess):
         self.answered = 0
         self.is_ready = False
         """Whether its set-up, including the initializer, is done."""
-        self.is_frozen = False
+        self._is_frozen = False
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
         self._kill_descendants: Callable[[], None] | None = None
@@ -137,6 +144,11 @@ class WorkerHandle(WorkerProcess):
         if not self.batches:
             self.since, batch.started = time.monotonic_ns(), True
         self.batches.append(batch)
+
+    def set_frozen(self, is_frozen: bool) -> None:
+        if is_frozen != self._is_frozen:
+            self._is_frozen = is_frozen
+            self.freeze(is_frozen)
 
     def interrupt(self) -> None:
         self._kill_descendants = self._kill_descendants or find_descendants(self.pid)

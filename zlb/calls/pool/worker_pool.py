@@ -37,6 +37,7 @@ from typing import Any, cast
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
 from zlb.calls.pool.environments import InstallFailed, RunEnvironment
+from zlb.calls.pool.freezer import Freezer
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
@@ -52,8 +53,6 @@ KILL_NS = SECOND
 GATHER_NS = 400_000
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 OUTDATED_IDLE_NS = 2 * SECOND
-DUTY_NS = 100 * MS
-"""With a CPU share, workers are frozen for the rest of each such period."""
 UNRESTRICTED = LendingPolicy(nice=0)
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
@@ -76,6 +75,7 @@ class WorkerPool:
         self._workers: dict[WorkerHandle, WorkerGroup] = {}
         self._callbacks: deque[tuple[Any, ...]] = deque()
         """Functions with their arguments, to be called in order and without the lock."""
+        self._freezer = Freezer(lending.share)
         self._check_at = NEVER
         self._closing = False
         self._events = ProcessEvents()
@@ -155,6 +155,12 @@ class WorkerPool:
                 for worker in group.workers:
                     worker.since = min(now, worker.since + now - group.suspended_at)
                 group.suspended_at = 0
+            self._check_by(0)
+
+    def pause(self, is_paused: bool) -> None:
+        """Freeze or thaw idle workers and what calls have left behind. See `Freezer`."""
+        with self._lock:
+            self._freezer.is_paused = is_paused
             self._check_by(0)
 
     def close_group(self, group: WorkerGroup) -> None:
@@ -312,6 +318,7 @@ class WorkerPool:
             except BaseException:  # noqa: BLE001 - logged there
                 self._restart_workers()
                 time.sleep(RECOVERY_S)
+        self._freezer.close()
         self._events.close()
 
     def _restart_workers(self) -> None:
@@ -418,7 +425,9 @@ class WorkerPool:
         for worker, group in self._workers.items():
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
             self._check_by(worker.enforce_memory(now))
-        self._check_by(self._freeze_workers(now))
+        self._check_by(self._freezer.update(now, self._workers))
+        if victim := self._freezer.choose_victim(now):
+            self._retire(victim)
         for confinement in {group.confinement for group in self._workers.values() if group.confinement}:
             self._check_by(confinement.enforce(now))
         for group in list(self._groups):
@@ -462,15 +471,3 @@ class WorkerPool:
             )
             worker.interrupt()  # repeatedly, because a worker ignores it before the call begins
         return now + CHECK_NS
-
-    def _freeze_workers(self, now: int) -> int:
-        """Enforce the CPU share and suspensions, except on workers that are to end. Return when to check again."""
-        phase, on_ns = now % DUTY_NS, int(self._share * DUTY_NS)
-        is_limited = self._share < 1 and any(map(_get_batches, self._workers))
-        is_off = is_limited and phase >= on_ns
-        for worker, group in self._workers.items():
-            must_freeze = (is_off or group.suspended_at > 0) and worker.kill_at == NEVER
-            if must_freeze != worker.is_frozen:
-                worker.is_frozen = must_freeze
-                worker.freeze(must_freeze)
-        return now - phase + (DUTY_NS if is_off else on_ns) if is_limited else NEVER

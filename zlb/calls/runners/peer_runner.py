@@ -171,6 +171,10 @@ class PeerRunner:
     def slots(self) -> int:
         return self._calls.count_slots()
 
+    def list_peers(self) -> list[NodeId]:
+        """Return the peers that have a run of ours. For any thread."""
+        return list(self._calls.sessions)
+
     @cached_property
     def referee(self) -> Referee:
         from zlb.calls.client.referee import Referee

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from zlb.cli.commands.signals import stop_on_signals
+from zlb.cli.commands.signals import drain_on_signal, stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
@@ -50,6 +50,7 @@ Examples:
   zlb-peer --idle-only --max-cpu 50 --quiet-hours 22:00-07:00
 
 On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
+On SIGUSR1 it first lets running functions and commands finish.
 """
 
 
@@ -330,10 +331,11 @@ def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> N
         shared.log_lines(journal.say, output["quiet"] or output["json"]),
         State(state_dir, options.trackers, options.lending.share) as state,
         stop_on_signals() as stop,
+        drain_on_signal() as drain,
     ):
         prepare_process(state.kernel_dir())
         lower_session_priority(options.lending.nice)
-        run_peer(options, state, journal.on_event, stop)
+        run_peer(options, state, journal.on_event, stop, drain)
         journal.bye()
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from types import FrameType
 
 from zlb.drivers.stop_token import StopToken
-from zlb.drivers.system.signals import list_stop_signals, watch_signals
+from zlb.drivers.system.signals import list_drain_signals, list_stop_signals, watch_signals
 
 AGAIN_S = 0.2
 """A signal that comes sooner after the first belongs to it: timeout(1), and shells whose terminal is closed, send two.
@@ -44,6 +44,18 @@ def stop_on_signals() -> Iterator[StopToken]:
     try:
         with watch_signals(numbers, request_stop):
             yield stop
+    finally:
+        for number, handler in former.items():
+            signal.signal(number, handler)
+
+
+@contextmanager
+def drain_on_signal() -> Iterator[StopToken]:
+    """Yield a token that SIGUSR1 requests. Must be entered in the main thread."""
+    drain = StopToken()
+    former = {number: signal.signal(number, lambda *_: drain.request()) for number in list_drain_signals()}
+    try:
+        yield drain
     finally:
         for number, handler in former.items():
             signal.signal(number, handler)

@@ -32,6 +32,13 @@ def list_stop_signals() -> list[signal.Signals]:
     return numbers
 
 
+def list_drain_signals() -> list[signal.Signals]:
+    """Return the signals that let a peer finish its calls before it exits. Windows has none to spare."""
+    if sys.platform == "win32":
+        return []
+    return [signal.SIGUSR1]
+
+
 @contextmanager
 def watch_signals(numbers: Collection[int], on_signal: Callable[[], None]) -> Iterator[None]:
     """Call `on_signal` from another thread as soon as one of these signals arrives, in addition to its Python handler.

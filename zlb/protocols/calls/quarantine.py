@@ -11,7 +11,7 @@ counted for each peer and function, and only a comparison decides:
 ```
 
 While that is open, the failures are *held*: the program has not seen them yet, so they can still be repeated. One of
-them, the *trial*, is repeated once another peer has succeeded with the function. So a function that fails everywhere
+them, the *trial*, is repeated while another peer succeeds with the function. So a function that fails everywhere
 is never repeated. Suspects and peers that are out get only a *probe* now and then, which is an ordinary call.
 """
 
@@ -188,7 +188,7 @@ class Quarantine(Subcore):
                     self._release(key)
                 continue
             references = self._list_references(name)
-            if any(name in session.proven for session in references):
+            if any(session.is_succeeding.get(name) for session in references):
                 if streak.held and not self._has_open_trial(key, unplaced, drained_at):
                     streak.trial_at = now
                     trial = streak.held.pop(-1 if streak.failed_trials else 0)  # bad items come in runs

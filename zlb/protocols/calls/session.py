@@ -145,8 +145,8 @@ class PeerSession:
         """By function key."""
         self.detached_at = self.frozen_at = NEVER
         """Since when the peer is silent, and since when it has frozen its batches."""
-        self.proven: dict[str, bool] = {}
-        """The names of the functions that have succeeded here."""
+        self.is_succeeding: dict[str, bool] = {}
+        """By the name of a function: whether its latest call has succeeded here."""
         self.ended_at = 0
         """When a batch last ended."""
         self.slots = self.status.slots

@@ -391,7 +391,7 @@ class CallScheduler(Core):
             self._on_failed(now, session, attempt, ended, is_inline)
         else:
             if outcome.done:
-                session.proven[attempt.name] = True
+                session.is_succeeding[attempt.name] = True
                 if self._quarantine.streaks:
                     self._quarantine.on_success(session.node, attempt)
             self._emit(AttemptEnded(session.node, ended, attempt.started_at))
@@ -409,6 +409,8 @@ class CallScheduler(Core):
     def _on_failed(
         self, now: int, session: PeerSession, attempt: CallAttempt, ended: BatchEnded, is_inline: bool
     ) -> None:
+        if not attempt.history:  # a repeat is expected to fail
+            session.is_succeeding[attempt.name] = False
         blames_peer = self._is_fault_of_peer(session, attempt, ended.outcome)
         ran_ns = session.measure_run(now, attempt)
         event = AttemptEnded(session.node, ended, attempt.started_at, ran_ns, blames_peer)

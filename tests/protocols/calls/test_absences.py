@@ -1,0 +1,113 @@
+"""Peers that are silent, paused or gone, in the simulator."""
+
+import pytest
+
+from tests.simulated import night
+from tests.simulated.calls import Call, CallsScenario
+from zlb.core.capacity import Capacity
+from zlb.core.limits import SECOND
+from zlb.core.timers import NEVER
+from zlb.nodes.peer import Peer
+from zlb.protocols.calls import submitter
+from zlb.protocols.calls.admission import RunAdmission
+from zlb.wire.call_messages import CallBatch, Died, Finished, NotRun, RunOpen, RunSetup, RunStatus
+
+
+def start(count, duration_s, until_s=1, peers=2, retries=2, **fields):
+    calls = [Call(duration_s * SECOND, retries, **fields) for _ in range(count)]
+    scenario = CallsScenario(1, calls, peers=peers, slots=1)
+    scenario.world.run(until_s * SECOND)
+    return scenario
+
+
+def stall(scenario, how, seconds):
+    """Cut off or pause the peer of the first call."""
+    world = scenario.world
+    [name] = [name for name in scenario.peers if scenario.calls[0] in scenario.list_running(name)]
+    if how == "silence":
+        scenario.isolate(name)
+    else:
+        world.call(world.now, name, lambda node, now: node.on_rest(now, "in use"))
+        world.call(world.now + seconds * SECOND + 1, name, Peer.on_resume)
+    world.run(world.now + seconds * SECOND)
+    scenario.isolate("")
+
+
+@pytest.mark.parametrize("how", ["silence", "pause"])
+@pytest.mark.parametrize(
+    ("count", "ran_s", "stall_s", "retries", "starts"),
+    [
+        pytest.param(1, 1, 7, 2, 1, id="brief"),
+        pytest.param(1, 1, 15, 2, 2, id="another slot is idle"),
+        pytest.param(1, 1, 15, 0, 1, id="at most once"),
+        pytest.param(2, 1, 15, 2, 1, id="no slot is free"),
+        pytest.param(1, 35, 15, 2, 1, id="nearly done"),
+        pytest.param(4, 10, 35, 2, 1, id="other calls want the slot"),
+        pytest.param(6, 1, 85, 2, 2, id="little is lost by overtaking them"),
+    ],
+)
+def test_a_stalled_call_moves_only_when_that_is_worth_it(how, count, ran_s, stall_s, retries, starts):
+    scenario = start(count, 40, ran_s, retries=retries)
+    stall(scenario, how, stall_s)
+    assert scenario.calls[0].starts == starts
+    scenario.finish()
+    assert (type(scenario.calls[0].outcome), scenario.calls[0].starts) == (Finished, starts)
+
+
+def test_a_pause_interrupts_the_calls_of_an_older_submitter(monkeypatch):
+    monkeypatch.setattr(submitter, "RunOpen", lambda *fields, moves_frozen: RunOpen(*fields[:5]))
+    scenario = start(1, 40)
+    stall(scenario, "pause", 1)
+    assert scenario.calls[0].starts == 2
+
+
+def test_what_an_older_peer_returns_after_an_interrupt_is_discarded():
+    scenario = start(1, 5, peers=1, retries=0)
+    session = scenario.world.machines["s"].node.calls.sessions["p0"]
+    session.update_status(SECOND, RunStatus(0, "it is stopping", 1))
+    scenario.finish()
+    assert scenario.calls[0].outcome == Died("the loss of its peer (it is stopping)")
+
+
+@pytest.mark.parametrize(("wait_ns", "outcome"), [(30 * SECOND, NotRun), (NEVER, Finished)])
+@pytest.mark.parametrize("peers", [1, 2])
+def test_a_call_waits_for_the_only_peer_that_suits_it(peers, wait_ns, outcome):
+    scenario = start(0, 0, 0, peers)
+    scenario.world.machines["p0"].node.capacity.memory = 2000
+    scenario.memory["p0"] = 2000
+    scenario.submit([call := Call(5 * SECOND, 2, memory=2000, wait_ns=wait_ns)])
+    scenario.world.call(3 * SECOND, "p0", Peer.on_stop)
+    scenario.world.run(30 * SECOND)
+    assert call.outcome is None
+    scenario.world.run(60 * SECOND)
+    scenario.world.machines["p0"].stopped = False
+    scenario.finish()
+    assert type(call.outcome) is outcome
+    assert scenario.reasons[0] == "p0 has left"
+    assert scenario.reasons[1].endswith("without limit" if wait_ns == NEVER else "up to 30 s")
+
+
+def test_a_draining_peer_finishes_its_call_takes_no_other_and_stops():
+    scenario = start(4, 20)
+    scenario.world.call(SECOND, "p0", Peer.on_drain)
+    scenario.finish()
+    assert sorted(call.where for call in scenario.calls) == ["p0", "p1", "p1", "p1"]
+    assert {call.starts for call in scenario.calls} == {1}
+    assert scenario.world.machines["p0"].stopped
+
+
+@pytest.mark.parametrize(("memory", "busy_slots"), [(0, 0), (600, 1)])
+def test_a_run_with_reserved_memory_lends_nothing(memory, busy_slots):
+    admission = RunAdmission(capacity := Capacity(2, 1000))
+    admission.add(0, RunSetup(), CallBatch(1, 1, (1,), (), b"", memory=memory))
+    admission.admit(0)
+    admission.suspend()
+    assert (capacity.busy_slots, capacity.unreserved_memory) == (busy_slots, 1000 - memory)
+
+
+@pytest.mark.slow
+def test_a_short_night_loses_no_call():
+    outcome = night.Night(seed=1, calls=120).simulate()
+    assert (outcome.failed, outcome.wrong) == (0, 0)
+    assert {"pause", "outage", "reboot"} <= outcome.fault_counts.keys()
+    assert sum("succeed elsewhere" in notice for notice in outcome.notices) == 1

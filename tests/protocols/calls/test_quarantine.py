@@ -1,0 +1,94 @@
+"""Peers and items that fail, in the simulator."""
+
+import pytest
+
+from tests.simulated.calls import MEMORY, Call, CallsScenario
+from zlb.core.limits import MS, SECOND
+from zlb.nodes.peer import Peer
+from zlb.protocols.calls.quarantine import HOLD_NS
+
+EVERYWHERE = "p0", "p1", "p2"
+
+
+def make(failing, duration_ns=SECOND, retries=2):
+    """`failing` has, for each call, the peers on which it raises."""
+    scenario = CallsScenario(1, [], slots=1)
+    scenario.world.run(SECOND)
+    scenario.submit([Call(duration_ns, retries, fails_on=peers) for peers in failing])
+    return scenario
+
+
+def list_failed(scenario):
+    scenario.finish()
+    return [number for number, call in enumerate(scenario.calls) if call.outcome.failed]
+
+
+def count_repeats(scenario):
+    return sum(call.starts - 1 for call in scenario.calls)
+
+
+def list_warnings(scenario):
+    return [reason for reason in scenario.reasons if "succeed elsewhere" in reason]
+
+
+@pytest.mark.parametrize("duration_ns", [5 * MS, 3 * SECOND])
+@pytest.mark.parametrize("broken", [["p0"], ["p0", "p2"]])
+def test_a_broken_peer_fails_no_call_and_is_named_once(broken, duration_ns):
+    scenario = make([broken] * 40, duration_ns)
+    assert list_failed(scenario) == []
+    assert sorted(warning[:2] for warning in list_warnings(scenario)) == broken
+    assert list_warnings(scenario)[0].endswith("its first error: OSError: no mount")
+    assert duration_ns < SECOND or count_repeats(scenario) <= 8 * len(broken)
+
+
+def test_an_item_that_fails_everywhere_does_not_clear_a_broken_peer():
+    scenario = make([EVERYWHERE] + [["p0"]] * 20)
+    assert list_failed(scenario) == [0]
+
+
+@pytest.mark.parametrize(
+    ("bad", "repeats_max"), [(range(60), 0), (range(0, 60, 4), 0), ([0], 0), (range(10, 40), 6)]
+)
+def test_items_that_fail_everywhere_put_no_peer_out_and_are_rarely_repeated(bad, repeats_max):
+    scenario = make([EVERYWHERE if number in bad else () for number in range(60)])
+    assert list_failed(scenario) == list(bad)
+    assert count_repeats(scenario) <= repeats_max
+    assert not list_warnings(scenario)
+    assert sum("to compare" in reason for reason in scenario.reasons) == min(count_repeats(scenario), 1)
+    assert scenario.world.now < (60 - len(bad)) * SECOND / 3 + 8 * SECOND
+
+
+def test_a_single_failure_does_not_wait_for_long_calls():
+    scenario = make([EVERYWHERE, (), (), ()], 100 * SECOND)
+    scenario.world.run(2 * SECOND + HOLD_NS)
+    assert scenario.calls[0].outcome.failed
+
+
+def test_calls_without_retries_are_never_repeated():
+    scenario = make([["p0"]] * 20, retries=0)
+    assert list_failed(scenario)
+    assert count_repeats(scenario) == 0
+
+
+def test_a_peer_whose_workers_crash_is_out_too():
+    scenario = CallsScenario(1, [Call(SECOND, 2, uses=MEMORY) for _ in range(40)], slots=1)
+    scenario.memory["p0"] = 1
+    assert list_failed(scenario) == []
+    assert len(list_warnings(scenario)) == 1 and count_repeats(scenario) < 10
+
+
+def test_a_repaired_peer_gets_work_again():
+    scenario = make([broken := ["p0"]] * 90)
+    scenario.world.run(10 * SECOND)
+    broken.clear()
+    assert list_failed(scenario) == []
+    assert sum(call.where == "p0" for call in scenario.calls) > 10
+
+
+def test_a_peer_that_is_out_gets_the_calls_only_when_they_have_waited_for_the_others():
+    scenario = make([["p0"]] * 40)
+    for name in ("p1", "p2"):
+        scenario.world.call(6 * SECOND, name, Peer.on_stop)
+    scenario.world.run(30 * SECOND)
+    assert not any(call.outcome and call.outcome.failed for call in scenario.calls)
+    assert list_failed(scenario)

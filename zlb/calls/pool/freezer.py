@@ -1,0 +1,78 @@
+"""The only owner of stopping and continuing worker processes. There are three reasons to stop one:
+
+* `--max-cpu` stops all workers for a part of each `DUTY_NS`. That must be cheap, so it signals only process groups.
+* A suspended run has lent its slots, or its peer pauses.
+* A paused peer also stops idle workers, whose calls may have left background processes behind.
+
+For the last two a worker is *held*, with all its descendants. A worker that is being interrupted is never stopped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_handle import WorkerHandle, make_mark
+from zlb.core.limits import MS, SECOND
+from zlb.core.timers import NEVER
+from zlb.drivers.system.memory import is_memory_short
+from zlb.drivers.system.stray_processes import StrayProcesses
+
+DUTY_NS = 100 * MS
+EVICT_NS = SECOND
+"""While memory is short, a paused peer ends one worker in this time, so that it ends no more than it must."""
+
+
+class Freezer:
+    """`share` is the CPU share. The pool's lock guards it."""
+
+    def __init__(self, share: float) -> None:
+        self.is_paused = False
+        self._share = share
+        self._held: set[WorkerHandle] = set()
+        self._marks: tuple[str, ...] = ()
+        self._strays = StrayProcesses()
+        self._evict_at = 0
+
+    def update(self, now: int, workers: Mapping[WorkerHandle, WorkerGroup]) -> int:
+        """Stop and continue processes. Return when to call again."""
+        held = {
+            worker
+            for worker, group in workers.items()
+            if (group.suspended_at or (self.is_paused and not worker.batches)) and worker.kill_at == NEVER
+        }
+        phase = now % DUTY_NS
+        on_ns = int(self._share * DUTY_NS)
+        is_limited = self._share < 1 and any(worker.batches for worker in workers if worker not in held)
+        is_off = is_limited and phase >= on_ns
+        frozen = {worker for worker in workers if is_off and worker.kill_at == NEVER} | held
+        # Parents stop first and continue last, so that a shell does not see its child stopped.
+        for worker in frozen:
+            worker.set_frozen(True)
+        self._update_strays(workers, held)
+        for worker in workers.keys() - frozen:
+            worker.set_frozen(False)
+        return now - phase + (DUTY_NS if is_off else on_ns) if is_limited else NEVER
+
+    def choose_victim(self, now: int) -> WorkerHandle | None:
+        """Return a held worker to kill, if the machine's owner needs its memory: the one that loses least."""
+        if not (self.is_paused and self._held) or now < self._evict_at:
+            return None
+        self._evict_at = now + EVICT_NS
+        if not is_memory_short():
+            return None
+        return min(self._held, key=lambda worker: (bool(worker.batches), -worker.since))
+
+    def close(self) -> None:
+        self.is_paused = False
+        self._update_strays({}, set())
+
+    def _update_strays(self, workers: Mapping[WorkerHandle, WorkerGroup], held: set[WorkerHandle]) -> None:
+        if self.is_paused:
+            marks: tuple[str, ...] = (make_mark(""),)  # including those of runs that have ended
+        else:
+            marks = tuple(sorted({make_mark(workers[worker].scratch) for worker in held}))
+        if held != self._held or marks != self._marks:
+            self._held = held
+            self._marks = marks
+            self._strays.update({worker.pid: worker in held for worker in workers}, marks)
