@@ -44,13 +44,21 @@ def spread_over_children():
         child.wait()
 
 
+def leave_a_background_job():
+    program = f"import signal; held = b'x' * {2 * LIMIT}; signal.pause()"
+    subprocess.run(["sh", "-c", '"$@" &', "sh", sys.executable, "-IS", "-c", program], check=True)
+    signal.pause()
+
+
 def fill_shared_memory():
     shared = mmap.mmap(-1, 2 * LIMIT)
     shared[:: mmap.PAGESIZE] = bytes(len(shared) // mmap.PAGESIZE)
     signal.pause()
 
 
-@pytest.mark.parametrize("function", [hold_and_ignore_signals, spread_over_children, fill_shared_memory])
+@pytest.mark.parametrize(
+    "function", [hold_and_ignore_signals, spread_over_children, leave_a_background_job, fill_shared_memory]
+)
 def test_a_call_beyond_its_limit_gets_memory_error_and_runs_once(grid, function, tmp_path):
     def count_and_call():
         with open(tmp_path / "attempts", "a") as file:
@@ -100,6 +108,17 @@ def test_what_a_call_does_not_allocate_does_not_count(grid):
     ]
     for call in calls:
         assert grid.submit(*call).exception(DEADLINE_S) is None, call[0]
+
+
+def test_a_background_job_of_an_earlier_call_does_not_count(tmp_path):
+    def start_job():
+        program = f"import os, signal; held = b'x' * {2 * LIMIT}; os.mkdir('{tmp_path}/full'); signal.pause()"
+        subprocess.run(["sh", "-c", '"$@" &', "sh", sys.executable, "-IS", "-c", program], check=True)
+
+    with zlb.Grid(1) as grid:
+        grid.submit(start_job).result(DEADLINE_S)
+        wait_until((tmp_path / "full").exists)
+        assert grid.options(memory=LIMIT).submit(time.sleep, SEVERAL_POLLS_S).exception(DEADLINE_S) is None
 
 
 def test_the_note_of_an_untrusted_worker_may_be_anything():

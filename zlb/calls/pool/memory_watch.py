@@ -7,6 +7,7 @@ import time
 from zlb.calls.packing.call_batch import Returned
 from zlb.calls.worker.memory_limit import Baseline, describe_excess, read_note
 from zlb.core.limits import MS, SECOND
+from zlb.drivers.system.process_usage import list_group
 
 POLL_NS_MIN, POLL_NS_MAX = 20 * MS, 500 * MS
 FILL_BYTES_PER_SECOND = 4 << 30
@@ -31,7 +32,8 @@ class MemoryWatch:
         if now < self.poll_at:
             return
         cpu_ns = time.thread_time_ns()
-        headroom = self._baseline.find_headroom(self._pid, self._limit)
+        others = list_group(self._pid, time.monotonic_ns() - self._baseline.measured_at)
+        headroom = self._baseline.find_headroom(self._pid, self._limit, others)
         rest_ns = REST_FACTOR * (time.thread_time_ns() - cpu_ns)
         fill_ns = headroom * SECOND // FILL_BYTES_PER_SECOND
         self.poll_at = now + max(POLL_NS_MIN, min(fill_ns, POLL_NS_MAX), rest_ns)

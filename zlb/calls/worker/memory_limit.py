@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from zlb.calls.worker.results import describe_error, pack_values
@@ -28,16 +29,26 @@ class Baseline(NamedTuple):
     descendants: int
     writable: int
     """The worker's writable address space."""
+    measured_at: int
+    """In monotonic ns. Older processes belong to earlier calls."""
 
     @classmethod
     def measure(cls, pid: int) -> Baseline:
         descendants = list_processes(pid)[0][1:]
         own = measure_processes([pid], is_exact=bool(descendants))
-        return cls(own, measure_processes(descendants, is_exact=True), measure_writable(pid) or 0)
+        return cls(
+            own,
+            measure_processes(descendants, is_exact=True),
+            measure_writable(pid) or 0,
+            time.monotonic_ns(),
+        )
 
-    def find_headroom(self, pid: int, limit: int) -> int:
-        """Return at least how many more bytes the call may use. It is negative only if the limit is exceeded."""
-        processes = list_processes(pid)[0]
+    def find_headroom(self, pid: int, limit: int, others: Sequence[int] = ()) -> int:
+        """Return at least how many more bytes the call may use. It is negative only if the limit is exceeded.
+
+        `others` are processes of the call that need not be descendants of the worker.
+        """
+        processes = list(dict.fromkeys([*list_processes(pid)[0], *others]))
         headroom = self.own + self.descendants + limit - measure_processes(processes, is_exact=False)
         if headroom >= 0:
             return headroom
@@ -67,7 +78,7 @@ def limit_calls(
     results = pack_values([], {-1: error}, takes_notices=False)
     pid = os.getpid()
     # Elsewhere it takes psutil, so the pool measures instead, a moment later.
-    baseline = Baseline.measure(pid) if sys.platform == "linux" else Baseline(0, 0, 0)
+    baseline = Baseline.measure(pid) if sys.platform == "linux" else Baseline(0, 0, 0, 0)
     send_note(b"".join(field.to_bytes(FIELD_BYTES) for field in baseline) + results)
 
     def call_and_check(*arguments: object) -> object:

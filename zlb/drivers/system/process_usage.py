@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
 ESTIMATE_FIELDS = b"RssAnon:", b"RssShmem:", b"VmSwap:"
 EXACT_FIELDS = b"Pss_Anon:", b"Pss_Shmem:", b"SwapPss:"
+START_TIME_FIELD = 19
+"""In `/proc/PID/stat`, counted from the field after the name."""
 
 
 def list_processes(pid: int) -> tuple[list[int], int]:
@@ -26,6 +29,23 @@ def list_processes(pid: int) -> tuple[list[int], int]:
             with suppress(OSError), open(f"{thread}/children", "rb") as file:  # unless it has exited
                 processes += map(int, file.read().split())
     return processes, threads
+
+
+def list_group(member: int, age_ns: int) -> list[int]:
+    """Return the processes in the group of `member` that are at most that old. Only Linux is searched.
+
+    They include the background jobs of a shell that has exited, which are nobody's descendants any more.
+    """
+    found = []
+    if sys.platform == "linux":
+        since = (time.clock_gettime_ns(time.CLOCK_BOOTTIME) - age_ns) * os.sysconf("SC_CLK_TCK") // 10**9
+        with suppress(OSError):  # `member` has exited
+            group = os.getpgid(member)
+            for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+                with suppress(OSError):  # this one has
+                    if os.getpgid(pid) == group and _read_start_ticks(pid) >= since:
+                        found.append(pid)
+    return found
 
 
 def measure_processes(processes: Sequence[int], is_exact: bool) -> int:
@@ -45,6 +65,11 @@ def measure_writable(pid: int) -> int | None:
                 start, end = addresses.split(b"-")
                 total += int(end, 16) - int(start, 16)
     return total or None
+
+
+def _read_start_ticks(pid: int) -> int:
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return int(file.read().rpartition(b")")[2].split()[START_TIME_FIELD])
 
 
 def _list_threads(pid: int) -> list[str]:
