@@ -54,6 +54,8 @@ from zlb.wire.messages import (
 )
 
 NOTHING_DONE = ResumedState()
+CROWD_ADVERT_PERIODS = 3
+"""A crowd of workers gets an advert only after this many periods, as from a hub that subleases."""
 SWEEPS = 8
 """How often silent leases are looked for within `silence_ns`: an expiry is noticed at most an eighth late, and a step
 costs O(1)."""
@@ -384,7 +386,7 @@ class Coordinator(Core):
             self._end(now, "failed", supervisor.job_failure)
         if self.ended is not None:
             return
-        if self.ledger.returned > self._advertised_returned:
+        if self.ledger.returned > self._advertised_returned and not supervisor.scheduler.shortest_ns:
             self._advertised_returned, self._advert_at = self.ledger.returned, now
         for node in supervisor.scheduler.take_underserved(now) if self._may_lease(now) else ():
             self._send(node, self._advert(now))
@@ -458,7 +460,8 @@ class Coordinator(Core):
             if waits:
                 self._emit(JobWaits(self.job.id, waits))
         self._publish(self._advert(now))
-        self._advert_at = now + self.config.period_ns if self.ended is None else NEVER
+        periods = CROWD_ADVERT_PERIODS if self.supervisor.scheduler.shortest_ns else 1
+        self._advert_at = now + periods * self.config.period_ns if self.ended is None else NEVER
         if now < self._lease_from:
             self._advert_at = min(self._advert_at, self._lease_from)
 

@@ -26,6 +26,10 @@ ASK_AGAIN_NS = 200 * MS
 """The time between two requests to a straggler to give back some of the same lease."""
 MANY = 256
 """With more workers, stragglers are looked for less often: a look at 10,000 takes some 10 ms."""
+CROWD = 32
+"""With more workers, a coordinator that bounds its messages no longer tells all of them of every returned integer."""
+RECALLED_MAX = 4
+"""Waiting workers of a crowd that are told of new work in each `CoordinatorConfig.split_ns`."""
 VICTIMS = 64
 """Stragglers that are asked to give back in one look: the next look is soon."""
 LEASES_OF_ONE_MAX = 2 * LEASES_PER_MESSAGE_MAX
@@ -59,6 +63,14 @@ class LeaseScheduler(Core):
         self._to_back_up: LeaseId | None = None
         """The lease that the next idle worker searches, too."""
         self._look_at = NEVER
+        self._recall_at = 0
+
+    @property
+    def shortest_ns(self) -> int:
+        """The shortest lease that is worth its messages, by the number of workers; 0 unless they are a crowd."""
+        if len(self.workers) <= CROWD:
+            return 0
+        return min(len(self.workers) * self.config.shortest_ns_per_worker, self.config.chunk_ns)
 
     def deadline(self) -> int:
         """Return the time in ns of the next look for stragglers."""
@@ -104,10 +116,13 @@ class LeaseScheduler(Core):
 
     def take_underserved(self, now: int) -> list[NodeId]:
         """List workers that got too little, and for which there is work now. Each is named once in `ASK_AGAIN_NS`."""
-        if not self._underserved or not self.count_available():
+        if not self._underserved or now < self._recall_at or not self.count_available():
             return []
         served = [node for node, quiet_until in self._underserved.items() if now >= quiet_until]
         served = [node for node in served if self.count_available(node)]
+        if self.shortest_ns:  # most of a crowd would ask in vain
+            served = sorted(served, key=self._underserved.__getitem__)[:RECALLED_MAX]
+            self._recall_at = now + self.config.split_ns
         for node in served:
             self._underserved[node] = now + ASK_AGAIN_NS
         return served
@@ -150,8 +165,7 @@ class LeaseScheduler(Core):
         is_fixed = config.chunk_count is not None or config.scheme is Scheme.ROUND_TRIP
         if is_fixed or not record.tested:  # until it has reported, its rate is only a claim
             return count
-        shortest_ns = min(len(self.workers) * config.shortest_ns_per_worker, config.chunk_ns)
-        return max(count, int(record.sizer.rate * shortest_ns / SECOND))
+        return max(count, int(record.sizer.rate * self.shortest_ns / SECOND))
 
     def _is_plenty(self, record: WorkerRecord, size: int) -> bool:
         """Whether `size` integers are enough for one request, whatever was asked for: leases may have grown since."""
@@ -212,7 +226,8 @@ class LeaseScheduler(Core):
             if straggler is idle:
                 continue
             gap_ns = busy_ns[node] - max(busy_ns.get(idle.node, 0), 0)
-            if gap_ns < SPLIT_RTTS * (straggler.rtt_ns + idle.rtt_ns) + 2 * self.config.tail_ns:
+            tail_ns = max(2 * self.config.tail_ns, self.shortest_ns)
+            if gap_ns < SPLIT_RTTS * (straggler.rtt_ns + idle.rtt_ns) + tail_ns:
                 return False  # the others are less busy
             lease = self._find_splittable(now, straggler)
             if lease is None:
