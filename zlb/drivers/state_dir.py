@@ -165,6 +165,15 @@ class State:
                 found |= dict.fromkeys(contacts.coordinators + contacts.peers)
         return tuple(found)
 
+    def find_trackers(self) -> tuple[Endpoint, ...]:
+        """Return the trackers that a process on this machine has last saved, whichever it had named."""
+        with suppress(OSError):
+            paths = sorted(self.path.glob("contacts-*.json"), key=lambda path: path.stat().st_mtime_ns)
+            for path in reversed(paths):
+                if trackers := _read_contacts(path).trackers:
+                    return trackers
+        return ()
+
     def standings(self) -> list[Standing]:
         """Return what earlier jobs have shown about peers, the latest last."""
         try:

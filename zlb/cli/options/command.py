@@ -332,9 +332,14 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
             continue
         if ctx.get_parameter_source(name) is ParameterSource.ENVIRONMENT:
             return f" (from {variable}{'; --local searches here' if 'local' in ctx.params else ''})"
+    from zlb.membership.grid_target import GRID_FILE
+
     match error:
         case NobodyAnswers(role="tracker", endpoints=(types.DEFAULT_TRACKER,)):
             start = suggest("tracker", "--data", "t1", "--bootstrap")
+            state_dir = ctx.meta.get(STATE_DIR)
+            if state_dir and os.path.exists(state_dir / GRID_FILE):  # the grid may have trackers elsewhere
+                return f". Name your grid's tracker with --tracker HOST:7101; only if it has none: {start}"
             return f". Jobs are kept by trackers; to start one here: {start}"
         case NobodyAnswers(role="peer", endpoints=(types.DEFAULT_PEER,)):
             return f". To start one here: {suggest('peer')}"
