@@ -61,6 +61,14 @@ class ExitCode(IntEnum):
     INTERRUPTED = 130
 
 
+class EndpointInUse(ZlbError):
+    """Another socket listens at `endpoint`."""
+
+    def __init__(self, text: str, endpoint: str) -> None:
+        self.endpoint = endpoint
+        super().__init__(text, ExitCode.BIND)
+
+
 class NobodyAnswers(ZlbError):
     """No `role` (peer or tracker) answers at any of these endpoints."""
 

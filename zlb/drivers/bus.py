@@ -33,13 +33,14 @@ from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
 from zlb.core.timers import NEVER
-from zlb.drivers.bus_sockets import LINGER_MS, bind_socket, open_socket
+from zlb.drivers.bus_sockets import LINGER_MS, add_source, bind_socket, open_socket
 from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
 from zlb.drivers.publications import Publications
 from zlb.drivers.socket_poller import SocketPoller
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
+from zlb.drivers.system.sockets import name_remote_host
 from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
@@ -610,7 +611,7 @@ class Bus:
             if endpoints.is_relayed(where):
                 where = self._tunnels.open_entrance(endpoints.split_relayed(where))
             dealer.ipv6 = "[" in where
-            dealer.connect(where)
+            dealer.connect(add_source(where))
         except (OSError, zmq.ZMQError):
             self.counts["undialled"] += 1
             self.hang_up(endpoint)
@@ -685,7 +686,7 @@ def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:
     """Replace the wildcard address of a sender by the address that its message came from."""
     if not any(endpoints.is_wildcard(where) for where in (message.listen, message.publish)):
         return message
-    host = str(part.get("Peer-Address")).removeprefix("::ffff:")
+    host = name_remote_host(str(part.get("Peer-Address")))
     listen, publish = (endpoints.with_host(where, host) for where in (message.listen, message.publish))
     return msgspec.structs.replace(message, listen=listen, publish=publish)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import zmq
 
 from zlb.core import endpoints, limits
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import EndpointInUse, ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.dns import resolve_now
 from zlb.drivers.system.shell import quote
-from zlb.drivers.system.sockets import can_limit_retransmission, create_unix_socket
+from zlb.drivers.system.sockets import can_limit_retransmission, choose_source_host, create_unix_socket
 from zlb.drivers.system.tcp_buffers import choose_buffer_bytes
 
 RECONNECT_MS = 100
@@ -54,9 +54,16 @@ def bind_socket(socket: zmq.Socket[bytes], endpoint: Endpoint) -> Endpoint:
             text = f"{endpoint} is in use, perhaps by another zlb process such as zlb peer or zlb grid create"
             if parts.transport == "tcp":
                 text += "; for any free port write " + quote(f"tcp://{parts.host}:*")
-            raise ZlbError(text, ExitCode.BIND) from None
+            raise EndpointInUse(text, endpoint) from None
         raise ZlbError(f"cannot listen on {endpoint}: {error.strerror}", ExitCode.BIND) from None
     return Endpoint(socket.getsockopt_string(zmq.LAST_ENDPOINT))
+
+
+def add_source(where: str) -> str:
+    """Return what to pass to `connect` for a resolved endpoint without a key, so that no redial reaches itself."""
+    host, _, port = where.removeprefix("tcp://").rpartition(":")
+    source = choose_source_host(host, int(port)) if port.isdecimal() else ""
+    return f"tcp://{source}:0;{host}:{port}" if source else where
 
 
 def _is_served(path: str) -> bool:

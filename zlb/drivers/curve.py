@@ -12,7 +12,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.secret_files import create_secret
-from zlb.drivers.system.sockets import create_unix_socket
+from zlb.drivers.system.sockets import choose_source_host, create_unix_socket
 
 FILE = "curve.key"
 Z85_BYTES = 40
@@ -75,7 +75,9 @@ def find_mechanism(endpoint: Endpoint) -> str:
 
 def _connect(parts: endpoints.Parts) -> socket.socket:
     if parts.transport == "tcp":
-        return socket.create_connection((parts.host.strip("[]"), int(parts.port)), GREETING_S)
+        host, port = parts.host.strip("[]"), int(parts.port)
+        source = choose_source_host(host, port)
+        return socket.create_connection((host, port), GREETING_S, (source, 0) if source else None)
     probe = create_unix_socket()
     try:
         probe.settimeout(GREETING_S)

@@ -19,6 +19,7 @@ import zmq
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.core.limits import HANDSHAKES_PER_S_MAX
+from zlb.drivers.system.sockets import name_remote_host
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 KEYED_DOMAIN = b"zlb"
@@ -82,7 +83,7 @@ class Handshakes:
 
     def _judge_key(self, key: bytes, address: str) -> bytes:
         """Accept any key that is not revoked, at a limited rate. Its certificate comes later: see `probation`."""
-        host, second = address.removeprefix("::ffff:"), int(time.monotonic())
+        host, second = name_remote_host(address), int(time.monotonic())
         self._count = self._count + 1 if second == self._second else 1
         self._second = second
         if self._count > HANDSHAKES_PER_S_MAX:

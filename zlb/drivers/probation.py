@@ -26,6 +26,7 @@ import zmq
 
 from zlb.core import limits
 from zlb.core.timers import NEVER
+from zlb.drivers.system.sockets import name_remote_host
 
 MONITOR_EVENT = struct.Struct("=HI")
 """The kind of an event, and the descriptor."""
@@ -42,7 +43,7 @@ class Accepted(NamedTuple):
 
     @property
     def host(self) -> str:
-        return self.remote[0].removeprefix("::ffff:")
+        return name_remote_host(self.remote[0])
 
     def count_received(self) -> int | None:
         """Return the bytes received so far, or 0 if the system does not say; None if the connection is closed."""

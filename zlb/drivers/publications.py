@@ -14,7 +14,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ErrorCode, ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.message import Advert, Message
-from zlb.drivers.bus_sockets import bind_socket
+from zlb.drivers.bus_sockets import add_source, bind_socket
 from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import DONTWAIT
 from zlb.wire import codec
@@ -64,7 +64,7 @@ class Publications:
             if where is None or where == self.publishers.get(node):
                 return where is not None
             self.sub.ipv6 = "[" in where
-            self.sub.connect(where)
+            self.sub.connect(add_source(where))
         except (ValueError, zmq.ZMQError):
             return False
         self.unsubscribe(node)
@@ -76,7 +76,7 @@ class Publications:
             with suppress(
                 zmq.ZMQError
             ):  # an inproc endpoint ends with its socket: nothing is left to disconnect
-                self.sub.disconnect(self.publishers.pop(node))
+                self.sub.disconnect(add_source(self.publishers.pop(node)))
 
     def find_source(self, message: Message) -> NodeId:
         """Return the neighbour that a publication names. Raises `RemoteProtocolError` if we listen to no such node."""

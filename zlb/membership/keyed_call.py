@@ -13,6 +13,7 @@ from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MESSAGE_BYTES_MAX
 from zlb.core.message import Message
+from zlb.drivers.bus_sockets import add_source
 from zlb.drivers.curve import CurveKey
 from zlb.drivers.dns import resolve_now
 from zlb.protocols.membership.certificate_authority import REMOVED
@@ -51,7 +52,7 @@ def call_peers(
         socket.linger, socket.maxmsgsize, socket.ipv6 = 0, MESSAGE_BYTES_MAX, "[" in where
         socket.curve_serverkey = endpoints.parse(peer).key
         socket.curve_publickey, socket.curve_secretkey = curve
-        socket.connect(where)
+        socket.connect(add_source(where))
         poller.register(socket, zmq.POLLIN)
         sockets[socket] = peer
     found: dict[Endpoint, Message] = {}

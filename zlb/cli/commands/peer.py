@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from zlb.cli.commands.peer_port import find_free_port, listen_at, run_at_free_port
 from zlb.cli.commands.signals import drain_on_signal, stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
@@ -20,7 +21,7 @@ from zlb.cli.options.invocation import suggest
 from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.options.simd import simd_option
 from zlb.cli.output.event_log import Journal
-from zlb.core import endpoints, humanize
+from zlb.core import humanize
 from zlb.core.config import BALANCING_POLICY
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, NeighbourUp, Notice, WorkerAccused
@@ -38,8 +39,6 @@ FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
 WHERE, LENT, WHEN, OUTPUT = "Where", "Resources", "When", "Output"
 
-PORTS_TRIED = 64
-"""From the usual one on, if no --listen is given."""
 
 EPILOG = """\b
 Examples:
@@ -183,7 +182,11 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
-    serve(make_options(ctx, given), given["state_dir"], given)
+    options = make_options(ctx, given)
+    if ctx.get_parameter_source("listen") is ParameterSource.DEFAULT:
+        run_at_free_port(options, lambda chosen: serve(chosen, given["state_dir"], given))
+    else:
+        serve(options, given["state_dir"], given)
 
 
 def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
@@ -219,10 +222,7 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
     listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
-    if listen != types.DEFAULT_PEER and not (grid or options.peers or options.trackers):
-        # another peer of this machine: both are to find each other
-        return replace(options, listen=listen, peers=(Endpoint(types.DEFAULT_PEER),))
-    return replace(options, listen=listen)
+    return listen_at(options, listen)
 
 
 def _join(invitation: str, state_dir: Path, name: str | None) -> GridMembership:
@@ -297,25 +297,6 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
     )
     open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
     return options
-
-
-def find_free_port(usual: Endpoint) -> Endpoint:
-    """Return the usual endpoint, or one at the next port that is free if other peers run here."""
-    import socket
-
-    from zlb.drivers.system.sockets import allow_rebinding
-
-    parts = endpoints.parse(usual)
-    for port in range(int(parts.port), int(parts.port) + PORTS_TRIED):
-        with socket.socket() as probe:
-            # as a port of a peer that has just ended
-            allow_rebinding(probe)
-            try:
-                probe.bind((parts.host.replace("*", ""), port))
-            except OSError:
-                continue
-            return Endpoint(f"tcp://{parts.host}:{port}")
-    return usual
 
 
 def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> None:

@@ -157,6 +157,7 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
     from queue import SimpleQueue
 
     from zlb.cli.commands.peer import choose_listen
+    from zlb.cli.commands.peer_port import run_at_free_port
     from zlb.core import endpoints
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
@@ -174,7 +175,7 @@ def _run_peer(target: GridTarget, stop: StopToken) -> Iterator[Endpoint]:
 
     def run() -> None:
         try:
-            run_peer(options, state, on_event, stop_peer)
+            run_at_free_port(options, lambda chosen: run_peer(chosen, state, on_event, stop_peer))
         finally:
             started.put(None)
             stop.request()

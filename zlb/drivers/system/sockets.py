@@ -25,6 +25,7 @@ POLLIN = 1
 """The same in `select` and in `zmq`."""
 WINDOWS_CONNECTIONS_MAX = 500
 """FD_SETSIZE in python.org's builds, less a listener and the loop's own sockets."""
+LOOPBACK, DIALLING_LOOPBACK = "127.0.0.1", "127.0.0.251"
 SIOCGIFADDR, TCP_MAXRT = 0x8915, 5
 
 if sys.platform == "win32":
@@ -51,6 +52,34 @@ else:
 def limit_selectable(connections: int) -> int:
     """Return how many of these connections fit an asyncio selector loop. On Windows it fails beyond 512 sockets."""
     return min(connections, WINDOWS_CONNECTIONS_MAX) if sys.platform == "win32" else connections
+
+
+def choose_source_host(host: str, port: int) -> str:
+    """Return the address from which to dial that port, so that the connection cannot reach itself; "" for any.
+
+    If nobody listens at a local port of the ephemeral range, the kernel sooner or later picks that port as the source
+    of a redial, and TCP connects the socket with itself. It then holds the port against the listener that returns.
+    With another source address, the two ends always differ. Only Linux has further loopback addresses by default.
+    """
+    return DIALLING_LOOPBACK if host == LOOPBACK and port in _find_ephemeral_ports() else ""
+
+
+def name_remote_host(address: str) -> str:
+    """Return the host that a connection with this remote address comes from."""
+    host = address.removeprefix("::ffff:")
+    return LOOPBACK if host == DIALLING_LOOPBACK else host
+
+
+@cache
+def _find_ephemeral_ports() -> range:
+    """Return no ports if they are unknown, or if `DIALLING_LOOPBACK` cannot be used."""
+    try:
+        with open("/proc/sys/net/ipv4/ip_local_port_range", "rb") as file, socket.socket() as probe:
+            first, last = map(int, file.read().split())
+            probe.bind((DIALLING_LOOPBACK, 0))
+    except (OSError, ValueError):
+        return range(0)
+    return range(first, last + 1)
 
 
 def allow_rebinding(listener: socket.socket) -> None:
@@ -131,7 +160,7 @@ def list_visitors(port: int) -> set[str]:
     except (psutil.Error, OSError):
         return set()
     found = {
-        entry.raddr.ip.removeprefix("::ffff:")
+        name_remote_host(entry.raddr.ip)
         for entry in connections
         if entry.status == psutil.CONN_ESTABLISHED
         and entry.raddr

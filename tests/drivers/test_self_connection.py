@@ -1,0 +1,39 @@
+"""Redialling a local port that the kernel also hands out as a source port."""
+
+import subprocess
+import sys
+
+from tests.support.accounts import needs_root
+
+REDIAL = """
+import subprocess, time, zmq
+from pathlib import Path
+from tests.drivers.test_bus import wait_for
+from zlb.drivers import bus_sockets
+from zlb.drivers.bus import Bus
+from zlb.wire.messages import Hello
+
+subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("40000 40001")
+bus_sockets.RECONNECT_MS = bus_sockets.RECONNECT_MS_MAX = 1
+where, context = "tcp://127.0.0.1:40000", zmq.Context()
+dialler = Bus("d", context, None, None)
+dialler.send(where, Hello("d", 1, where, "", ""))
+time.sleep(0.3)  # without a source address, the first attempt or the second reaches itself
+listener = Bus("l", context, where, None)
+wait_for(listener, Hello, dialler.guard.on_ready)
+dialler.close()
+listener.close()
+"""
+
+
+@needs_root
+def test_a_redial_leaves_the_port_free_for_the_listener() -> None:
+    done = subprocess.run(
+        ["unshare", "-n", sys.executable, "-c", REDIAL],
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
