@@ -2,6 +2,8 @@
 
 Real peers run with keys, each in a network namespace of its own, and bytes are counted on its interface, TCP and IP
 included. Larger grids are simulated with the topology of an invitation and production's timers and limits.
+
+The volunteers take hours at their default size, so they run only with `--only volunteers`.
 """
 
 from __future__ import annotations
@@ -20,9 +22,12 @@ import common
 
 from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet
+from zlb.core.config import SearchOptions
 from zlb.core.limits import SECOND
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.protocols.membership.permissions import GridRole
+from zlb.sim.scenarios.churn import IN_MINUTES
+from zlb.sim.scenarios.tracked_volunteers import TrackedVolunteers
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
 PORT = 7401
@@ -30,6 +35,12 @@ DATA_PEERS = 9
 IDLE_AFTER_S = AWAKE_NS / SECOND + 5
 SETTLED_AFTER_S = 60
 """A mesh that has just grown has surplus links, of which each peer drops one every ten seconds."""
+REAL_COST_FACTOR = 1.6
+"""`--only search` measures a real hub at this multiple of the simulator's constant costs. Charging constants keeps a
+simulation independent of this machine and its load."""
+LINKS_SETTLE_NS = 10 * SECOND
+"""Volunteers that have all joined at once take this long to shed their spare links."""
+HITS = 100
 ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.02", "--range", ":1000000000", "--all"
 """The kernel sleeps, and wakes rarely, so that the CPU time of a process is that of its messages."""
 IDLE_PROGRAM = "import time, zlb; grid = zlb.Grid(); print(grid.count_slots(), 'slots'); time.sleep(3600)"
@@ -53,24 +64,19 @@ Rows = Iterator[tuple[str, str]]
 # -- simulated
 
 
-def simulate(
-    fleet: Fleet, warm_up_s: float, seconds: float, measured: bool, dies: str = ""
-) -> tuple[float, float]:
+def simulate(fleet: Fleet, warm_up_s: float, seconds: float, measured: bool) -> tuple[float, float]:
     """Return the cores of the busiest reachable member, and the efficiency, during `seconds` of a long search."""
     grid = Volunteers(fleet, fleet.estimate_tests(hours=1))
     grid.world.stopwatch = time.thread_time_ns if measured else None
     before = grid.run(int(warm_up_s * SECOND))
     busy_before = grid.read_busy_ns()
-    for name in fleet.names:
-        if name == dies:
-            grid.kill(grid.world.now + int(seconds * SECOND / 4), name)
     after = grid.run(int((warm_up_s + seconds) * SECOND))
     busy_ns = max(ns - busy_before[name] for name, ns in grid.read_busy_ns().items())
     return busy_ns / SECOND / seconds, (after.done - before.done) / max(1, after.capacity - before.capacity)
 
 
-def invite(peers: int, slots: int = 1, reachable: int = 1) -> Fleet:
-    return Fleet(peers, slots=slots, topology=Topology.INVITATION, reachable=reachable)
+def invite(peers: int, slots: int = 1) -> Fleet:
+    return Fleet(peers, slots=slots, topology=Topology.INVITATION)
 
 
 # -- real
@@ -218,13 +224,32 @@ def measure_hub(workers: int, seconds: float) -> Rows:
     )
 
 
-def measure_volunteers(count: int, slots: int, seconds: float) -> Rows:
-    cores, efficiency = simulate(
-        invite(count + 8, slots, reachable=8), seconds, 2 * seconds, False, dies="p0"
+def measure_volunteers(count: int, members: int, slots: int, job_s: float, seed: int) -> Rows:
+    """Simulate a whole job with the product's defaults. About `count` volunteers are present at any time."""
+    fleet = Fleet(
+        round(count / IN_MINUTES.availability) + members,
+        seed,
+        slots=slots,
+        churn=IN_MINUTES,
+        verify=SearchOptions().verify,
+        topology=Topology.INVITATION,
+        reachable=members,
+        cost_factor=REAL_COST_FACTOR,
+        settle_ns=LINKS_SETTLE_NS,
     )
+    size = max(HITS, fleet.estimate_tests(hours=job_s / 3600))
+    hits = list(range(0, size, size // HITS))
+    grid = TrackedVolunteers(fleet, size, hits)
+    run = grid.run(int((3 * job_s + 60) * SECOND))
+    if run.status != "complete" or sorted(grid.found) != hits or grid.accused:
+        found = f"{len(grid.found)} of {len(hits)} hits"
+        raise RuntimeError(f"seed {seed}: the job is {run.status} with {found}; accused: {grid.accused}")
+    elapsed_s = run.elapsed_ns / SECOND
+    lost = f"{(1 - run.efficiency) * elapsed_s:.1f} of {elapsed_s:.1f} s lost"
     yield (
-        f"{count} volunteers × {slots}, 8 reachable members, the hub dies (simulated)",
-        (f"efficiency {efficiency:.3f}, busiest member {cores:.2f} cores"),
+        f"{count} volunteers × {slots}, {members} reachable members, 3 trackers, seed {seed} (simulated)",
+        f"efficiency {run.efficiency:.3f} ({lost}), busiest member {run.hub_cores:.2f} cores, "
+        f"{run.departures} departures",
     )
 
 
@@ -237,21 +262,32 @@ PARTS = "hub", "volunteers", "search", "mesh", "program", "queue", "data"
 @click.option("--peers", type=click.IntRange(2, 200), default=64, show_default=True, help="Real peers.")
 @click.option("--workers", default=250, show_default=True, help="Simulated workers of one hub.")
 @click.option("--volunteers", default=5000, show_default=True, help="Simulated volunteers.")
+@click.option("--members", default=8, show_default=True, help="The volunteers' reachable members.")
+@click.option(
+    "--job-seconds", default=200, show_default=True, help="The ideal length of the volunteers' job."
+)
+@click.option(
+    "--seed", "seeds", type=int, multiple=True, default=(1, 2, 3), show_default=True, help="Repeatable."
+)
 @click.option("--slots", default=1, show_default=True, help="Slots of each volunteer.")
 @click.option(
     "--jobs", type=click.IntRange(1, 100), default=100, show_default=True, help="The shorter queue."
 )
-def main(rounds: int, seconds: float, save: bool, only: tuple[str, ...], **sizes: int) -> None:
+def main(
+    rounds: int, seconds: float, save: bool, only: tuple[str, ...], seeds: tuple[int, ...], **sizes: int
+) -> None:
+    fleet = sizes["volunteers"], sizes["members"], sizes["slots"], sizes["job_seconds"]
     parts: dict[str, Callable[[], Rows]] = {
         "hub": lambda: measure_hub(sizes["workers"], seconds),
-        "volunteers": lambda: measure_volunteers(sizes["volunteers"], sizes["slots"], seconds),
+        "volunteers": lambda: (row for seed in seeds for row in measure_volunteers(*fleet, seed)),
         "search": lambda: measure_search(sizes["peers"], seconds),
         "mesh": lambda: measure_mesh(sizes["peers"], seconds),
         "program": lambda: measure_program(sizes["peers"], seconds),
         "data": lambda: (row for nat in (False, True) for row in measure_uploads(nat)),
         "queue": lambda: measure_queue(sizes["jobs"]),
     }
-    rows = [row for name in only or PARTS for _ in range(rounds) for row in parts[name]()]
+    names = only or [name for name in PARTS if name != "volunteers"]
+    rows = [row for name in names for _ in range(rounds) for row in parts[name]()]
     common.print_table(("Measurement", "Result"), rows)
     if save:
         common.record("scale", {"seconds": seconds, **sizes}, {"rows": rows})

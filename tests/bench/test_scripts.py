@@ -40,7 +40,22 @@ PARTS = {
     "kernel": ("--only", "by sse2"),
     "overnight": ("--items", "5", "--results", "20", "--megabytes", "2", *NO_TIME),
     "remote_calls": ("zlb",),
-    "scale": ("--only", "hub", "--only", "volunteers", "--workers", "2", "--volunteers", "2"),
+    "scale": (
+        "--only",
+        "hub",
+        "--only",
+        "volunteers",
+        "--workers",
+        "2",
+        "--volunteers",
+        "2",
+        "--members",
+        "2",
+        "--job-seconds",
+        "2",
+        "--seed",
+        "1",
+    ),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     # two rounds, because a rival may fail only when it is started again
     "subjob_size": (
@@ -95,3 +110,11 @@ def test_without_matplotlib_there_is_no_figure(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(tmp_path), str(BENCH)))}
     told = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
     assert told.startswith("no figure: matplotlib is missing")
+
+
+def test_the_knee_is_near_the_top_of_a_curve_that_still_rises() -> None:
+    program = (
+        "from subjob_size import Size, knee; sizes = [Size(2**n, 0) for n in (12, 16, 20, 24)];"
+        "print(knee(dict(zip([size.name for size in sizes], (0.05, 0.4, 0.88, 0.99))), sizes))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=BENCH, text=True).strip() == "2^24"

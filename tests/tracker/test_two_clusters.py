@@ -106,6 +106,22 @@ def test_a_log_of_another_version_is_refused_in_one_line(zlb: Callable[..., Answ
     assert refused.code == 6 and refused.err.count("\n") == 1 and "version" in refused.err
 
 
+def test_emptied_trackers_wait_for_a_restore_and_can_then_be_added(
+    cluster: Cluster, spawn: Callable[..., Tracker], zlb: Callable[..., Answer]
+) -> None:
+    job, where = cluster.submit(*JOB), cluster.endpoints["c"]
+    assert cluster("tracker", "transfer", "c").code == 0  # so it has the job
+    cluster.kill("a", "b", "c")
+    for node in "ab":
+        shutil.rmtree(cluster.directory / node)
+        cluster.start(node)
+    cluster.trackers["a"].wait_for("waits for c.*--new-cluster-from")
+    survivor = "--new-cluster-from", str(cluster.directory / "c")
+    started(spawn, "c", cluster.directory / "new", where, *survivor).wait_for("^c leads")
+    assert zlb("tracker", "add", f"a={cluster.endpoints['a']}", "--tracker", where).code == 0
+    assert zlb("status", job, "--tracker", cluster.endpoints["a"]).code == 0
+
+
 def test_a_new_cluster_goes_on_from_one_surviving_directory(
     cluster: Cluster, spawn: Callable[..., Tracker], zlb: Callable[..., Answer]
 ) -> None:

@@ -26,6 +26,8 @@ COLD_SHARE, COLD_NS_MAX = 10, 500_000
 class ProtocolThread:
     """Accounts for the CPU time of one machine's protocol thread."""
 
+    cost_factor: float = 1.0
+    """Multiplies all costs."""
     busy_ns: int = 0
     """All CPU time so far."""
     free_at: int = 0
@@ -43,5 +45,6 @@ class ProtocolThread:
 
     def _occupy(self, now: int, cost_ns: int) -> None:
         cost_ns += min(max(0, now - self.free_at) // COLD_SHARE, COLD_NS_MAX)
+        cost_ns = int(cost_ns * self.cost_factor)
         self.busy_ns += cost_ns
         self.free_at = max(now, self.free_at) + cost_ns

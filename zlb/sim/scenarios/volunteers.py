@@ -98,6 +98,10 @@ class Fleet:
     topology: Topology = Topology.DIRECT
     reachable: int = 1
     """With an invitation: how many machines, the hub first, accept connections and may sublease."""
+    cost_factor: float = 1.0
+    """With an invitation: multiplies the CPU time that `ProtocolThread` charges."""
+    settle_ns: int = SETTLE_NS
+    """With an invitation: the time between the last machine's start and the submitter's."""
 
     @property
     def is_invited(self) -> bool:
@@ -106,7 +110,7 @@ class Fleet:
     @property
     def job_at(self) -> int:
         """When the submitter starts."""
-        return self.peers * JOIN_NS + SETTLE_NS if self.is_invited else 0
+        return self.peers * JOIN_NS + self.settle_ns if self.is_invited else 0
 
     @property
     def scale(self) -> float:
@@ -262,8 +266,7 @@ class Volunteers:
 
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
-            dialled = [] if listen == HUB else [HUB]
-            peer = Peer(name, incarnation, listen or "", "", dialled, self.peer_config, rng, rates)
+            peer = self._make_peer(name, incarnation, rng, rates)
             if fleet.is_invited:
                 peer.neighbours.role_of = self._get_role
                 peer.neighbours.find_own_role = lambda: self._get_role(name)
@@ -280,14 +283,16 @@ class Volunteers:
             return one.cpu
 
         machine = self.world.add(name, boot, make_cpu, listen, starts=False)
-        machine.thread = ProtocolThread() if listen else None
+        machine.thread = ProtocolThread(fleet.cost_factor) if listen else None
         one = self.volunteers[name] = _Volunteer(name, speed, machine)
         now = self.world.now
         spread_ns = fleet.peers * JOIN_NS if fleet.is_invited else SECOND
-        stays = iter([(now if listen else now + rng.randrange(spread_ns), NEVER)])
+        joins_at = now if listen else now + rng.randrange(spread_ns)
+        stays = iter([(joins_at, NEVER)])
         if fleet.churn is not None and not listen:
             drawn = fleet.churn.stays(stream(fleet.seed, f"churn/{name}"))
-            stays = ((now + since, now + to) for since, to in drawn)
+            origin = joins_at if fleet.is_invited else now
+            stays = ((origin + since, origin + to) for since, to in drawn)
         self._plan_stay(one, stays)
 
     def kill(self, at: int, name: NodeId) -> None:
@@ -321,7 +326,7 @@ class Volunteers:
             fleet=self.fleet,
             status=self.ended.status if self.ended is not None else "open",
             size=self.job.size,
-            done=self.submitter.coordinator.ledger.done.measure,
+            done=self.count_done(),
             hashed=sum(self.count_hashed(name) for name in self.volunteers),
             capacity=sum(self.capacity(name, at) for name in self.volunteers),
             elapsed_ns=elapsed_ns,
@@ -331,6 +336,10 @@ class Volunteers:
             digest=self.world.transcript.digest,
             hub_cores=max(busy) / max(elapsed_ns, 1) if busy else None,
         )
+
+    def count_done(self) -> int:
+        """Return how many integers are done, as the submitter knows."""
+        return self.submitter.coordinator.ledger.done.measure
 
     def capacity(self, name: NodeId, until: int) -> int:
         """Return how many integers a machine could have searched by then, while it was there."""
@@ -354,6 +363,11 @@ class Volunteers:
         return {name: thread.busy_ns for name, thread in threads.items() if thread is not None}
 
     # -- machines
+
+    def _make_peer(self, name: NodeId, incarnation: int, rng: random.Random, rates: dict[str, float]) -> Peer:
+        listen = self._listens.get(name, "")
+        dialled = [] if listen == HUB else [HUB]
+        return Peer(name, incarnation, listen, "", dialled, self.peer_config, rng, rates)
 
     def _get_latency_ns(self, src: NodeId, to: NodeId) -> int:
         """Return the latency of the farther end: the submitter and the reachable machines are near the backbone."""
@@ -395,7 +409,7 @@ class Volunteers:
         machine = self.world.add(
             SUBMITTER, boot, lambda: Cpu(0, 1.0, {}), None if is_invited else HUB, starts=False
         )
-        machine.thread = ProtocolThread() if is_invited else None
+        machine.thread = ProtocolThread(self.fleet.cost_factor) if is_invited else None
         self.world.start(self.fleet.job_at, SUBMITTER)
 
     def _on_event(self, node: NodeId, event: Event) -> None:
