@@ -68,6 +68,7 @@ def test_appended_lines_join_the_earlier_ones_once_also_when_resumed(grid, is_se
     Path("log").write_text("old\n")
     run("ab")
     run("cd" if is_sent else "abcd")
+    run("" if is_sent else "abcd")
     first, *others = Path("log").read_text().split()
     assert (first, sorted(others)) == ("old", [*"abcd"])
     assert "only the last version" not in caplog.text
@@ -228,6 +229,8 @@ def test_a_failed_command_returns_its_files_and_replaces_only_those_of_failures(
     for word in ("first", "second"):
         assert commands.submit(shell, f"echo {word} > log; echo half > result; false").exception()
     assert read_all() == {"log": "second\n", "result": "good\n", "result.failed": "half\n"}
+    assert commands.submit(shell, "echo half >> result; false", zlb.File("result")).exception()
+    assert Path("result").read_text() == "good\n"
     commands.submit(shell, "echo done > log").result()
     assert Path("log").read_text() == "done\n" and not caplog.messages
 

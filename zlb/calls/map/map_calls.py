@@ -173,19 +173,19 @@ class MapCalls:
         if self.options.outputs and not (delivery.failed or isinstance(delivery.results, BaseException)):
             self._expected.add(outputs.names)
         if self._checkpoint:
-            self._checkpoint.add(first, delivery, outputs.names, shared)
+            self._checkpoint.add(first, delivery, [*outputs.names, *outputs.spooled], shared)
         else:
             self.mapping.deliver(first, delivery)
 
     def _find_shared(self, outputs: Written) -> Sequence[str]:
         """Return the outputs of a call that other calls write too."""
-        shared = [name for name in outputs.names if name in self._written and name not in outputs.joint]
+        shared = [name for name in outputs.names if name in self._written and name not in outputs.extended]
         self._written.update(outputs.names)
         if shared and not self._has_shared_outputs:
             self._has_shared_outputs = True
             text = "several calls have written %r, and only the last version is kept: give each call its own file"
             logging.getLogger("zlb").warning(text, shared[0])
-        return [*shared, *outputs.joint]
+        return [*shared, *outputs.extended]
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import stat
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -53,6 +54,9 @@ class ExpectedOutputs:
             for name in glob.iglob(each, root_dir=self._directory, recursive=True, include_hidden=True):
                 with suppress(OSError):
                     status = os.stat(os.path.join(self._directory, name))
-                    if max(status.st_mtime_ns, status.st_ctime_ns) >= self._began_ns:
+                    if (
+                        stat.S_ISREG(status.st_mode)
+                        and max(status.st_mtime_ns, status.st_ctime_ns) >= self._began_ns
+                    ):
                         return True
         return False

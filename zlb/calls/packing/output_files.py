@@ -65,8 +65,10 @@ class Written(NamedTuple):
     """The files that a call has delivered, as paths that are absolute or relative to its directory."""
 
     names: Sequence[str] = ()
-    joint: Sequence[str] = ()
-    """Those of them that other calls may write too without harm."""
+    extended: Sequence[str] = ()
+    """Those of them that had earlier lines, to which it has appended."""
+    spooled: Sequence[str] = ()
+    """Further files, which are parts of its result."""
 
 
 def has_outputs(results: bytes | Blob) -> bool:
@@ -90,7 +92,7 @@ def write_outputs(
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
     drafts: dict[Path, tuple[Path, _Row]] = {}
-    names, joint = [], []
+    names, extended, spooled = [], [], []
     try:
         for output in outputs:
             row = output.row
@@ -105,23 +107,25 @@ def write_outputs(
             drafts[draft] = target, row
             _write_draft(results, output, draft, target)
         for draft, (target, row) in drafts.items() if is_wanted() else ():
-            if spool and SPOOLED_NAME.fullmatch(row.name):
+            name = to_local(row.name)
+            if spool and SPOOLED_NAME.fullmatch(name):
                 spool.add(draft, target)
-                name = str(target.relative_to(directory) if target.is_relative_to(directory) else target)
-                joint.append(name)
-            elif row.writing is Writing.APPENDED:
+                spooled.append(
+                    str(target.relative_to(directory) if target.is_relative_to(directory) else target)
+                )
+                continue
+            if row.writing is Writing.APPENDED and not (has_failed and row.sent):
+                extended += [name] if _find_existing(target) else []
                 _append(draft, target, row)
-                joint.append(name := to_local(row.name))
             elif has_failed:
-                name = to_local(row.name) + _put_failed(draft, target)
+                name += _put_failed(draft, target)
             else:
                 _replace(draft, target, row)
-                name = to_local(row.name)
             names.append(name)
     finally:
         for draft in drafts:
             draft.unlink(missing_ok=True)
-    return _join(results, parts), Written(names, joint)
+    return _join(results, parts), Written(names, extended, spooled)
 
 
 def _prepare_spooled(results: Blob, output: _Output, spool: Spool) -> Path:

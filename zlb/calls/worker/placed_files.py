@@ -78,9 +78,12 @@ class PlacedFile:
         if _sign(status) != _sign(self.status):
             return False
         has_same_ctime = status.st_ctime_ns == self.status.st_ctime_ns
-        if self.is_shared:  # the links of other workers change its ctime
-            return has_same_ctime or not was_opened
-        return (has_same_ctime and not self.is_racy) or self.begins_as_sent()
+        if not self.is_shared:
+            return (has_same_ctime and not self.is_racy) or self.begins_as_sent()
+        # The links of other workers change its ctime too, so that counts only if this call could write.
+        if has_same_ctime or not (was_opened and os.access(self.path, os.W_OK)):
+            return True
+        return self._original is not None and self.begins_as_sent()
 
     def begins_as_sent(self) -> bool:
         entry = self.entry

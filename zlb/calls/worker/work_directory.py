@@ -51,6 +51,13 @@ class OutputRules(NamedTuple):
     keeps_failed: bool = False
 
 
+class _Survey(NamedTuple):
+    found: dict[str, os.stat_result]
+    """All entries, each directory before its contents. Links are not followed."""
+    written: dict[str, os.stat_result]
+    """Those that are no directories, and that a call has created or changed."""
+
+
 class WorkDirectory:
     """For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case."""
 
@@ -70,7 +77,7 @@ class WorkDirectory:
         """What the initializer has written. It stays."""
         self.patterns: Sequence[str] = ()
         self.rules = OutputRules()
-        self._found: dict[str, os.stat_result] | None = None
+        self._survey: _Survey | None = None
         """What `collect` has seen, for `leave`."""
         self._home: str | None = None
         """The working directory to return to."""
@@ -87,7 +94,7 @@ class WorkDirectory:
         own, self.patterns, self.rules = _read_manifest(sources)
         self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
         self._fill(own)
-        running.list_discarded = lambda: self._list_discarded(self._list_written(self._scan()))
+        running.list_discarded = lambda: self._list_discarded(self._scan().written)
 
     def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
         """Return `call` for a batch of several, each of which must find the directory as the first one does."""
@@ -112,12 +119,12 @@ class WorkDirectory:
 
     def keep_written(self) -> None:
         """Let all later calls find what has been written since `enter`."""
-        self._initial = self._scan().keys() - self._placed.keys() - self._folders.keys()
+        self._initial = self._scan().found.keys() - self._placed.keys() - self._folders.keys()
 
     def collect(self) -> list[OutputFile]:
         """Return the declared files that were written, and report the others. Raise `OSError`."""
-        self._found = self._scan()
-        written = self._list_written(self._found)
+        self._survey = self._scan()
+        written = self._survey.written
         for name, status in written.items():
             placed = self._placed.get(name)
             if (
@@ -127,7 +134,7 @@ class WorkDirectory:
             ):
                 placed.spoil()
                 remedy = "pass zlb.File(..., writable=True), or let a command change a copy"
-                raise PermissionError(f"the call has changed {name}, which calls share: {remedy}")
+                raise PermissionError(f"a call has changed {name}, which calls share: {remedy}")
         if discarded := self._list_discarded(written):
             report_discarded(", ".join(discarded[:NAMED_MAX]))
         paths = {name: self._locate(name) for name in written if matches(name, self.patterns)}
@@ -149,7 +156,7 @@ class WorkDirectory:
     # -- before a call
 
     def _fill(self, own: Iterable[tuple[FileEntry, Source]]) -> None:
-        running.opened = self._found = None
+        running.opened = self._survey = None
         if not self._root:
             self._root = os.path.join(self._top, str(self._generation), *[NESTED] * PARENTS_MAX)
         os.makedirs(self._root, exist_ok=True)
@@ -213,30 +220,23 @@ class WorkDirectory:
     def _locate(self, name: str) -> str:
         return os.path.normpath(os.path.join(self._root, name))
 
-    def _scan(self) -> dict[str, os.stat_result]:
-        """Return all entries, each directory before its contents. Links are not followed."""
-        found, folders = {}, list(_LEVELS)
+    def _scan(self) -> _Survey:
+        survey, folders = _Survey({}, {}), list(_LEVELS)
         for folder in folders:
             path = os.path.join(self._root, folder)
             for name in os.listdir(path):
-                if name != NESTED or folder not in _LEVELS[1:]:
-                    status = found[folder + name] = os.lstat(path + name)
-                    if file_type(status) == stat.S_IFDIR:
-                        folders.append(f"{folder}{name}/")
-        return found
+                if name == NESTED and folder in _LEVELS[1:]:
+                    continue
+                status = survey.found[folder + name] = os.lstat(path + name)
+                if file_type(status) == stat.S_IFDIR:
+                    folders.append(f"{folder}{name}/")
+                elif not (folder + name in self._initial or self._is_as_sent(folder + name, status)):
+                    survey.written[folder + name] = status
+        return survey
 
     def _is_as_sent(self, name: str, status: os.stat_result) -> bool:
         placed = self._placed.get(name)
         return placed is not None and placed.is_unchanged(status, _find_opened(placed.path).is_written)
-
-    def _list_written(self, found: dict[str, os.stat_result]) -> dict[str, os.stat_result]:
-        return {
-            name: status
-            for name, status in found.items()
-            if not (
-                file_type(status) == stat.S_IFDIR or name in self._initial or self._is_as_sent(name, status)
-            )
-        }
 
     def _list_discarded(self, written: Iterable[str]) -> list[str]:
         return sorted(name for name in written if not ("__pycache__" in name or matches(name, self.patterns)))
@@ -252,17 +252,16 @@ class WorkDirectory:
         for path, opened in list((running.opened or {}).items()):
             if not opened.is_written or path.startswith(self._top + os.sep):
                 continue
-            name = name_stray(self._scratch, path)
-            if name is None and path.startswith(directory + os.sep):
+            name = stray = name_stray(self._scratch, path)
+            if stray is None and path.startswith(directory + os.sep):
                 name = os.path.relpath(path, directory).replace(os.sep, "/")
+            if not (name and matches(name, self.patterns) and os.path.isfile(path)):
+                continue
             # One that was only added to may have the lines of other calls, or be the submitter's own file.
-            if (
-                name
-                and opened.writing is Writing.REPLACED
-                and matches(name, self.patterns)
-                and os.path.isfile(path)
-            ):
+            if opened.writing is Writing.REPLACED:
                 yield name, path
+            elif stray:
+                report_discarded(f"{name} beside your modules")
 
     def _describe(self, name: str, path: str) -> OutputFile | None:
         """A link to a file of this directory is returned as a copy. Return None for another link in a directory."""
@@ -289,29 +288,32 @@ class WorkDirectory:
 
     def _clean(self) -> None:
         try:
-            self._restore(self._scan() if self._found is None else self._found)
+            self._restore(self._survey or self._scan())
         except OSError:
             # A call has made something undeletable, which must not pass for the next call's output.
             self._generation += 1
             self._root, self._placed, self._folders = "", {}, {}
-        self._found = None
+        self._survey = None
 
-    def _restore(self, found: dict[str, os.stat_result]) -> None:
+    def _restore(self, survey: _Survey) -> None:
         files, folders = {}, {}
-        for name, status in reversed(found.items()):  # the contents of a directory come first
+        for name, status in reversed(survey.found.items()):  # the contents of a directory come first
             is_common = name in self._common and name not in self._own
             if is_common and name in self._folders and file_type(status) == stat.S_IFDIR:
                 mode = folders[name] = self._folders[name]
                 if status.st_mode != mode:
                     os.chmod(self._locate(name), stat.S_IMODE(mode))
-            elif is_common and self._is_as_sent(name, status) and self._has_its_mode(name, status):
+            elif is_common and name not in survey.written and self._has_its_mode(name, status):
                 files[name] = self._placed[name]
             elif name not in self._initial:
                 _remove(self._locate(name), status)
         self._placed, self._folders = files, folders
 
     def _has_its_mode(self, name: str, status: os.stat_result) -> bool:
-        return stat.S_ISLNK(status.st_mode) or status.st_mode == self._placed[name].status.st_mode
+        placed = self._placed.get(name)
+        return placed is not None and (
+            stat.S_ISLNK(status.st_mode) or status.st_mode == placed.status.st_mode
+        )
 
 
 def _read_manifest(

@@ -298,7 +298,9 @@ class MapCheckpoint:
                 for index, (digest, value) in enumerate(zip(digests, unpacked.values, strict=True))
                 if digest and index not in unpacked.errors
             ]
-            self._store.add(results, [describe_output(self._directory, name) for name in outputs])
+            self._store.add(
+                results, [describe_output(self._directory, name, name in shared) for name in outputs]
+            )
             if added := set(shared).difference(self._version.shared_outputs):
                 self._version.shared_outputs += added
                 self._store.write_version(self._version)

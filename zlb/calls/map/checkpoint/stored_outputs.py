@@ -18,10 +18,11 @@ class StoredOutput(NamedTuple):
     digest: str
 
 
-def describe_output(directory: str, name: str) -> StoredOutput:
+def describe_output(directory: str, name: str, is_shared: bool = False) -> StoredOutput:
+    """One that several calls write, such as a growing log, is not read."""
     path = Path(directory, name)
     try:
-        return StoredOutput(name, _sign(path.stat()), _digest(path))
+        return StoredOutput(name, _sign(path.stat()), "" if is_shared else _digest(path))
     except FileNotFoundError:  # the program has moved it already
         return StoredOutput(name, "", "")
 
