@@ -104,7 +104,7 @@ def test_results_and_exceptions_arrive_as_data(open_grid):
 
 
 def test_a_trusted_peer_follows_the_same_rules_in_a_program_with_volunteers(open_grid, monkeypatch):
-    monkeypatch.setattr(sys, "argv", ["/home/me/job.py", "--token", "secret"])
+    monkeypatch.setattr(sys, "argv", ["project/job.py", "--token", "secret"])
     for name in ("ann", "trusted"):
         with open_grid(name) as grid:
             assert type(grid.submit(OrderedDict).exception()) is TypeError

@@ -26,6 +26,7 @@ from zlb.core.load import Load
 from zlb.membership import watch_grid
 from zlb.nodes.dashboard import DeadPeer, Observation
 from zlb.nodes.observer import PeerWatched
+from zlb.wire.status_messages import NodeStatus
 
 Call = Callable[..., Result]
 BUSY = PeerWatched(NodeId("p-1"), "tcp://127.0.0.1:7001", Load(3 * SECOND, 1e6, 30, 2, SECOND), ("j-1",))
@@ -136,6 +137,15 @@ def test_programs_fit_the_screen_and_their_names_stay_text(width, height, progra
     for text in (out.getvalue(), "\n".join(as_lines(seen, []))):
         assert "a.py: [bold]f" in text and "40/100" in text and "p-3" in text and "\x1b" not in text
     assert height < 20 or programs > 1 or ("read_label" in out.getvalue() and "█" in out.getvalue())
+
+
+def test_hosts_and_whose_code_peers_run_are_shown_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    status = NodeStatus(host="[red]d\x1b[2J", functions="code of\x07 all")
+    monkeypatch.setattr(Observation, "find_status", lambda _, node: status)
+    out = io.StringIO()
+    Console(file=out, width=120).print(draw(observe([BUSY, IDLE]), [], 120, 24))
+    for text in (out.getvalue(), "\n".join(as_lines(observe([BUSY, IDLE]), []))):
+        assert r"p-1 ([red]d\x1b[2J)" in text and r"p-1, p-2: code of\x07 all" in text
 
 
 @pytest.mark.slow

@@ -129,6 +129,9 @@ class Peer(MonitoredNode):
     _others_due_at: int | None = None
     """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
 
+    host = functions = ""
+    """For dashboards: see `NodeStatus`. The driver sets them."""
+
     def __init__(
         self,
         me: NodeId,
@@ -178,8 +181,6 @@ class Peer(MonitoredNode):
         working = self.worker, self.tasks, self.data, self.calls
         self.parts = *working, self.coordinators, self.registration, self.tracker_client
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
-        self.host = self.functions = ""
-        """For dashboards: see `NodeStatus`."""
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids
         self._measuring: RunId | None = None

@@ -208,17 +208,24 @@ def _run_as(
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
-    if sandbox is not None:
-        on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
-    if options.grid or options.functions_from or options.sandbox:
-        reactor.node.host = read_host_name()
-        reactor.node.functions = describe_functions(options.settings)
-        on_event(Notice(f"this peer runs {reactor.node.functions}"))
+    _announce_functions(reactor.node, options, sandbox, on_event)
     if drain is not None:
         drain.on_request(partial(reactor.call, reactor.node.on_drain))
     _serve(reactor, bus, options, on_event, stop)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
+
+
+def _announce_functions(
+    peer: Peer, options: PeerOptions, sandbox: Sandbox | None, on_event: Callable[[PeerEvent], None]
+) -> None:
+    """Tell the user and dashboards whose code runs here, unless there can be nobody but our own account."""
+    if sandbox is not None:
+        on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
+    if options.grid or options.functions_from or options.sandbox:
+        peer.host = read_host_name()
+        peer.functions = describe_functions(options.settings)
+        on_event(Notice(f"this peer runs {peer.functions}"))
 
 
 def _serve(

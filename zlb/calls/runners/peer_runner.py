@@ -54,6 +54,8 @@ from zlb.core.events import (
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.timers import NEVER
+from zlb.drivers.bus import Bus
+from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.memory import allocate
@@ -141,8 +143,7 @@ class PeerRunner:
         expect_large_messages()
         name = draw_node_id("g")
         self._context = zmq.Context()
-        bus = open_bus(name, state_dir, endpoints, context=self._context)
-        bus.guard.checks_accounts = True  # because we unpickle what peers return
+        bus = self._open_bus(name, endpoints)
         self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
@@ -151,7 +152,6 @@ class PeerRunner:
         self._calls.batches_max = batches_max or NEVER
         self._node.uses_volunteers = uses_volunteers
         self._node.banned = self.referee.banned if uses_volunteers else banned
-        self._keys = bus.keys
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
         self._failure = ""
@@ -166,6 +166,13 @@ class PeerRunner:
         self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
         """How long a peer may take to answer once another has named it."""
         self._discover_until = time.monotonic() + RELAYED_S
+
+    def _open_bus(self, name: NodeId, endpoints: tuple[Endpoint, ...]) -> Bus:
+        bus = open_bus(name, self._state_dir, endpoints, context=self._context)
+        bus.guard.checks_accounts = True  # because we unpickle what peers return
+        if bus.keys is not None:
+            bus.keys = bus.keys._replace(refresh=partial(self._refresh_keys, bus.keys))
+        return bus
 
     @property
     def slots(self) -> int:
@@ -374,8 +381,6 @@ class PeerRunner:
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
                 self._on_answer(NodeId(where), f"{where}: it refused: {detail}")
-            case NeighbourLost(node, _) if self._is_cut_off_from(node):
-                self._expel(find_machine(node), f"this machine {REMOVED}")
             case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
                 threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
             case SendToLegacy(number):
@@ -384,10 +389,12 @@ class PeerRunner:
                 batch = self._batches[int(event.task.rpartition("/")[2])]
                 self._end_legacy(batch.number, legacy.read_end(event, batch))
 
-    def _is_cut_off_from(self, node: NodeId) -> bool:
-        """Return whether this machine is revoked, so that there is no use in waiting for that peer to return."""
-        is_revoked = self._keys is not None and self._keys.rules.is_revoked(self._keys.own.public)
-        return is_revoked and find_machine(node) != find_machine(self._me)
+    def _refresh_keys(self, keys: Keys) -> None:
+        """Once this machine is revoked, there is no use in waiting for the peers of others to return."""
+        keys.refresh()
+        if keys.rules.is_revoked(keys.own.public):
+            for machine in set(map(find_machine, self._accepted)) - {find_machine(self._me)}:
+                self._expel(machine, f"this machine {REMOVED}")
 
     def _note_volunteer_run(self, node: NodeId) -> None:
         """Called when a peer has accepted a program that uses volunteers."""

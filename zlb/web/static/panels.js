@@ -8,7 +8,7 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @typedef {object} Snapshot
  * @property {{node: string, name: string, state: string, idle_reason: string, slots: ?number, speed: ?number,
  *   trust: ?number, version: ?string, browser: boolean, load_history: number[], endpoint: ?string, cpu: ?number,
- *   memory_used: ?number, memory_total: ?number, call_speed: ?number}[]} peers
+ *   memory_used: ?number, memory_total: ?number, call_speed: ?number, host: ?string}[]} peers
  * @property {import("./jobs.js").Job[]} jobs
  * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
  *   last_error: string}[]} calls
@@ -60,14 +60,19 @@ function drawSummary({ peers, jobs, throughput, call_throughput }) {
   chart(find("#throughput"), speeds);
 }
 
+/** @param {{name: string, host: ?string}} peer */
+function namePeer({ name, host }) {
+  return host ? `${name} (${host})` : name;
+}
+
 /** @param {Snapshot} snapshot */
 function drawPeers({ peers }) {
   const wanted = findInput("#filter").value.trim().toLowerCase();
   const rows = peers.filter((peer) =>
-    `${peer.name} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
+    `${namePeer(peer)} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
   );
   table(find("#peers"), "Peers", rows, [
-    { title: "Peer", value: (peer) => peer.name, style: "peer", hint: (peer) => peer.endpoint ?? "" },
+    { title: "Peer", value: namePeer, style: "peer", hint: (peer) => peer.endpoint ?? "" },
     {
       title: "State",
       value: (peer) => peer.state + (peer.idle_reason && ` · ${peer.idle_reason}`),
