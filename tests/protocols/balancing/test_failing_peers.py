@@ -180,3 +180,14 @@ def test_a_cancelled_task_is_not_repeated_after_an_error():
     owner.cancel(grid.now, ["0"])
     owner.on_message(grid.now, holder, TasksDone((TaskResult("0", (), 0, "broken", holder),), 0))
     assert owner.is_empty
+
+
+def test_a_peer_that_has_succeeded_since_a_failure_stays_in():
+    grid = Network({"a": "", "b": ""}, entries=["a"])
+    owner = grid.queues[OWNER]
+    owner.submit(grid.now, [Task(name, SearchRange("k", b"", 0, 1, 1), STEP_NS) for name in "xy"])
+    owner.on_load(grid.now, NodeId("b"), 0)
+    effects = []
+    for peer, task, error in ("a", "x", "a passing fault"), ("a", "y", ""), ("b", "x", ""):
+        effects += owner.on_message(grid.now, peer, TasksDone((TaskResult(task, (), 0, error, peer),), 0))
+    assert [type(effect.event) for effect in effects if isinstance(effect, Emit)] == [TaskEnded] * 2

@@ -36,7 +36,7 @@ def list_group(member: int, age_ns: int) -> list[int]:
 
     They include the background jobs of a shell that has exited, which are nobody's descendants any more.
     """
-    found = []
+    found: list[int] = []
     if sys.platform == "linux":
         since = (time.clock_gettime_ns(time.CLOCK_BOOTTIME) - age_ns) * os.sysconf("SC_CLK_TCK") // 10**9
         with suppress(OSError):  # `member` has exited

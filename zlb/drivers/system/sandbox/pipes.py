@@ -24,7 +24,8 @@ class FileFromPipe:
 
     def receive(self, offset: int) -> int:
         """Store at `offset` what the pipe holds now, and return the number of bytes. Raise `OSError`."""
-        assert sys.platform == "linux"
+        if sys.platform != "linux":  # for mypy: `Sandbox` has refused already
+            return 0
         count = min(self._size - offset, PIPE_BYTES_MAX)
         with suppress(OSError):  # see `write_reserved`
             os.posix_fallocate(self._file, offset, count)
