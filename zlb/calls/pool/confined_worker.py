@@ -215,8 +215,7 @@ class ConfinedWorker(WorkerHandle):
                 while self._check_next():
                     self._end_answered(on_end)
                 if self._result and not self._result_file and self._result.size > PIPE_BYTES_MAX:
-                    path = str(self._result.to_source())
-                    self._result_file = FileFromPipe(self.descriptors[REPLIES], path, self._result.size)
+                    self._open_result_file(self._result)
                 elif len(data) < READ_BYTES:
                     break
         except _BrokenProtocol as error:
@@ -265,6 +264,10 @@ class ConfinedWorker(WorkerHandle):
         assert result is not None
         self._close_result_file()
         return result
+
+    def _open_result_file(self, result: Blob) -> None:
+        if sys.platform == "linux":
+            self._result_file = FileFromPipe(self.descriptors[REPLIES], str(result.to_source()), result.size)
 
     def _close_result_file(self) -> None:
         if self._result_file:

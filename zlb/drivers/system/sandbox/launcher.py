@@ -30,7 +30,8 @@ def main(arguments: list[str]) -> None:
 
 
 def _make_private(paths: list[str]) -> None:
-    assert sys.platform == "linux"
+    if sys.platform != "linux":  # for mypy: `Sandbox` has refused already
+        return
     libc = ctypes.CDLL(None, use_errno=True)
     user, group = os.getuid(), os.getgid()
     _check(libc.unshare(CLONE_NEWUSER | CLONE_NEWNS), "unshare")

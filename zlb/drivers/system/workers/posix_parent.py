@@ -16,7 +16,9 @@ from typing import Any
 from zlb.drivers.system.orphan_guard import guard_variables
 from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
-from zlb.drivers.system.workers.posix_child import kill_group_on_close
+
+if sys.platform == "linux":
+    from zlb.drivers.system.workers.posix_child import kill_group_on_close
 
 assert sys.platform != "win32"
 
