@@ -8,6 +8,7 @@ import time
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from hashlib import sha256
 from io import BytesIO
 from multiprocessing import get_context
 from pathlib import Path
@@ -20,9 +21,12 @@ from zlb.calls import input_files
 from zlb.calls.packing import file_memory, pickled_calls
 from zlb.calls.packing.file_memory import sign_file
 from zlb.calls.packing.output_files import write_outputs
+from zlb.calls.packing.spool import Spool
 from zlb.calls.worker import work_directory
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
+from zlb.calls.worker.call_files import SPOOL, note_opened, running
 from zlb.calls.worker.file_patterns import matches
+from zlb.calls.worker.placed_files import FileEntry, PlacedFile
 from zlb.core.limits import READ_FILE_BYTES_MAX
 
 DEADLINE_S = 60
@@ -357,6 +361,52 @@ def test_an_output_replaces_a_link_instead_of_following_it(directory, tmp_path):
     Path("x").symlink_to(write(tmp_path / "victim", b"safe"))
     write_outputs(make_container("x"), str(directory), ["x"], lambda: True)
     assert (Path("x").read_bytes(), (tmp_path / "victim").read_bytes()) == (b"content", b"safe")
+
+
+def test_spooled_data_must_have_the_digest_that_names_it(directory):
+    name = f"{SPOOL}/{sha256(b'the output of another call').hexdigest()}"
+    with pytest.raises(ValueError, match="does not match its digest"):
+        write_outputs(make_container(name), str(directory), [], lambda: True, spool=Spool("spool"))
+
+
+def test_a_write_in_the_same_tick_as_the_placing_is_found_by_its_content(directory):
+    placed = PlacedFile(str(directory / "a"), FileEntry("a", 0o644, blob=1, size=3), b"old", "")
+    assert placed.is_unchanged(placed.status)
+    Path("a").write_bytes(b"new")
+    assert not placed.is_unchanged(placed.status)
+
+
+def test_a_large_file_that_was_changed_and_given_its_old_time_is_a_new_blob():
+    (old,) = (file := write("large", bytes(LARGE))).snapshot().load().blobs
+    before = os.stat(file)
+    while os.stat(file).st_ctime_ns == before.st_ctime_ns:
+        write("large", bytes(LARGE // 2) + b"!" + bytes(LARGE // 2))
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert file.snapshot().load().blobs != [old]
+
+
+@pytest.mark.parametrize(("is_shared", "is_reported"), [(True, False), (False, True)])
+def test_an_undeclared_file_beside_the_script_is_reported_unless_the_directory_is_shared(
+    tmp_path, monkeypatch, is_shared, is_reported
+):
+    (project := tmp_path / "project").mkdir()
+    (manifest,) = input_files.CallFiles(outputs=("*.svg",)).pack(str(project))
+    if not is_shared:
+        project.rename(tmp_path / "on another machine")
+        project.mkdir()
+    reported = []
+    monkeypatch.setattr(work_directory, "report_discarded", reported.append)
+    monkeypatch.setattr(running, "_has_hook", True)  # it would stay in this process
+    private = work_directory.WorkDirectory(str(tmp_path / "run/work-1"))
+    private.enter([manifest.to_bytes()])
+    try:
+        for name in ("a.svg", "a.csv"):
+            (project / name).touch()
+            note_opened(str(project / name), appends=False)
+        assert [file.row[0] for file in private.collect()] == ["a.svg"]
+    finally:
+        private.leave()
+    assert bool(reported) is is_reported
 
 
 def test_a_call_cancelled_during_the_delivery_leaves_no_files(directory):

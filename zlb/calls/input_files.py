@@ -160,7 +160,8 @@ class CallFiles(NamedTuple):
             names = list_fixed_names(pattern)
             folders.update(name for name in names if os.path.isdir(os.path.join(directory, to_local(name))))
         rows = sorted(map(tuple, ({name: FileEntry(name) for name in folders} | entries).values()))
-        rules = {"directory": directory, "keeps_failed": keeps_failed}  # see `work_directory.OutputRules`
+        inode = os.stat(directory).st_ino if self.outputs and os.path.isdir(directory) else 0
+        rules = {"directory": directory, "keeps_failed": keeps_failed, "inode": inode}  # see `OutputRules`
         return intern(pickle.dumps((rows, self.outputs)) + pickle.dumps(rules)), *blobs
 
 

@@ -49,6 +49,8 @@ class OutputRules(NamedTuple):
     directory: str = ""
     """The submitter's. Empty if it is of release 0.3.0, and knows no details about outputs."""
     keeps_failed: bool = False
+    inode: int = 0
+    """Of `directory`. It is the same on a machine that shares that, as over NFS."""
 
 
 class _Survey(NamedTuple):
@@ -246,21 +248,28 @@ class WorkDirectory:
 
         That leads to the modules that were sent, or to where the script is on the submitter's machine.
         """
+
+        def is_returnable(name: str, opened: Opened) -> bool:
+            """One that was only added to may have the lines of other calls."""
+            return opened.writing is Writing.REPLACED and matches(name, self.patterns)
+
         directory = self.rules.directory
         if not directory or directory == self._home:
             return
         for path, opened in list((running.opened or {}).items()):
-            if not opened.is_written or path.startswith(self._top + os.sep):
+            if not opened.is_written or path.startswith(self._top + os.sep) or not os.path.isfile(path):
                 continue
-            name = stray = name_stray(self._scratch, path)
-            if stray is None and path.startswith(directory + os.sep):
+            name = name_stray(self._scratch, path)
+            if name is None and path.startswith(directory + os.sep):
                 name = os.path.relpath(path, directory).replace(os.sep, "/")
-            if not (name and matches(name, self.patterns) and os.path.isfile(path)):
+                # Two file systems may use one number, so a file that can be returned is returned anyway.
+                if not is_returnable(name, opened) and os.stat(directory).st_ino == self.rules.inode:
+                    continue
+            if not name or "__pycache__" in name:
                 continue
-            # One that was only added to may have the lines of other calls, or be the submitter's own file.
-            if opened.writing is Writing.REPLACED:
+            if is_returnable(name, opened):
                 yield name, path
-            elif stray:
+            else:
                 report_discarded(f"{name} beside your modules")
 
     def _describe(self, name: str, path: str) -> OutputFile | None:
