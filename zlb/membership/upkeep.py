@@ -35,8 +35,9 @@ from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.member_list import recall_member
 from zlb.membership.renewal import RETRY_S_MAX, Renewal
+from zlb.membership.signing_key import is_signed
 from zlb.nodes.grid_contact import GridContact
-from zlb.protocols.membership.admission import Admission
+from zlb.protocols.membership.admission import Admission, read_revocations
 from zlb.protocols.membership.permissions import GridRole, Operation, permits
 from zlb.wire.messages import Hello, Welcome
 
@@ -105,8 +106,9 @@ class Upkeep:
         self._hosts.update(self._grid.list_host_keys())
         for revocation in record.revocations:
             self._rules.on_revoked(revocation)
-        for revocation in self._rules.revocations:
-            if revocation not in record.revocations:  # the file was restored from a backup
+        if self._rules.revocations != record.revocations:  # the file may have been restored from a backup
+            stored = read_revocations(record.revocations, record.grid, is_signed)
+            for revocation in filter(stored.add, self._rules.revocations):
                 self._grid.save_revocation(revocation)
         if self._rules.is_revoked(self._grid.curve.public):
             _report_removal(self._grid.curve.public)
