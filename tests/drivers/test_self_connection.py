@@ -8,7 +8,6 @@ from tests.support.accounts import needs_root
 REDIAL = """
 import subprocess, time, zmq
 from pathlib import Path
-from tests.drivers.test_bus import wait_for
 from zlb.drivers import bus_sockets
 from zlb.drivers.bus import Bus
 from zlb.wire.messages import Hello
@@ -21,7 +20,11 @@ dialler = Bus("d", context, None, None)
 dialler.send(where, Hello("d", 1, where, "", ""))
 time.sleep(0.3)  # without a source address, the first attempt or the second reaches itself
 listener = Bus("l", context, where, None)
-wait_for(listener, Hello, dialler.guard.on_ready)
+until, arrived = time.monotonic() + 60, []
+while not arrived:
+    assert time.monotonic() < until, "the dialler never reached the listener"
+    dialler.guard.on_ready()
+    arrived = [one for readable, _ in listener.poller.poll(20) for one in listener.receive(readable)]
 dialler.close()
 listener.close()
 """

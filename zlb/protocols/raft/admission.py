@@ -48,7 +48,7 @@ class CatchUp:
     """Whether the leader has answered our read."""
 
 
-class Admission:
+class AdmissionEvidence:
     """The evidence for admitting a replica. One that does not abstain only uses it to explain failed elections."""
 
     def __init__(self, rng: random.Random) -> None:

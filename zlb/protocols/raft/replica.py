@@ -15,7 +15,7 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.replica import Append, Configuration, Index, Saved, Term, Vote
 from zlb.core.timers import Timers
-from zlb.protocols.raft.admission import ABSTAINS, Admission
+from zlb.protocols.raft.admission import ABSTAINS, AdmissionEvidence
 from zlb.protocols.raft.applier import COMMAND, LogApplier
 from zlb.protocols.raft.follower import SnapshotReceiver, accept, well_formed
 from zlb.protocols.raft.leader import Leader, PendingRead
@@ -58,7 +58,7 @@ class Replica(Core):
         self.term, self.voted_for = saved.vote
         if abstains:
             self.voted_for = ABSTAINS
-        self.admission = Admission(rng)
+        self.admission = AdmissionEvidence(rng)
         self.log = Log(saved, initial)
         self.role = Role.FOLLOWER
         self.known_leader: NodeId | None = None
