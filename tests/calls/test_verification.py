@@ -198,6 +198,14 @@ def test_guests_at_one_address_count_once(referee, hosts):
     assert poll.add(say("ann", 1)).values == [1]
 
 
+def test_a_contradiction_without_proof_puts_a_volunteer_on_probation_again(referee):
+    for _ in range(PROBATION):
+        referee.credit("eve")
+    assert not referee.is_on_probation("eve")
+    list(map(Check(referee, 1, 1).open_poll().add, (say("eve", 0), say("lab", 1), fail("lab", NOT_RUN))))
+    assert referee.is_on_probation("eve")
+
+
 def test_the_order_in_which_a_set_was_sent_does_not_show():
     sent = [{0, 8}, {8, 0}]
     assert list(sent[0]) != list(sent[1])

@@ -16,7 +16,7 @@ from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, CallScheduler, RunSi
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.wire import call_messages as wire
 
-PICKLES, DATA = wire.RunSetup(settings=1), wire.RunSetup(settings=2)
+SETUP = wire.RunSetup(settings=1)
 STATUS = wire.RunStatus(2, "", 2, 1000)
 
 
@@ -45,9 +45,7 @@ class Program:
 
     def submit(self, number, eligibility=None, cost_ns=0):
         batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns)
-        self.queue.append(
-            CallAttempt(batch, (), PICKLES, (), False, eligibility=eligibility, data_setup=DATA)
-        )
+        self.queue.append(CallAttempt(batch, (), SETUP, (), False, eligibility=eligibility))
         self.step()
 
     def send(self, name, item):
@@ -89,7 +87,6 @@ def test_only_volunteers_are_asked_for_data_and_their_results_are_marked():
         program.submit(number)
     for number, name in enumerate(("ann!", "eve"), 1):
         program.send(name, wire.BatchEnded(number, wire.Finished(b"x", 1)))
-    assert (program.received["ann!"][0], program.received["eve"][0]) == (PICKLES, DATA)
     assert list(map(type, program.list_outcomes())) == [wire.Finished, FinishedWithData]
     assert [len(session.siblings) for session in program.scheduler.sessions.values()] == [1, 0, 1]
 
@@ -124,9 +121,7 @@ def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
 def test_a_volunteer_gets_large_blobs_directly():
     program = Program("ann!", "eve")
     for session in program.scheduler.sessions.values():
-        session.send(
-            0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], PICKLES, (), False)
-        )
+        session.send(0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, (), False))
     program.step()
     assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 
@@ -191,7 +186,7 @@ def draw_item(rng):
             *((1, 2, 0, 2), (rng.randrange(3), rng.randrange(3), rng.randrange(2), 1)),
             wire.RunStatus(rng.randrange(3), rng.choice(["", text]), rng.randrange(3), number()),
             wire.CallOutput(rng.randrange(9), 1, b"x"),
-            *(wire.BlobStored(number(), "x"), wire.BlobWanted(number()), PICKLES),
+            *(wire.BlobStored(number(), "x"), wire.BlobWanted(number()), SETUP),
         ]
     )
 

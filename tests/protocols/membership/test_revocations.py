@@ -247,3 +247,28 @@ def test_a_withdrawn_invitation_admits_nobody_and_removes_nobody():
     owner.merge(NOW, ())
     assert "withdrawn" in owner.admit(NOW, b"b" * 32, ask(invitation, "bob", b"b" * 32, b"B" * 32))
     assert [member.is_revoked for member in owner.members] == [False]
+
+
+def test_the_earlier_of_two_withdrawals_counts_and_one_list_remains():
+    first, restored = make_authority(), make_authority(MembersRecord(revocations=5))
+    first.withdraw(NOW, b"12345678")
+    restored.withdraw(NOW + DAY, b"12345678")
+    restored.merge(NOW + DAY, first.revoked.lists)
+    assert [read_list(signed).invitations for signed in restored.revoked.lists] == [((b"12345678", NOW),)]
+
+
+def test_a_certificate_is_void_if_only_its_signing_key_is_listed():
+    """A restored owner lists only the certificates that it remembers."""
+    rules, curve, signing = Admission(GRID, verify), b"a" * 32, b"A" * 32
+    rules.on_credential(
+        curve, sign_payload(Membership("ann", GridRole.WORKER, curve, signing, NOW + 1), sign)
+    )
+    rules.on_revoked(sign_payload(Revocation(1, (), (signing,)), sign))
+    assert rules.find_role(curve, NOW) == GridRole.STRANGER
+
+
+def test_a_machine_is_the_owners_only_until_its_certificate_expires():
+    rules, curve, signing = Admission(GRID, verify), b"a" * 32, b"A" * 32
+    certificate = Membership("ann", GridRole.SUBMITTER, curve, signing, NOW + 1, is_own=True)
+    rules.on_credential(curve, sign_payload(certificate, sign))
+    assert [rules.is_owners_signer(signing, now_s) for now_s in (NOW, NOW + 1)] == [True, False]

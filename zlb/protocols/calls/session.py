@@ -102,8 +102,6 @@ class CallAttempt:
     failures: tuple[tuple[NodeId, BatchEnded], ...] = ()
     """The peers that could not start it."""
     eligibility: Eligibility | None = None
-    data_setup: RunSetup | None = None
-    """Replaces `setup` on volunteers, and asks for results as data. Its blobs are among `setup_blobs`."""
     printed_bytes: int = 0
     reused: Collection[BlobData] = ()
     """Those of `blobs` that have an origin."""
@@ -234,7 +232,7 @@ class PeerSession:
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
     def send(self, now: int, attempt: CallAttempt) -> None:
-        batch, setup = attempt.batch, (self.filter and attempt.data_setup) or attempt.setup
+        batch, setup = attempt.batch, attempt.setup
         if setup is not self._setup:
             self._setup = setup
             self._send_blobs(now, attempt.setup_blobs, setup.blobs)
