@@ -1,5 +1,6 @@
-"""Calls that hide an interrupt give their undisturbed results, whatever happens to their peer."""
+"""Runs with real processes whose machine stops, pauses or has a full disk."""
 
+import errno
 import math
 import os
 import signal
@@ -16,7 +17,9 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="needs signals and sh")]
 
 
-def test_results_survive_a_stop_a_pause_and_a_drain(spawn, environment, tmp_path, pytestconfig, caplog):
+def test_calls_that_hide_interrupts_survive_a_stop_a_pause_and_a_drain(
+    spawn, environment, tmp_path, pytestconfig, caplog
+):
     def start_peer(listen):
         options = "--listen", listen, "--slots", "2", "--nice", "0"
         more = {"PYTHONPATH": str(pytestconfig.rootpath / "bench")}
@@ -67,3 +70,25 @@ def test_results_survive_a_stop_a_pause_and_a_drain(spawn, environment, tmp_path
     assert len(list_pids()) == 4
     assert "has left" in caplog.text and "is back" in caplog.text
     assert "repeated 2 calls (2 after a machine left), and lost " in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("step", "checkpoint"),
+    [("client.lifecycle.write_outputs", None), ("runners.peer_runner.create_file_blob", "map.db")],
+)
+def test_a_full_disk_of_the_submitter_ends_a_map(start_peer, tmp_path, monkeypatch, step, checkpoint):
+    def refuse(*arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    def write(number):
+        with open(f"{number}.out", "wb") as file:
+            file.write(bytes(2_000_000))
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(f"zlb.calls.{step}", refuse)
+    with zlb.Grid(start_peer("--slots", "1").endpoint) as grid:
+        results = grid.options(outputs="*.out").map(
+            write, range(9), return_exceptions=True, checkpoint=checkpoint
+        )
+        with pytest.raises(zlb.JobFailed, match=r"cannot be stored on this machine: .*No space left"):
+            next(results)

@@ -152,6 +152,8 @@ class CallsScenario:
         """How many times as long calls take on these peers."""
         self.memory: dict[str, int] = {}
         """Of the peers that have not `MEMORY`. Set it before the first step."""
+        self.failure_ns = MS
+        """How long a call takes to raise an exception."""
         self.full_disks: list[str] = []
         self.calls, self.world = calls, World(seed, faults, self._on_event)
         self.pools: dict[str, Pool] = {}
@@ -342,7 +344,9 @@ class CallsScenario:
                 self._end_after(MS, name, key, Died("SIGKILL"))
                 continue
             if name in call.fails_on:
-                self._end_after(MS, name, key, Finished(b"%d" % number, MS, failed=1))
+                self._end_after(
+                    self.failure_ns, name, key, Finished(b"%d" % number, self.failure_ns, failed=1)
+                )
                 continue
             busy_ns = call.duration_ns * self.slowness.get(name, 1)
             results = number if call.result_bytes else b"%d" % number

@@ -41,6 +41,12 @@ def test_a_broken_peer_fails_no_call_and_is_named_once(broken, duration_ns):
     assert duration_ns < SECOND or count_repeats(scenario) <= 8 * len(broken)
 
 
+def test_a_peer_that_takes_seconds_to_fail_fails_no_call_either():
+    scenario = make([["p0"]] * 12, 10 * SECOND)
+    scenario.failure_ns = 2 * HOLD_NS
+    assert list_failed(scenario) == []
+
+
 def test_an_item_that_fails_everywhere_does_not_clear_a_broken_peer():
     scenario = make([EVERYWHERE] + [["p0"]] * 20)
     assert list_failed(scenario) == [0]

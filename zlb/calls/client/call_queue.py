@@ -177,11 +177,9 @@ class CallQueue:
         self._open: dict[BatchSource, None] = {}
         self._shut = False
         self._runner: Runner | None = None
+        self.is_remote = False
+        """That of the runner, once there is one."""
         self._output_writer: OutputWriter | None = None
-
-    @property
-    def is_remote(self) -> bool:
-        return self._runner is not None and self._runner.is_remote
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""
@@ -300,6 +298,7 @@ class CallQueue:
         with self._lock:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
+                self.is_remote = self._runner.is_remote
             _live[self] = True
             return self._runner
 

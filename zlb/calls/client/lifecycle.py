@@ -27,7 +27,6 @@ and errors concern single calls. Calls with a timeout, a memory limit or cores n
 
 from __future__ import annotations
 
-import errno
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
@@ -42,7 +41,7 @@ from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.client.tally import format_error
 from zlb.calls.input_files import CallFiles
 from zlb.calls.packing.blobs import Blob
-from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
+from zlb.calls.packing.call_batch import FULL_DISK_ERRORS, NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.file_blobs import FileBlob, name_for_caches
 from zlb.calls.packing.output_files import Written, has_outputs, write_outputs
 from zlb.calls.packing.pickled_calls import (
@@ -165,6 +164,7 @@ class Call(ABC):
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
     ) -> None:
         self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+        self._takes_files = bool(spec.options.spool)
         if spec.options.check:
             self._poll = spec.options.check.open_poll()
 
@@ -174,6 +174,7 @@ class Call(ABC):
         self._patterns, self._directory = files.outputs, directory
         self._queue.recent.keep_files(self._files)
         if files.outputs:
+            self._takes_files = True
             self._queue.open_output_writer()
 
     @abstractmethod
@@ -312,10 +313,6 @@ class Call(ABC):
         else:
             self._conclude(batch, end)
 
-    @property
-    def _takes_files(self) -> bool:
-        return bool(self._patterns or self._spec.options.spool)
-
     def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
         """Return the results without the files."""
         options = self._spec.options
@@ -337,7 +334,7 @@ class Call(ABC):
             self._conclude(batch, end._replace(results=results))
 
     def _explain_unstored(self, error: Exception) -> JobFailed:
-        is_full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
+        is_full = isinstance(error, OSError) and error.errno in FULL_DISK_ERRORS
         text = f"the output files of {self._describe()} cannot be stored"
         return DiskFull(f"{text} on this machine: {error}") if is_full else JobFailed(f"{text}: {error}")
 
@@ -357,12 +354,9 @@ class Call(ABC):
     ) -> None:
         """Decide what follows a batch. An `error` is a failure in this process, and `answer` its results as data."""
         attempt = _record_attempt(batch, end, answer)
-        if attempt is None:
-            is_repeated = not error and self._may_start_later(batch, end)
-        else:
-            is_repeated = (
-                attempt.outcome is not RETURNED and not error and self._may_repeat(batch, end, attempt)
-            )
+        has_returned = attempt is not None and attempt.outcome is RETURNED
+        is_repeated = not (has_returned or error) and self._should_repeat(batch, end, attempt)
+        if attempt is not None:
             self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
             if is_repeated:
                 self.history += (attempt,)
@@ -372,12 +366,11 @@ class Call(ABC):
                 return
             if self._poll and end == NONE_ELIGIBLE:
                 error = JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
+        is_own_fault = error or batch.dropped_bytes
         with self._queue.state_lock:
             state = self.state
             self._batch = None
-            self.where = (
-                "" if error or batch.dropped_bytes else batch.where
-            )  # the peer is not to blame for those
+            self.where = "" if is_own_fault else batch.where
             self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
         if state is INTERRUPTED or type(end) is Recalled or (is_repeated and state is WITHDRAWN):
             self._on_cancelled()
@@ -386,13 +379,15 @@ class Call(ABC):
             return
         elif is_repeated:
             self._separate()
-        elif not error and _has_results(end, batch):
+        elif not error and type(end) is Returned and (has_returned or _has_results(end, batch)):
             self._on_returned(batch, end)
         else:
             self._on_failed(error or self._explain(batch, end))
         self._release()
 
     def _explain(self, batch: Batch, end: BatchEnd) -> BaseException:
+        if batch.disk_error:
+            return self._explain_unstored(batch.disk_error)
         error = _explain_failure(self._describe(), self._spec.options, batch, end)
         if batch.expired and type(end) is Returned and end.interrupted:
             # What the interrupt has raised shows where the call was stuck, or has a command's output.
@@ -448,7 +443,9 @@ class Call(ABC):
                 self._on_answered(answer, is_unchecked)
             self._release()
 
-    def _may_repeat(self, batch: Batch, end: BatchEnd, attempt: AttemptRecord) -> bool:
+    def _should_repeat(self, batch: Batch, end: BatchEnd, attempt: AttemptRecord | None) -> bool:
+        if attempt is None:
+            return self._may_start_later(batch, end)
         if type(end) is Returned and end.interrupted and not batch.expired:  # somebody wants it to stop
             return False
         return should_repeat(self.history, attempt, self._spec.options.retries, self._spec.options.tries)

@@ -54,7 +54,9 @@ class _Timeline:
             name = peer if len(self._rows) < TIMELINE_PEERS_MAX else ""
             empty = [0] * TIMELINE_COLUMNS, [0] * TIMELINE_COLUMNS
             row = self.peers[peer] = self._rows.setdefault(name, empty)
-        column = self._find_column(elapsed_ns)
+        column = elapsed_ns // self.column_ns
+        if column >= TIMELINE_COLUMNS:
+            column = self._find_column(elapsed_ns)
         row[0][column] += calls
         row[1][column] += failed
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
 OUTPUT_KEPT = 64 * 1024
 """The last bytes of a batch's output are kept with it."""
+FULL_DISK_ERRORS = errno.ENOSPC, errno.EDQUOT, errno.EROFS
 
 
 class Program(NamedTuple):
@@ -69,7 +71,9 @@ class Batch:
     """The peer that ran it."""
     output = b""
     dropped_bytes = 0
-    """The size of its results, if this process had no memory to receive them."""
+    """The size of its results, if this process had no room to receive them."""
+    disk_error: OSError | None = None
+    """Set too if the reason is a full disk."""
     calls = 1
     files: tuple[Blob, ...] = ()
     """See `wire.call_messages.CallBatch.files`."""

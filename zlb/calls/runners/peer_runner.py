@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from itertools import count
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
 
@@ -22,6 +22,7 @@ from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.packing import legacy
 from zlb.calls.packing.blobs import Blob, create_file_blob
 from zlb.calls.packing.call_batch import (
+    FULL_DISK_ERRORS,
     INTERRUPTED_END,
     NONE_ELIGIBLE,
     Batch,
@@ -100,6 +101,13 @@ log = logging.getLogger("zlb")
 _get_id = attrgetter("id")
 
 
+class _Dropped(NamedTuple):
+    """Results that this process could not receive."""
+
+    size: int
+    disk_error: OSError | None
+
+
 class PeerRunner:
     """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
 
@@ -131,8 +139,8 @@ class PeerRunner:
         self._is_kicked = False
         self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
-        self._results: dict[NodeId, dict[int, memoryview | Blob | int]] = {}
-        """By peer and blob. Only the size is kept if the allocation has failed."""
+        self._results: dict[NodeId, dict[int, memoryview | Blob | _Dropped]] = {}
+        """By peer and blob."""
         self._watched: dict[int, weakref.ref[Blob]] = {}
         self._released: deque[int] = deque()
         self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
@@ -444,8 +452,8 @@ class PeerRunner:
         if isinstance(outcome, Finished):
             packed = outcome.results
             data = packed if isinstance(packed, bytes) else self._results[node][packed]
-            if isinstance(data, int):
-                batch.dropped_bytes = data
+            if isinstance(data, _Dropped):
+                batch.dropped_bytes, batch.disk_error = data
                 batch.end(INTERRUPTED_END)
             else:
                 results = Blob(data) if isinstance(data, memoryview) else data
@@ -471,7 +479,7 @@ class PeerRunner:
         self.kick()
 
 
-def _store_piece(results: dict[int, memoryview | Blob | int], piece: BlobPiece) -> None:
+def _store_piece(results: dict[int, memoryview | Blob | _Dropped], piece: BlobPiece) -> None:
     """Results go to memory. With output files, which may be larger than that, they go to a temporary file."""
     try:
         if not piece.offset and not piece.is_last and piece.data[:8] == OUTPUTS_MARK:
@@ -483,8 +491,9 @@ def _store_piece(results: dict[int, memoryview | Blob | int], piece: BlobPiece) 
             target.write(piece.offset, piece.data)
         elif isinstance(target, memoryview):
             target[piece.offset : piece.offset + len(piece.data)] = piece.data
-    except (MemoryError, OSError, OverflowError):
-        results[piece.blob] = piece.size
+    except (MemoryError, OSError, OverflowError) as error:
+        disk_error = error if isinstance(error, OSError) and error.errno in FULL_DISK_ERRORS else None
+        results[piece.blob] = _Dropped(piece.size, disk_error)
 
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:

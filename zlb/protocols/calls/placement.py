@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from operator import attrgetter
 
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.attempts import list_failed_peers
@@ -10,6 +11,7 @@ from zlb.protocols.calls.session import CallAttempt, PeerSession
 
 AVOID_NS = 30 * SECOND
 """A retry waits this long for a peer on which it has not failed. The last one waits as long as there is such a peer."""
+_get_unloadable = attrgetter("unloadable")
 
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
@@ -20,17 +22,18 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
         able = [session for session in able if session.node not in failed]
     if attempt.eligibility:
         able = list(filter(attempt.eligibility.admits, able))
-    if batch.cores or batch.memory or attempt.has_files:
+    if batch.cores or batch.memory or batch.files or attempt.setup.files:
         able = [
             session
             for session in able
             if not session.explain_misfit(batch.cores, batch.memory, attempt.has_files)
         ]
-    able = [session for session in able if batch.function_key not in session.unloadable] or able
+    if any(map(_get_unloadable, able)):
+        able = [session for session in able if batch.function_key not in session.unloadable] or able
     if attempt.history and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
-        deaths = list_failed_peers(attempt.history).count
-        fewest = min((deaths(session.node) for session in able if session.slots), default=0)
-        return [session for session in able if deaths(session.node) <= fewest] or able
+        count_failures = list_failed_peers(attempt.history).count
+        fewest = min((count_failures(session.node) for session in able if session.slots), default=0)
+        return [session for session in able if count_failures(session.node) <= fewest] or able
     return able
 
 

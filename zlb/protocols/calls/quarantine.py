@@ -38,8 +38,8 @@ SUSPECT_FAILURES = 3
 """It doubles each time that the items turn out to be at fault, so a run with many bad items repeats few of them."""
 TRIALS = 2
 """One is not enough to clear a peer, because a broken peer also gets the items that fail everywhere."""
-HOLD_NS = 2 * SECOND
-"""The longest delay of a failure on a peer that is not a suspect."""
+HOLD_NS, HOLD_NS_MAX = 2 * SECOND, 60 * SECOND
+"""Bounds of the delay of a failure on a peer that is not a suspect. It covers a few more calls that fail as quickly."""
 PROBE_NS, PROBE_NS_MAX = 5 * SECOND, 600 * SECOND
 """The time between probes doubles from the first to the second."""
 
@@ -55,7 +55,7 @@ class _Streak:
     """When the first of them was sent. A call from before that says nothing about the peer's present state."""
     failures: int = 0
     held: list[AttemptEnded] = field(default_factory=list)
-    held_at: int = 0
+    release_at: int = 0
     trial_at: int = NEVER
     """When the open trial was handed to the program; NEVER if there is none."""
     failed_trials: int = 0
@@ -164,7 +164,7 @@ class Quarantine(Subcore):
             self._emit(event)
         else:
             if not streak.held:
-                streak.held_at = now
+                streak.release_at = now + min(HOLD_NS + SUSPECT_FAILURES * event.ran_ns, HOLD_NS_MAX)
             streak.held.append(event)
             self.holding[key] = streak
 
@@ -184,7 +184,7 @@ class Quarantine(Subcore):
             node, name = key
             if key not in self.suspects:
                 session = self._sessions.get(NodeId(node))
-                if now - streak.held_at >= HOLD_NS or not (session and _runs(session, name)):
+                if now >= streak.release_at or not (session and _runs(session, name)):
                     self._release(key)
                 continue
             references = self._list_references(name)

@@ -480,12 +480,11 @@ class CallScheduler(Core):
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
         while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not (is_limited and self._is_capped()):
             usable = sessions
-            if (
-                self.unplaced and self._quarantine.suspects
-            ):  # their free slots would draw in ever more batches
+            if self.unplaced and self._quarantine.suspects:
+                # Their free slots would draw in ever more batches that they do not get.
                 usable = self._quarantine.list_admitted(now, next(reversed(self.unplaced.values())))
-            has_room = any(map(_get_has_room, usable))
-            if not (has_room or self._has_legacy_room() or (not self.unplaced and not self.has_slots())):
+            has_room = any(map(_get_has_room, usable)) or (self.legacy_slots and self._has_legacy_room())
+            if not has_room and (self.unplaced or self.has_slots()):
                 break
             if (attempt := self._take(now, feed, 0)) is None:
                 self._steal(now)
@@ -587,7 +586,7 @@ class CallScheduler(Core):
                 self._emit(AttemptStarted(batch.number))
             if batch.memory and not session.status.slots_max:
                 self._warn_of_memory(session.node)
-            self._send_attempt(now, session, attempt)
+            session.send(now, attempt)
         elif suits_legacy and self._has_legacy_room():
             if batch.memory:
                 self._warn_of_memory(", ".join(self.legacy_slots))
@@ -597,7 +596,7 @@ class CallScheduler(Core):
         elif session := self._choose(
             now, [busy for busy in suitable if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
         ):
-            self._send_attempt(now, session, attempt)
+            session.send(now, attempt)
         elif suitable or suits_legacy or self.expects_peers(now) or self._absences.list_awaited(now, attempt):
             return False
         elif self._quarantine.readmit(now, attempt):
@@ -617,12 +616,9 @@ class CallScheduler(Core):
             self._end(attempt, NotRun(f"all peers have been gone for {attempt.wait_ns / SECOND:g} s"))
         else:
             return False
-        return True
-
-    def _send_attempt(self, now: int, session: PeerSession, attempt: CallAttempt) -> None:
-        session.send(now, attempt)
-        if self._quarantine.suspects:
+        if session and self._quarantine.suspects:
             self._quarantine.on_sent(now, session.node, attempt)
+        return True
 
     def _warn_of_memory(self, peers: str) -> None:
         if not self._has_warned_of_memory:
