@@ -1,5 +1,7 @@
 """Peers that are silent, paused or gone, in the simulator."""
 
+from unittest.mock import patch
+
 import pytest
 
 from tests.simulated import night
@@ -10,7 +12,8 @@ from zlb.core.timers import NEVER
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls import submitter
 from zlb.protocols.calls.admission import RunAdmission
-from zlb.wire.call_messages import CallBatch, Died, Finished, NotRun, RunOpen, RunSetup, RunStatus
+from zlb.protocols.calls.session import PeerSession
+from zlb.wire.call_messages import BatchEnded, CallBatch, Died, Finished, NotRun, RunOpen, RunSetup, RunStatus
 
 
 def start(count, duration_s, until_s=1, peers=2, retries=2, **fields):
@@ -52,6 +55,43 @@ def test_a_stalled_call_moves_only_when_that_is_worth_it(how, count, ran_s, stal
     assert scenario.calls[0].starts == starts
     scenario.finish()
     assert (type(scenario.calls[0].outcome), scenario.calls[0].starts) == (Finished, starts)
+
+
+def test_an_earlier_pause_does_not_count_as_time_that_a_call_has_run():
+    scenario = start(2, 40)
+    scenario.world.call(SECOND, "p1", lambda node, now: node.on_rest(now, "in use"))
+    scenario.world.call(SECOND, "p0", lambda node, now: node.on_rest(now, "in use"))
+    for name in scenario.peers:
+        scenario.world.call(200 * SECOND, name, Peer.on_resume)
+    scenario.world.run(201 * SECOND)
+    stall(scenario, "pause", 45)
+    assert scenario.calls[0].starts == 2
+
+
+@pytest.mark.parametrize(
+    ("before", "end", "after", "how"),
+    [
+        ("on_stop", Finished(b"partial", 1, done=1), None, "the loss of its peer (it is stopping)"),
+        (None, Died("SIGTERM"), "on_stop", "the loss of its peer (it is stopping)"),
+        (None, Died("SIGTERM"), None, "SIGTERM"),
+        ("on_rest", Died("SIGKILL"), None, "the loss of its peer (it is resting: in use)"),
+    ],
+)
+def test_a_peer_tells_its_own_leaving_from_a_result_and_a_crash(before, end, after, how):
+    steps = {
+        None: lambda node, now: [],
+        "on_stop": Peer.on_stop,
+        "on_rest": lambda node, now: node.on_rest(now, "in use"),
+    }
+    scenario = start(1, 100, peers=1, retries=0)
+    [(run, number)] = scenario.pools["p0"].running
+    scenario.pools["p0"].running.clear()
+    reports = [(run, BatchEnded(number, end), None)]
+    for step in (steps[before], lambda node, now: node.on_call_reports(now, reports), steps[after]):
+        scenario.world.call(SECOND, "p0", step)
+    with patch.object(PeerSession, "note_interruption"):  # an older submitter relies on the peer
+        scenario.world.run(3 * SECOND)
+    assert scenario.calls[0].outcome == Died(how)
 
 
 def test_a_pause_interrupts_the_calls_of_an_older_submitter(monkeypatch):

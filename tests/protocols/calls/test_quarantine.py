@@ -83,6 +83,14 @@ def test_a_peer_whose_workers_crash_is_out_too():
     assert len(list_warnings(scenario)) == 1 and count_repeats(scenario) < 10
 
 
+def test_a_call_from_before_a_peer_broke_does_not_clear_it():
+    scenario = CallsScenario(1, [Call(3 * SECOND, 2)], peers=2, slots=2)
+    scenario.world.run(SECOND)
+    broken = [name for name in scenario.peers if scenario.list_running(name)]
+    scenario.submit([Call(10 * SECOND, 2, fails_on=broken) for _ in range(12)])
+    assert list_failed(scenario) == []
+
+
 def test_a_repaired_peer_gets_work_again():
     scenario = make([broken := ["p0"]] * 90)
     scenario.world.run(10 * SECOND)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
@@ -77,6 +78,9 @@ Report = tuple[int, Reported, BlobData | None]
 BlobChange = SmallBlob | BlobPiece | BlobNearby | BlobCached | ReleaseBlobs
 SLOTS_TAKEN = "its slots are busy with other programs"
 DRAINING = "it is finishing its calls, and will then exit"
+SHUTDOWN_NS = limits.SECOND
+"""A machine that shuts down sends SIGTERM to all processes. So a worker that dies of it has crashed only if the peer
+has not begun to stop this much later."""
 
 
 class HostEvent(CallEvent, frozen=True):
@@ -166,6 +170,8 @@ class CallHost(Core):
         self._is_draining = False
         self._closed_reason = ""
         """Why no batches start, which follows from the three above."""
+        self._terminated: deque[tuple[int, int, BatchEnded]] = deque()
+        """The ends that wait for `SHUTDOWN_NS`, each with the time at which it is due and its run."""
         self._was_active = False
         self._check_stalls_at = NEVER
         self._unwanted: set[bytes] = set()
@@ -227,6 +233,8 @@ class CallHost(Core):
             if self.results.size
             else self._check_stalls_at
         )
+        if self._terminated:
+            at = min(at, self._terminated[0][0])
         for run in self._runs.values():
             at = min(at, run.channel.deadline() if run.expires_at == NEVER else run.expires_at)
         return at
@@ -234,6 +242,7 @@ class CallHost(Core):
     def on_tick(self, now: int) -> list[Effect]:
         for run in [run for run in self._runs.values() if now >= run.expires_at]:
             self._discard(run)
+        self._end_terminated(now, due_by=now)
         if now >= self._check_stalls_at:
             self._check_stalls_at = NEVER
             for run in self._runs.values():
@@ -285,7 +294,15 @@ class CallHost(Core):
                 run.started = dict.fromkeys(run.started, interruption)
             numbers = *run.waiting, *run.admission.ready, *run.started
             self._recall(run, RecallBatches(numbers, running=bool(interruption)))
+        if self._stop_reason:
+            self._end_terminated(now, due_by=NEVER)
         return self._transmit(now)
+
+    def _end_terminated(self, now: int, due_by: int) -> None:
+        while self._terminated and self._terminated[0][0] <= due_by:
+            _, number, ended = self._terminated.popleft()
+            if run := self._runs.get(number):
+                self._on_ended(now, run, ended, None)
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
         if isinstance(message, ChannelMessage):
@@ -315,7 +332,10 @@ class CallHost(Core):
             if run is None:
                 continue
             if isinstance(report, BatchEnded):
-                self._on_ended(now, run, report, blob)
+                if type(report.outcome) is Died and report.outcome.how == "SIGTERM" and not self._stop_reason:
+                    self._terminated.append((now + SHUTDOWN_NS, number, report))
+                else:
+                    self._on_ended(now, run, report, blob)
             elif isinstance(report, CallOutput):
                 run.channel.put(report, len(report.data))
             elif isinstance(report, BlobStored):
@@ -499,13 +519,10 @@ class CallHost(Core):
         self._was_active = True
         reason, outcome = run.started.pop(ended.number), ended.outcome
         run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
-        if isinstance(outcome, Died) and not ended.expired:
-            reason = (
-                reason or self._pause_reason
-            )  # a frozen process cannot crash: it was killed for its memory
-        if reason and isinstance(
-            outcome, Finished | Died
-        ):  # a call may catch the interrupt, and return early
+        if isinstance(outcome, Died) and not (reason or ended.expired):
+            reason = self._pause_reason  # a frozen process cannot crash: it was killed for its memory
+        # Not even a result counts after an interrupt, because a call may catch that and return early.
+        if reason and isinstance(outcome, Finished | Died):
             run.channel.put(BatchEnded(ended.number, Died(f"{PEER_LEFT} ({reason})")), len(reason))
             return
         self._tally(run.submitter, ended)
