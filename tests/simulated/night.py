@@ -13,7 +13,7 @@ import itertools
 import math
 import pickle
 import random
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -86,12 +86,7 @@ class SimulatedRunner(PeerRunner):
         self._calls = self.scheduler = self._node.calls
         self._reactor = SimpleNamespace(call=partial(night.after, 0, self.step))
         self._night = night
-        self._feed = feed
-        self._numbers = itertools.count(1)
-        self._batches, self._results, self._watched = {}, {}, {}
-        self._released = deque()
-        self._is_kicked = False
-        self._failure = ""
+        self._prepare(feed, on_output=lambda stream, data: None)
 
     def step(self, act: Callable[[int], list[Effect] | None]) -> None:
         night = self._night

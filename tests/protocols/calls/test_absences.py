@@ -58,13 +58,12 @@ def test_a_stalled_call_moves_only_when_that_is_worth_it(how, count, ran_s, stal
 
 
 def test_an_earlier_pause_does_not_count_as_time_that_a_call_has_run():
-    scenario = start(2, 40)
-    scenario.world.call(SECOND, "p1", lambda node, now: node.on_rest(now, "in use"))
-    scenario.world.call(SECOND, "p0", lambda node, now: node.on_rest(now, "in use"))
+    scenario = start(1, 400)
     for name in scenario.peers:
+        scenario.world.call(SECOND, name, lambda node, now: node.on_rest(now, "in use"))
         scenario.world.call(200 * SECOND, name, Peer.on_resume)
     scenario.world.run(201 * SECOND)
-    stall(scenario, "pause", 45)
+    stall(scenario, "pause", 15)
     assert scenario.calls[0].starts == 2
 
 

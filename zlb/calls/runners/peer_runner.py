@@ -127,7 +127,7 @@ class PeerRunner:
         read_progress: Callable[[], ProgramProgress | None] = lambda: None,
         uses_volunteers: bool = False,
     ) -> None:
-        self._feed, self._on_output = feed, on_output
+        self._prepare(feed, on_output)
         self._key, self._state_dir = own_key(state_dir), state_dir
         self._spare = SpareRunner()
         self._answered = threading.Condition()
@@ -136,17 +136,6 @@ class PeerRunner:
         self._refusals: dict[bool, str] = {}
         """The latest one, by whether it is about an idle volunteer. The user is told of one of each kind."""
         self._warned: set[bool] = set()
-        self._is_kicked = False
-        self._batches: dict[int, Batch] = {}
-        self._numbers = count(1)
-        self._results: dict[NodeId, dict[int, memoryview | Blob | _Dropped]] = {}
-        """By peer and blob."""
-        self._watched: dict[int, weakref.ref[Blob]] = {}
-        self._released: deque[int] = deque()
-        self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
-        """The results that peers keep for us, by peer and blob."""
-        self._return_data: set[NodeId] = set()
-        """The peers that can return plain data. With volunteers all do, so that no result depends on its peer."""
         banned = frozenset(read_bans(state_dir))
         expect_large_messages()
         name = draw_node_id("g")
@@ -162,7 +151,6 @@ class PeerRunner:
         self._node.banned = self.referee.banned if uses_volunteers else banned
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
-        self._failure = ""
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
         self._thread.start()
         began = time.monotonic()
@@ -174,6 +162,22 @@ class PeerRunner:
         self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
         """How long a peer may take to answer once another has named it."""
         self._discover_until = time.monotonic() + RELAYED_S
+
+    def _prepare(self, feed: NextBatch, on_output: OnOutput) -> None:
+        """Set up what tracks batches and their data. The simulator uses this too, without sockets."""
+        self._feed, self._on_output = feed, on_output
+        self._failure = ""
+        self._is_kicked = False
+        self._batches: dict[int, Batch] = {}
+        self._numbers = count(1)
+        self._results: dict[NodeId, dict[int, memoryview | Blob | _Dropped]] = {}
+        """By peer and blob."""
+        self._watched: dict[int, weakref.ref[Blob]] = {}
+        self._released: deque[int] = deque()
+        self._remote: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
+        """The results that peers keep for us, by peer and blob."""
+        self._return_data: set[NodeId] = set()
+        """The peers that can return plain data. With volunteers all do, so that no result depends on its peer."""
 
     def _open_bus(self, name: NodeId, endpoints: tuple[Endpoint, ...]) -> Bus:
         bus = open_bus(name, self._state_dir, endpoints, context=self._context)
