@@ -83,7 +83,7 @@ def check_commands(address, home):
     # process group, so that a signal to that group does not end it.
     kill_worker = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); exit"
     script = f"cd {home}; mkdir tried 2>&- && {{ {kill_worker}; }}; echo $$ >new; mv new pid; exec setsid sleep {{}}"
-    run = [*zlb_command, "run", "-q", "--engine", address, script, ":::", "999"]
+    run = [*zlb_command, "run", "-q", "--engine", address, "--workdir", "...", script, ":::", "999"]
     with subprocess.Popen(run, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         wait_until(lambda: (home / "pid").exists() or process.poll() is not None)
         process.send_signal(signal.SIGTERM)

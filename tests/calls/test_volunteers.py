@@ -215,9 +215,9 @@ def test_a_spot_check_writes_only_the_files_of_the_trusted_machine(open_grid):
             checked.submit(write, 2).result(ENOUGH_S)
 
 
-def test_a_command_passes_a_volunteer_that_lacks_it_and_reports_a_forged_result(open_grid):
-    command = ShellCommand("", '[ -z "$IS_HOSTILE" ] || exec no-such-program; echo found', (), "")
-    with open_grid("ann", "eve") as grid:
+def test_a_command_of_an_old_submitter_runs_on_a_volunteer_and_a_forged_result_is_reported(open_grid):
+    command = ShellCommand("", "echo found", (), "")
+    with open_grid("eve") as grid:
         assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
     assert "not the output" in _read_ending(CallOutcome(0, ("text", 1), None, "eve", False)).error
 
@@ -230,4 +230,4 @@ def test_commands_run_on_volunteers_under_a_quorum(open_grid, volunteers, enviro
     answer = _run("zlb.cli.main", ("run", *peers, *options, script, ":::", *"123456"), variables)
     items = [(item["exit_code"], item["stdout"], item["stderr"]) for item in answer.events[:-1]]
     assert items == [(7 * (n == 5), f"{n}\n", "e\n") for n in range(1, 7)], answer.err
-    assert answer.code == 6 and sorted(os.listdir()) == [f"{n}.out" for n in "12346"]
+    assert answer.code == 6 and sorted(os.listdir()) == [f"{n}.out" for n in "123456"]

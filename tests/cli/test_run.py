@@ -1,4 +1,4 @@
-"""`zlb run`, beside GNU parallel where that has a convention."""
+"""`zlb run` as a process. See tests/commands for what command lines mean, and where they run."""
 
 import json
 import lzma
@@ -14,27 +14,9 @@ import psutil
 import pytest
 
 from tests.support.nodes import RunningNode
-from zlb.calls.commands.execution import CommandFailed
-from zlb.calls.commands.items import make_plan, read_items
-from zlb.core.text_input import InputError
 
 DEADLINE_S = 60
 RUN = sys.executable, "-m", "zlb", "run"
-ODD_ITEMS = [
-    "a b",
-    "it's",
-    'q"q',
-    "$(touch bad)",
-    "`touch bad`",
-    "; touch bad",
-    "*",
-    "{}",
-    "é",
-    "",
-    "a\nb",
-    "$HOME",
-]
-PATHS = ["a.txt", "dir/sub/b.tar.gz", "dir.d/c", "/abs", "dir/", ".rc", "x/.rc", "./d.e"]
 slow = pytest.mark.slow
 
 
@@ -44,103 +26,10 @@ def directory(tmp_path, monkeypatch, state_dir):
     monkeypatch.setenv("ZLB_STATE_DIR", state_dir)
 
 
-def run(*words, stdin=b"", code=0, program=RUN):
-    ended = subprocess.run(
-        [*program, *words], input=stdin, capture_output=True, timeout=DEADLINE_S, check=False
-    )
+def run(*words, stdin=b"", code=0):
+    ended = subprocess.run([*RUN, *words], input=stdin, capture_output=True, timeout=DEADLINE_S, check=False)
     assert ended.returncode == code, ended.stderr
     return os.fsdecode(ended.stdout), os.fsdecode(ended.stderr)
-
-
-def run_here(command, *item):
-    """Run one command without a grid, and return its output."""
-    plan = make_plan(command, len(item), (), ())
-    return plan.make_function()(plan.make_arguments(item, 1))[0].decode()
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        "printf %s {}",
-        "printf %s",
-        "printf %s '{}'",
-        'printf %s "{}"',
-        "printf %s {} | cat",
-        "printf %s '{}' | cat",
-        'printf %s "{}" | cat',
-        'printf %s "$(printf %s {})"',
-        'printf %s "$(printf %s "{}")"',
-        "printf %.0s \"'\" \\\" '\\'; f() { printf %s {}; }; f other",
-    ],
-)
-def test_an_item_is_text_inside_any_quotes(command):
-    for item in [*ODD_ITEMS, "\\", "'$(touch bad)'", '"$(touch bad)"']:
-        assert run_here(command, item) == item
-    assert not os.listdir()
-
-
-@pytest.mark.parametrize("command", ["printf %s {}", "printf %s '<{}>'", 'printf %s "<{}>"'])
-def test_the_command_that_is_shown_does_the_same(command):
-    template = make_plan(command, 1, (), ()).command
-    for item in ODD_ITEMS:
-        assert subprocess.check_output(template.show([item]), shell=True, text=True) == run_here(
-            command, item
-        )
-
-
-def test_only_integers_enter_arithmetic():
-    assert run_here("echo $(( ({} + 1) * 2 )) {}", "20") == "42 20\n"
-    with pytest.raises(CommandFailed, match="is not an integer"):
-        run_here("echo $(( {} ))", "a[$(touch bad)]")
-
-
-def test_built_in_commands_and_variables_of_the_shell_work():
-    assert run_here("X={}; set -- a b; echo ${X} ${#}", "x") == "x 2\n"
-    with pytest.raises(CommandFailed, match="exit code 3"):
-        run_here("exit", "3")
-
-
-@slow
-@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
-@pytest.mark.parametrize(
-    ("words", "stdin"),
-    [
-        (["-k", "printf '%s|' {} {.} {/} {//} {/.} {#}; echo", ":::", *PATHS], b""),
-        (["-k", "--tag", "echo {2} {1.}; echo {} >&2", ":::", "a.x", "b c", ":::", "1", "2"], b""),
-        (["-k", "-j1", "printf", "'<%s>'"], b" one \n\nlast"),
-        (["-k", "-0", "printf '<%s>' {}"], "\0".join([*ODD_ITEMS, ""]).encode() + b"\xff\0"),
-        (["-k", "--dry-run", "xz -k {} > {.}.out", ":::", "a.log", "b.log"], b""),
-    ],
-)
-def test_the_output_is_that_of_gnu_parallel(words, stdin, tmp_path, monkeypatch):
-    monkeypatch.setenv("PARALLEL_HOME", str(tmp_path))
-    assert run("-q", *words, stdin=stdin) == run(*words, stdin=stdin, program=["parallel", "--will-cite"])
-
-
-@pytest.mark.parametrize(
-    "content", [b"a b\nc\n", b"a b\r\nc", b"\xef\xbb\xbfa b\nc\n", "a b\r\nc\r\n".encode("utf-16")]
-)
-def test_lines_may_come_from_any_editor(content):
-    Path("items").write_bytes(content)
-    with open("items") as file:
-        assert read_items(file.fileno(), False) == [("a b",), ("c",)]
-
-
-def test_zero_bytes_need_the_option():
-    Path("items").write_bytes(b"one\0two\0")
-    with open("items") as file, pytest.raises(InputError, match="zero byte"):
-        read_items(file.fileno(), False)
-
-
-def test_items_of_a_slow_pipe_are_yielded_as_they_arrive():
-    reader, writer = os.pipe()
-    os.write(writer, b"first\n")
-    items = read_items(reader, False)
-    assert next(items) == ("first",)
-    os.write(writer, b"last\n")
-    os.close(writer)
-    assert list(items) == [("last",)]
-    os.close(reader)
 
 
 @pytest.mark.parametrize(
@@ -150,9 +39,14 @@ def test_items_of_a_slow_pipe_are_yielded_as_they_arrive():
         (["echo {2}", ":::", "a"], "{2} needs 2 lists"),
         (["echo {%}", ":::", "a"], "{%} is not supported"),
         (["echo '{}", ":::", "a"], "lacks a closing '"),
-        (["echo", "::::", "a"], ":::: is not supported"),
+        (["echo", "::::", "missing"], "missing: No such file"),
         (["--send", "missing", "echo", ":::", "a"], "cannot send 'missing'"),
-        (["--return", "../{}", "echo", ":::", "a"], "inside the working directory"),
+        (["--return", "/dev/null/{}", "echo", ":::", "a"], "is not a directory"),
+        (["--workdir", ".", "--send", ".", "echo", ":::", "a"], "cannot be combined with --send"),
+        (["--env", "NOT_EXPORTED", "echo", ":::", "a"], "needs an exported variable"),
+        (["--header", ":", "echo {nmae}", ":::", "name", "a"], "{nmae} is not a column"),
+        (["--line-buffer", "-k", "echo", ":::", "a"], "cannot be combined"),
+        (["--wait", "soon", "echo", ":::", "a"], "is not a duration"),
         (["--if-changed", "reuse", "echo", ":::", "a"], "needs --checkpoint"),
         (["-0", "echo", ":::", "a"], "-0 is for items on stdin"),
     ],
@@ -184,7 +78,8 @@ def test_failures_are_listed_and_only_they_run_again():
     assert [(item["item"], item["resumed"], item["stdout"]) for item in items] == [
         ([name], name == "a", f"out {name}\n") for name in "abc"
     ]
-    assert done == {"event": "done", "status": "complete", "succeeded": 3, "failed": 0, "resumed": 1}
+    counts = {"succeeded": 3, "failed": 0, "resumed": 1, "repeated": 0, "lost_s": 0}
+    assert done == {"event": "done", "status": "complete", "halted": False, **counts}
     assert sorted(Path("log").read_text().split()) == [*"abbcc"]
     assert "--if-changed restart" in run("--checkpoint", "run.db", "echo", ":::", "a", code=2)[1]
 

@@ -1,40 +1,163 @@
-"""The grid of `zlb run`, which takes its target and its rules from a command line."""
+"""The grid of `zlb run`: it runs a `CommandRun` as a `map` whose failures do not end it. It prints nothing itself."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Iterator
+from concurrent.futures import CancelledError
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from zlb.api.grid import Grid
-from zlb.calls.input_files import File
+from zlb.calls.client.attempt_log import AttemptLog
+from zlb.calls.client.call_queue import Runner
+from zlb.calls.commands.halting import HaltingCalls
+from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.running import CommandRows, CommandRun
+from zlb.calls.map.map_calls import MapCalls
+from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
+from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
+from zlb.calls.packing.spool import Spool
+from zlb.calls.runners.local_runner import LocalRunner
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.membership.grid_target import GridTarget, find_target
+
+if TYPE_CHECKING:
+    from zlb.calls.commands.placement import DirectoryRunner
+    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
 
 
 class CommandGrid(Grid):
-    """A grid whose calls are commands. Unlike `max_workers`, `limit` never makes it a local one."""
+    """`on_live_output` takes the lines of commands that print as they go. Raises `ValueError`."""
 
     _runs_commands = True
 
-    def __init__(
-        self,
-        target: GridTarget,
-        limit: int | None,
-        files: Sequence[File],
-        tries: int,
-        volunteers: bool,
-        verify: str | None,
-    ) -> None:
+    def __init__(self, target: GridTarget, run: CommandRun, on_live_output: OnOutput | None = None) -> None:
+        options = run.options
         super().__init__(
-            max_workers=limit,
+            max_workers=options.jobs,
             state_dir=target.state_dir,
             engine=target.engine,
-            files=files,
-            volunteers=volunteers,
+            files=run.plan.transfers.common,
+            volunteers=options.volunteers,
+            wait=options.wait,
         )
-        if target.engine is None:
+        self._run, self._on_live_output = run, on_live_output
+        self._given_target = target
+        self._rows = CommandRows(run, None)
+        self._placement: DirectoryRunner | None = None
+        self._map: MapCalls | None = None
+        self.spool = Spool(options.checkpoint and f"{options.checkpoint}.output")
+        """Has the output that is too large for an outcome."""
+        self._options = self._options.change(
+            timeout=options.timeout, memory=options.memory, cores=options.cores, verify=options.verify
+        )._replace(tries=options.tries, spool=self.spool, keeps_failed_outputs=True)
+
+    @property
+    def attempts(self) -> AttemptLog:
+        return self._calls.attempts
+
+    @property
+    def has_halted(self) -> bool:
+        return isinstance(self._map, HaltingCalls) and self._map.has_halted
+
+    def list_outcomes(self, shows_progress: bool) -> Generator[tuple[Item, CallOutcome]]:
+        """Run the commands, and yield each item as it ends. Raise `ZlbError`."""
+        self._calls.count_slots()  # starts the runner, on which the function depends
+        if self._options.verify is not None:
+            try:
+                self._add_check()
+            except ValueError as error:
+                raise ZlbError(str(error), ExitCode.USAGE) from None
+        if self._placement is not None:
+            self._rows = CommandRows(self._run, partial(self._placement.require_directory, self._calls))
+        options: Any = self._run.options
+        results = self.map(
+            self._rows.make_function(),
+            self._rows.open(),
+            ordered=options.keeps_order,
+            checkpoint=options.checkpoint,
+            if_changed=options.if_changed,
+            progress=shows_progress,
+        )
+        with closing(results):
+            try:
+                for outcome in list_outcomes(results):
+                    yield self._rows.pending.pop(outcome.number), outcome
+            except CancelledError:
+                if not self.has_halted:
+                    raise
+
+    def list_unfinished(self) -> Iterator[tuple[int, Item]]:
+        """Yield the number, from 1, and the item of each command that the checkpoint lacks. It is not changed."""
+        checkpoint = self._load_checkpoint(is_read_only=True)
+        try:
+            for number, arguments in enumerate(self._rows.open()):
+                (stored,) = checkpoint.find(number, [(arguments,)])
+                item = self._rows.pending.pop(number)
+                if stored is None:
+                    yield number + 1, item
+        finally:
+            checkpoint.discard()
+
+    def _load_checkpoint(self, is_read_only: bool) -> MapCheckpoint:
+        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
+
+        options = self._run.options
+        assert options.checkpoint is not None
+        function, parts = self._run.plan.list_code()
+        code = list_code(function, self._options, self._calls.program) | parts
+        return MapCheckpoint(options.checkpoint, options.if_changed, code, self._rows.list_keys, is_read_only)
+
+    # -- what differs from a grid of functions
+
+    @contextmanager
+    def _open_checkpoint(self, path: object, *_: object) -> Iterator[MapCheckpoint | None]:
+        checkpoint = None if path is None else self._load_checkpoint(is_read_only=False)
+        try:
+            yield checkpoint
+        except BaseException:
+            if checkpoint:
+                checkpoint.discard()
+            raise
+
+    def _make_map(self, *arguments: Any) -> MapCalls:
+        rule = self._run.options.halt
+        self._map = HaltingCalls(rule, self._worker_limit, *arguments) if rule else MapCalls(*arguments)
+        return self._map
+
+    def _find_target(self) -> GridTarget:
+        """Unlike `max_workers`, -j never makes a grid a local one."""
+        if self._target is None:
+            target = self._given_target
             if not (target.is_named or target.endpoints):
                 target = find_target((), target.state_dir, 0)
-            self._target = target._replace(slots=limit or cores_here())
-        self._options = self._options._replace(tries=tries, verify=verify)
-        if verify is not None:
-            self._add_check()  # raises before any item is read
+            self._target = target._replace(slots=self._worker_limit or cores_here())
+        return self._target
+
+    def _start(self, feed: NextBatch, on_output: OnOutput) -> Runner:
+        on_output = self._show_live_output if self._on_live_output else on_output
+        target = self._find_target()
+        if not (target.endpoints or target.engine):
+            return super()._start(feed, on_output)
+        from zlb.calls.commands.placement import DirectoryRunner
+
+        def start_local(local_feed: NextBatch) -> Runner:
+            return LocalRunner(self._worker_limit or cores_here(), local_feed, on_output)
+
+        may_run_here = self._options.verify is None
+        placement = DirectoryRunner(feed, start_local if may_run_here else None, bool(self._worker_limit))
+        placement.remote = runner = super()._start(placement.take_remote, on_output)
+        if isinstance(runner, LocalRunner):  # no peer has answered
+            return runner
+        self._placement = placement
+        return placement
+
+    def _show_live_output(self, stream: int, data: bytes) -> None:
+        assert self._on_live_output is not None
+        try:
+            self._on_live_output(stream, data)
+        except OSError as error:  # such as a closed pipe, which ends the run
+            if self._map is not None:
+                self._map.abort(error)

@@ -245,8 +245,12 @@ class Grid(Executor):
         if checkpoint is not None and options.wait is None:
             options = options._replace(wait=math.inf)
         with self._open_checkpoint(checkpoint, if_changed, fn, version) as store:
-            calls = MapCalls(self._calls, options, fn, iterables, buffersize, ordered, store)
+            calls = self._make_map(self._calls, options, fn, iterables, buffersize, ordered, store)
         return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)
+
+    def _make_map(self, *arguments: Any) -> MapCalls:
+        """`CommandGrid` has its own kind."""
+        return MapCalls(*arguments)
 
     def _map_task(
         self, task: str, iterables: Iterable[Iterable[Any]], timeout: float | None, progress: bool | str

@@ -255,6 +255,8 @@ CALL_FILE_BLOBS_MAX = 32_768
 """Large files, and bundles of small ones, of one call or grid. Their ids must fit a frame."""
 OUTPUT_MANIFEST_BYTES_MAX = 16 << 20
 """The names of one call's output files, which the submitter reads into memory: about 200,000 of them."""
+COMMAND_OUTPUT_BYTES_MAX = 4 << 30
+"""The default for stdout, and for stderr, of one command, so that one which prints without end cannot fill the disk."""
 DATA_RESULT_BYTES_MAX = 1 << 30
 """The results of one batch as plain data, which volunteers and verified calls return."""
 DATA_VALUES_MAX = 2_000_000

@@ -68,7 +68,7 @@ def _describe(
 ) -> ProgramJob:
     status, detail = Status.RUNNING, ""
     if progress.state == "complete":
-        status = Status.FAILED if progress.done == progress.failed > 0 else Status.COMPLETE
+        status = Status.FAILED if progress.failed else Status.COMPLETE
     elif progress.state == "cancelled":
         status = Status.FAILED if progress.failed else Status.CANCELLED
     elif link is None:

@@ -1,119 +1,239 @@
-"""The items of `zlb run`: from the command line or from stdin, and as the arguments of calls."""
+"""The items of `zlb run`: lists after `:::`, lines of files and of stdin, and how they are combined."""
 
 from __future__ import annotations
 
-import glob
+import csv
+import logging
+import math
 import os
+import re
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from functools import partial
-from itertools import chain
+from itertools import chain, islice, product
 from queue import Empty, Queue
 from typing import NamedTuple
 
-from zlb.calls.commands.execution import ShellCommand
-from zlb.calls.commands.template import CommandTemplate, Item, Template
-from zlb.calls.input_files import File, OutputPatterns, check_relative
+from zlb.calls.commands.placeholders import Item
 from zlb.core.text_input import InputError, split_items
 from zlb.drivers.input_files import CHUNK_BYTES
 
-SEPARATOR = ":::"
+SEPARATORS = ":::", ":::+", "::::", "::::+"
+STDIN = "-"
 PATIENCE_S = 0.5
 """Input that ends this soon is counted first, so that progress has a total. Else items start as they arrive."""
 COUNTED_CHUNKS_MAX = 256
+_BLANKS = " \t\r\n\xa0\x1a"
+
+log = logging.getLogger("zlb")
 
 
-def split_sources(words: Sequence[str]) -> tuple[str, list[list[str]]]:
-    """Return the command, and the items after each `:::`. Raise `ValueError`."""
-    groups: list[list[str]] = [[]]
-    for word in words:
-        if word in ("::::", ":::+", "::::+"):
-            raise ValueError(f"{word} is not supported: pass items after {SEPARATOR} or on stdin")
-        if word == SEPARATOR:
-            groups.append([])
+class ItemList(NamedTuple):
+    """The `values` after `:::`, or the lines of the file at `path`."""
+
+    values: tuple[str, ...] = ()
+    path: str | None = None
+    is_linked: bool = False
+    """Whether it is paired with the list before it, as after `:::+`."""
+
+    @property
+    def name(self) -> str:
+        return "the list after :::" if self.path is None else "<stdin>" if self.path == STDIN else self.path
+
+
+class ItemFormat(NamedTuple):
+    """How lines become items."""
+
+    is_null_separated: bool = False
+    column_separator: str | None = None
+    has_header: bool = False
+    skips_blanks: bool = False
+    links_all: bool = False
+    group_size: int = 1
+
+
+def split_words(words: Sequence[str]) -> tuple[list[str], list[ItemList]]:
+    """Return the words of the command, and the lists that follow them; stdin if there are none."""
+    starts = [index for index, word in enumerate(words) if word in SEPARATORS]
+    lists: list[ItemList] = []
+    for start, end in zip(starts, [*starts[1:], len(words)], strict=False):
+        separator, values = words[start], tuple(words[start + 1 : end])
+        is_linked = separator.endswith("+")
+        if is_linked and not lists:
+            raise ValueError(f"{separator} needs a list before it")
+        if not separator.startswith("::::"):
+            lists.append(ItemList(values, None, is_linked))
+        elif values:
+            lists += [ItemList((), path, is_linked) for path in values]
         else:
-            groups[-1].append(word)
-    if not (command := " ".join(groups[0])).strip():
-        raise ValueError("no command was given; for example: zlb run 'xz -k {}' ::: *.log")
-    return command, groups[1:]
+            raise ValueError(f"{separator} needs the name of a file")
+    return list(words[: min(starts, default=len(words))]), lists or [ItemList(path=STDIN)]
 
 
-def read_items(descriptor: int, is_exact: bool) -> Iterable[Item]:
-    """Return the lines of a stream, or with `is_exact` what NUL bytes separate. Raise `InputError`."""
+def read_items(lists: Sequence[ItemList], form: ItemFormat) -> tuple[tuple[str, ...], Iterable[Item]]:
+    """Return the names of the columns, and the items. Raise `InputError`, also while they are iterated.
+
+    The items have a length and can be pickled, unless they are still arriving.
+    """
+    names: list[str] = []
+    groups: list[list[list[Item]]] = []
+    for source in lists:
+        lines = _read_lines(source, form.is_null_separated)
+        header, rows = _read_rows(lines, source.name, form)
+        names += header
+        if len(lists) == 1 and not isinstance(lines, Sized):
+            return tuple(names), _group(rows, form.group_size)
+        if not (groups and (source.is_linked or form.links_all)):
+            groups.append([])
+        groups[-1].append(list(rows))
+        if len(lists) > 1 and not groups[-1][-1]:
+            log.warning("%s is empty, so no command runs", source.name)
+    return tuple(names), ItemProduct([_link(group, form.links_all) for group in groups], form.group_size)
+
+
+class ItemProduct:
+    """Every combination of one row from each list, made when it is needed."""
+
+    def __init__(self, lists: Sequence[Sequence[Item]], group_size: int) -> None:
+        self._lists, self._group_size = lists, group_size
+
+    def __iter__(self) -> Iterator[Item]:
+        rows = self._lists[0] if len(self._lists) == 1 else map(_join, product(*self._lists))
+        return _group(iter(rows), self._group_size)
+
+    def __len__(self) -> int:
+        return (math.prod(map(len, self._lists)) + self._group_size - 1) // self._group_size
+
+
+def _join(rows: Iterable[Item]) -> Item:
+    return tuple(chain.from_iterable(rows))
+
+
+def _group(rows: Iterator[Item], size: int) -> Iterator[Item]:
+    return rows if size == 1 else iter(lambda: _join(islice(rows, size)), ())
+
+
+def _link(lists: Sequence[list[Item]], repeats: bool) -> list[Item]:
+    """Pair the rows of lists. As in GNU parallel, --link repeats the shorter ones and `:::+` cuts the longer."""
+    sizes = list(map(len, lists))
+    if len(lists) == 1 or not min(sizes):
+        return min(lists, key=len)
+    if min(sizes) != max(sizes):
+        effect = "the shorter ones are repeated" if repeats else "the rest is left out"
+        log.warning("linked lists have %s items, so %s", " and ".join(map(str, sizes)), effect)
+    count = max(sizes) if repeats else min(sizes)
+    return [_join(rows[index % len(rows)] for rows in lists) for index in range(count)]
+
+
+def _read_rows(lines: Iterable[str], source: str, form: ItemFormat) -> tuple[Item, Iterator[Item]]:
+    """Return the header, if there is one, and the other rows."""
+    rows: Iterator[Item] = zip(lines, strict=True)
+    if form.column_separator is not None:
+        rows = _split_columns(iter(lines), form.column_separator, source)
+    numbered = enumerate(rows, 1)
+    header: Item = ()
+    if form.has_header:
+        header = next((row for _, row in numbered if not _is_blank(row)), ())
+        if not header:
+            raise InputError(source, "it is empty, but --header needs a first line")
+    return header, _check_rows(numbered, len(header), source, form.skips_blanks)
+
+
+def _is_blank(row: Item) -> bool:
+    return not "".join(row).strip(_BLANKS)
+
+
+def _check_rows(rows: Iterable[tuple[int, Item]], width: int, source: str, skips: bool) -> Iterator[Item]:
+    """`width` is that of the header, or 0."""
+    has_warned = False
+    for number, row in rows:
+        if _is_blank(row):
+            if skips:
+                continue
+            if not has_warned:
+                log.warning("%s: item %d is blank, and runs too: pass -r to skip blank items", source, number)
+                has_warned = True
+            yield ("",) * width or row
+        elif width and (len(row) < width or any(row[width:])):
+            raise InputError(source, f"row {number} has {len(row)} columns, but the header has {width}")
+        else:
+            yield row[:width] if width else row
+
+
+def read_separator(text: str) -> str | Callable[[str], list[str]]:
+    """Return the one character that `--colsep` stands for, or else what splits at it. Raise `ValueError`."""
+    character = "\t" if text == r"\t" else text[1:] if re.fullmatch(r"\\\W", text) else text
+    if len(character) == 1 and character not in '"\r\n':
+        return character
+    try:
+        pattern = re.compile(text if "[:" not in text else "(")
+    except re.error:
+        raise ValueError(f"--colsep needs a character or a Python regular expression, not {text!r}") from None
+    if pattern.match(""):
+        raise ValueError(f"--colsep must not match empty text, as {text!r} does")
+    return pattern.split
+
+
+def _split_columns(lines: Iterator[str], separator: str, source: str) -> Iterator[Item]:
+    """With a separator of one character, fields may be quoted as in CSV. Blanks around a field do not count."""
+    split = read_separator(separator)
+    if not isinstance(split, str):
+        yield from (tuple(field.strip(_BLANKS) for field in split(line)) for line in lines)
+        return
+    ended = (f"{line}\n" for line in lines)
+    reader = csv.reader(ended, delimiter=split, skipinitialspace=split != " ", strict=True)
+    try:
+        for fields in reader:
+            if reader.line_num == 1 and (declared := re.fullmatch("sep=(.)", split.join(fields))):
+                if declared[1] != split:  # the line with which Excel names the separator
+                    raise InputError(source, f"it needs --colsep {declared[1]!r}", 1)
+            else:
+                yield tuple(field.strip(_BLANKS) for field in fields) or ("",)
+    except csv.Error as error:
+        cause = (
+            f"a quoted field is malformed ({error}): to keep quotes as text, pass --colsep '[{separator}]'"
+        )
+        raise InputError(source, cause, reader.line_num) from None
+
+
+def _read_lines(source: ItemList, is_exact: bool) -> Iterable[str]:
+    if source.path is None:
+        if any("\n" in value for value in source.values):
+            log.warning("an item after ::: has several lines, and stays one item: pipe lines to stdin")
+        return source.values
+    try:
+        descriptor = os.dup(0) if source.path == STDIN else os.open(source.path, os.O_RDONLY)
+    except OSError as error:
+        raise InputError(source.name, error.strerror or str(error)) from None
+    return _read_stream(descriptor, source.name, is_exact)
+
+
+def _read_stream(descriptor: int, name: str, is_exact: bool) -> Iterable[str]:
+    """Return the lines, or with `is_exact` what NUL bytes separate. A thread reads them, and closes the descriptor."""
     arrived: Queue[bytes | OSError] = Queue(COUNTED_CHUNKS_MAX)
 
     def read() -> None:
         try:
-            for chunk in iter(partial(os.read, descriptor, CHUNK_BYTES), b""):
-                arrived.put(chunk)
+            with open(descriptor, "rb", buffering=0) as stream:
+                for chunk in iter(partial(os.read, stream.fileno(), CHUNK_BYTES), b""):
+                    arrived.put(chunk)
             arrived.put(b"")
         except OSError as error:
             arrived.put(error)
 
     def take(timeout: float | None = None) -> bytes:
         if isinstance(chunk := arrived.get(timeout=timeout), OSError):
-            raise InputError("<stdin>", chunk.strerror or str(chunk))
+            raise InputError(name, chunk.strerror or str(chunk))
         return chunk
 
-    threading.Thread(target=read, name="zlb-stdin", daemon=True).start()
+    threading.Thread(target=read, name="zlb-items", daemon=True).start()
     early, deadline = list[bytes](), time.monotonic() + PATIENCE_S
     try:
         while len(early) < COUNTED_CHUNKS_MAX:
             if not (chunk := take(max(0, deadline - time.monotonic()))):
-                return [(os.fsdecode(item),) for item in split_items(early, "<stdin>", is_exact)]
+                return list(map(os.fsdecode, split_items(early, name, is_exact)))
             early.append(chunk)
     except Empty:
         pass
-    return ((os.fsdecode(item),) for item in split_items(chain(early, iter(take, b"")), "<stdin>", is_exact))
-
-
-class CommandPlan(NamedTuple):
-    """What to run for each item, and with which files."""
-
-    command: CommandTemplate
-    common_files: Sequence[File]
-    sends: Sequence[Template]
-    returns: Sequence[Template]
-
-    def make_function(self) -> ShellCommand:
-        command = self.command
-        return ShellCommand(command.text, command.script, command.words, command.program)
-
-    def make_arguments(self, item: Item, number: int) -> tuple[object, ...]:
-        """Return the argument for `ShellCommand`. It is also what a checkpoint knows the item by."""
-        values = self.command.read(item, number)
-        if "\0" in "".join(item):
-            return values, "the item has a zero byte: use -0 for input from find -print0"
-        try:
-            files = [_open(send.fill(item, number)) for send in self.sends]
-            patterns = [
-                check_relative(name.fill(item, number, glob.escape), "--return") for name in self.returns
-            ]
-        except ValueError as error:
-            return values, str(error)
-        if files or patterns:
-            return values, self.command.find_problem(values), OutputPatterns(tuple(patterns)), *files
-        return values, self.command.find_problem(values)
-
-
-def make_plan(command: str, sources: int, sends: Sequence[str], returns: Sequence[str]) -> CommandPlan:
-    """Raise `ValueError` for all that is wrong whatever the item."""
-    for option, texts in (("--send", sends), ("--return", returns)):
-        for text in texts:
-            if not (check_relative(text, option) or (text and option == "--send")):
-                raise ValueError(f"{option} needs the name of a file, not {text!r}")
-    templates = [Template(text, sources) for text in sends]
-    common = [_open(send.text) for send in templates if not send.fields]
-    own = [send for send in templates if send.fields]
-    return CommandPlan(
-        CommandTemplate(command, sources), common, own, [Template(text, sources) for text in returns]
-    )
-
-
-def _open(path: str) -> File:
-    check_relative(path, "--send")
-    try:
-        return File(path, writable=True)  # compressors refuse a file that has other links
-    except OSError as error:
-        raise ValueError(f"cannot send {path!r}: {error.strerror}") from None
+    return map(os.fsdecode, split_items(chain(early, iter(take, b"")), name, is_exact))

@@ -1,45 +1,130 @@
-"""Runs a command for each item, as a `map` whose failures do not end it."""
+"""The description of a run, and its items as the input of a `map`."""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Sized
-from contextlib import closing
-from typing import Any
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from pathlib import Path
+from typing import Any, NamedTuple
 
-from zlb.calls.commands.items import CommandPlan
-from zlb.calls.commands.template import Item
-from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
+from zlb.calls.commands.execution import NO_ITEM_SETTINGS, CommandSettings, ItemSettings, ShellCommand
+from zlb.calls.commands.halting import HaltRule
+from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.plan import TEMPORARY, CommandPlan
+from zlb.calls.commands.references import PathFinder
+from zlb.calls.commands.shared_directory import DirectoryProof
+from zlb.calls.map.input_reader import BlockingInput
+from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
+
+RequireDirectory = Callable[[str, str], DirectoryProof | None]
+"""Takes a directory and why commands need it: see `DirectoryRunner.require_directory`."""
 
 
-def run_commands(
-    grid: Any,
-    plan: CommandPlan,
-    items: Iterable[Item],
-    ordered: bool,
-    shows_progress: bool,
-    **options: object,
-) -> Generator[tuple[Item, CallOutcome]]:
-    """Yield each item with its outcome. `grid` is a `zlb.Grid`, and `options` are for its `map`."""
-    pending: dict[int, Item] = {}
+class RunOptions(NamedTuple):
+    """How commands run. Times are in seconds."""
 
-    def list_arguments() -> Iterator[object]:
-        for index, item in enumerate(items):
-            pending[index] = item
-            yield plan.make_arguments(item, index + 1)
+    jobs: int | None = None
+    timeout: float | None = None
+    tries: int = 1
+    memory: int | None = None
+    cores: int | None = None
+    wait: float | None = None
+    halt: HaltRule | None = None
+    output_bytes_max: int = COMMAND_OUTPUT_BYTES_MAX
+    checkpoint: Path | None = None
+    if_changed: str = "error"
+    volunteers: bool = False
+    verify: str | None = None
+    keeps_order: bool = False
+    is_live: bool = False
+    tags_lines: bool = False
 
-    rows = _Counted(list_arguments(), len(items)) if isinstance(items, Sized) else list_arguments()
-    with closing(
-        grid.map(plan.make_function(), rows, ordered=ordered, progress=shows_progress, **options)
-    ) as results:
-        for outcome in list_outcomes(results):
-            yield pending.pop(outcome.number), outcome
+
+class CommandRun(NamedTuple):
+    """All that a run needs besides machines. It can be pickled, unless the items are still arriving."""
+
+    plan: CommandPlan
+    items: Iterable[Item]
+    options: RunOptions
+
+
+def make_tag(item: Item) -> bytes:
+    return os.fsencode(" ".join(item)) + b"\t"
+
+
+class CommandRows:
+    """Makes the function and the rows of a run. `require_directory` is None if all of it stays on this machine."""
+
+    def __init__(self, run: CommandRun, require_directory: RequireDirectory | None) -> None:
+        self._plan, self._items, self._options = run
+        self._require_directory = require_directory
+        self.pending: dict[int, Item] = {}
+        """The items that were read, by the number of their call. The consumer removes them."""
+        self._finders: dict[int, PathFinder] = {}
+        """By the width of the item."""
+        self._needs_directory = False
+        """Once an item does, all later ones run there too: earlier commands may be about to create their files."""
+        self._proof: DirectoryProof | None = None
+
+    def make_function(self) -> ShellCommand:
+        plan, options = self._plan, self._options
+        is_temporary, is_remote = plan.line.workdir == TEMPORARY, self._require_directory is not None
+        settings = CommandSettings(
+            is_isolated=(is_remote or is_temporary) and not plan.transfers.is_used,
+            keeps_files=not is_temporary,
+            output_bytes_max=options.output_bytes_max,
+            is_timed=options.verify is None,  # two machines would never agree on it
+            is_live=options.is_live,
+            returns_output=not options.is_live or options.checkpoint is not None,
+        )
+        return plan.make_function(settings, shares_variables=not (options.volunteers and is_remote))
+
+    def open(self) -> Iterable[tuple[Any, ...]]:
+        if isinstance(self._items, Sized):
+            return _Counted(self._list_rows(), len(self._items))
+        return BlockingInput(self._list_rows())
+
+    def list_keys(self, number: int, row: Sequence[Any]) -> list[tuple[Any, ...]]:
+        """For the checkpoint."""
+        arguments = row[0][:-1] if type(row[0][-1]) is ItemSettings else row[0]
+        return self._plan.list_keys(
+            self.pending[number], number + 1, arguments, self._options.if_changed == "reuse"
+        )
+
+    def _list_rows(self) -> Iterator[tuple[Any, ...]]:
+        plan, has_tags = self._plan, self._options.is_live and self._options.tags_lines
+        is_placed = not plan.transfers.is_used and plan.line.workdir != TEMPORARY
+        for index, item in enumerate(self._items):
+            self.pending[index] = item
+            arguments = plan.make_arguments(item, index + 1)
+            directory: Any = self._choose_directory(item, arguments[0]) if is_placed else ""
+            own = ItemSettings(directory, plan.find_own_code(item), make_tag(item) if has_tags else b"")
+            yield arguments if own == NO_ITEM_SETTINGS else (*arguments, own)
+
+    def _choose_directory(self, item: Item, values: Sequence[str]) -> DirectoryProof | str:
+        """Return what the worker unpickles as `ItemSettings.directory`."""
+        plan = self._plan
+        if self._require_directory is None:
+            return plan.directory if plan.line.workdir else ""
+        if self._needs_directory and self._proof is None:
+            return plan.directory
+        if len(item) not in self._finders:
+            self._finders[len(item)] = PathFinder(plan.find_template(item), plan.directory)
+        paths = self._finders[len(item)].find(item, values)
+        if not self._needs_directory:
+            if not (paths or plan.line.workdir):
+                return ""
+            self._needs_directory = True
+            reason = "they have a --workdir" if plan.line.workdir else f"they name the path {paths[0]!r}"
+            self._proof = self._require_directory(plan.directory, reason)
+        return self._proof.add_paths(paths) if self._proof else plan.directory
 
 
 class _Counted:
-    def __init__(self, rows: Iterator[object], size: int) -> None:
+    def __init__(self, rows: Iterator[tuple[Any, ...]], size: int) -> None:
         self._rows, self._size = rows, size
 
-    def __iter__(self) -> Iterator[object]:
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
         return self._rows
 
     def __len__(self) -> int:

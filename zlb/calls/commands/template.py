@@ -1,4 +1,4 @@
-"""Command lines and file names with the placeholders of GNU parallel, such as `{}` and `{.}`.
+"""A command line with placeholders, as a script for the shell.
 
 Quoting an item and pasting it into the command line is not enough: inside quotes of the template, as in `echo "{}"`,
 the added quotes end those instead, and `$(…)` in a file name would run. So an item never becomes part of a shell
@@ -9,145 +9,85 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from functools import cached_property
 
-PLACEHOLDER = re.compile(r"(?<!\$)\{(?:#|%|([1-9][0-9]*)?(/\.|//|/|\.)?)\}")
+from zlb.calls.commands.placeholders import PlaceholderSyntax, Template
+
 SHELL_SYNTAX = re.compile(r"[|&;<>()$`\\*?\[\]{}~#!\n]|^\s*\w+=")
-SHELL_WORDS = frozenset(
-    [
-        ".",
-        ":",
-        "alias",
-        "case",
-        "cd",
-        "command",
-        "eval",
-        "exec",
-        "exit",
-        "export",
-        "for",
-        "getopts",
-        "hash",
-        "if",
-        "read",
-        "readonly",
-        "return",
-        "set",
-        "shift",
-        "times",
-        "trap",
-        "type",
-        "ulimit",
-        "umask",
-        "unalias",
-        "unset",
-        "until",
-        "wait",
-        "while",
-    ]
+POSIX_WORDS = frozenset(
+    ". : alias case cd command eval exec exit export for getopts hash if read readonly return set shift times trap "  # noqa: SIM905
+    "type ulimit umask unalias unset until wait while".split()
 )
 """Keywords and built-in commands, which no file on the path stands for."""
-ARITHMETIC = "$(("
-_OPENERS = re.compile(r"\\.|\$\(\(|\$\(|\)\)|[()'\"`]", re.DOTALL)
-_MARK = "\0"
-"""Stands for a value while a command is split into words. No argument of a process can contain it."""
+BASH_WORDS = POSIX_WORDS.union(
+    "bg bind break builtin caller compgen complete compopt continue coproc declare dirs disown enable fc fg function "  # noqa: SIM905
+    "help history jobs let local logout mapfile popd pushd readarray select shopt source suspend time typeset".split()
+)
+ARITHMETIC, ESCAPES, DOCUMENT, QUOTED_DOCUMENT = "$((", "$'", "<<", "<<'"
+MARK = "\0"
+"""Stands for a value while a command is analysed. No argument of a process can contain it."""
 
-Item = tuple[str, ...]
-"""One value from each source of input."""
-
-
-class Field(NamedTuple):
-    """A placeholder: its `source` from 0, or None for the job number, and the characters that say how to cut it."""
-
-    source: int | None
-    cut: str = ""
-
-    def read(self, item: Item, number: int) -> str:
-        if self.source is None:
-            return str(number)
-        value = item[self.source]
-        if self.cut == "//":
-            return re.sub(r"/*[^/]*/*\Z", "", value, count=1) or ("/" if value.startswith("/") else ".")
-        value = value.rpartition("/")[2] if "/" in self.cut else value
-        return re.sub(r"\.[^/.]*\Z", "", value) if "." in self.cut else value
-
-
-class Template:
-    """Text with placeholders, for items of `sources` values. Raises `ValueError` for one that it cannot fill."""
-
-    def __init__(self, text: str, sources: int) -> None:
-        self.text = text
-        self.fields: list[Field] = []
-        self.pieces = [""]
-        """The text before each field, and after the last."""
-        end = 0
-        for found in PLACEHOLDER.finditer(text):
-            self.pieces[-1] += text[end : found.start()]
-            for index, field in enumerate(_read_placeholder(found, sources)):
-                self.pieces[-1] += " " if index else ""
-                self.fields.append(field)
-                self.pieces.append("")
-            end = found.end()
-        self.pieces[-1] += text[end:]
-
-    def read(self, item: Item, number: int) -> tuple[str, ...]:
-        return tuple(field.read(item, number) for field in self.fields)
-
-    def join(self, values: Sequence[str]) -> str:
-        return "".join(piece + value for piece, value in zip(self.pieces, (*values, ""), strict=True))
-
-    def fill(self, item: Item, number: int, escape: Callable[[str], str] = str) -> str:
-        return self.join(list(map(escape, self.read(item, number))))
-
-
-def _read_placeholder(found: re.Match[str], sources: int) -> list[Field]:
-    if found[0] == "{%}":
-        raise ValueError("{%} is not supported, because slots are spread over machines: use {#}")
-    if found[0] == "{#}":
-        return [Field(None)]
-    if found[1] and int(found[1]) > sources:
-        raise ValueError(f"{found[0]} needs {found[1]} lists of items, each after ':::'")
-    return [Field(source, found[2] or "") for source in ([int(found[1]) - 1] if found[1] else range(sources))]
+_REFERENCES = {"'": "'\"${}\"'", ESCAPES: "'\"${}\"$'", '"': "${}", ARITHMETIC: "${}", DOCUMENT: "${}"}
+_TOKENS = re.compile(r"\\.|\$\(\(|\$\(|\$'|\)\)|<<<|<<|[()'\"`#\n\0]", re.DOTALL)
+_DELIMITER = re.compile(r"-?[ \t]*(['\"\\]?)([\w.-]+)['\"]?")
+_BRACE_RANGE = re.compile(r"\{(?=[^{}]*\0)[\w\0-]+\.\.[\w\0.-]+\}")
+_EVALUATES = re.compile(
+    r"\(\(|\$\[|\w\[|\$\{!|\$\{\w+:[^-=?+]|\[\[.*\s-(?:eq|ne|lt|le|gt|ge)\s|(?:\[|test|printf|!|&&|\|\|)\s+-v\s"
+    r"|\b(?:let|declare|typeset|local|read|unset)\s",
+    re.DOTALL,
+)
+"""Syntax with which bash may take a value for an arithmetic expression or the name of a variable."""
+_SUBSCRIPT_WITH_CODE = re.compile(r"\w\[.*[$`].*\]", re.DOTALL)
 
 
 class CommandTemplate(Template):
-    """A command line. Without a placeholder, the item is appended."""
+    """A command line. Without a placeholder, the item is appended.
 
-    def __init__(self, text: str, sources: int) -> None:
-        super().__init__(text if PLACEHOLDER.search(text) else f"{text} {{}}", sources)
-        self._quotes = list(_list_quotes(self.pieces))
+    Checkpoints know a command by its `text`, `script`, `words` and `program`, so these must not change.
+    """
 
-    @property
+    def __init__(self, text: str, syntax: PlaceholderSyntax, width: int) -> None:
+        super().__init__(text if syntax.compile().search(text) else f"{text} {syntax.whole}", syntax, width)
+        self._marked = self.join(MARK * len(self.fields))
+        self._quotes = list(_list_quotes(self._marked))
+        self._evaluates = bool(_EVALUATES.search(self._marked))
+        if QUOTED_DOCUMENT in self._quotes:
+            raise ValueError("a placeholder cannot be in a here-document whose delimiter is quoted")
+        for found in _BRACE_RANGE.finditer(self._marked):
+            if self._quotes[self._marked.count(MARK, 0, found.start())] not in _REFERENCES:
+                raise ValueError("bash expands a range in braces before it sees the item: use $(seq 1 {})")
+
+    @cached_property
     def script(self) -> str:
-        """For `sh -c`, with the values as its arguments."""
+        """For `bash -c`, with the values as its arguments."""
         names = [f"zlb_{number}" for number in range(1, len(self.fields) + 1)]
-        forms = {"'": "'\"${}\"'", '"': "${}", ARITHMETIC: "${}"}
         references = [
-            forms.get(quote, '"${}"').replace("{}", f"{{{name}}}")
+            _REFERENCES.get(quote, '"${}"').replace("{}", f"{{{name}}}")
             for name, quote in zip(names, self._quotes, strict=True)
         ]
         assignments = " ".join(f"{name}=${{{number}}}" for number, name in enumerate(names, 1))
-        return f"{assignments}; set --; {self.join(references)}"
+        return f"{assignments or ':'}; set --; {self.join(references)}"
 
     @property
     def words(self) -> list[list[str]]:
-        """The arguments, each as the pieces between its values; none if the command needs a shell."""
-        marked = self.join(_MARK * len(self.fields))
-        words = [] if SHELL_SYNTAX.search(marked) else shlex.split(marked)
-        return [] if words and words[0] in SHELL_WORDS else [word.split(_MARK) for word in words]
+        """The arguments, each as the pieces between its values; none if the command has shell syntax."""
+        words = [] if SHELL_SYNTAX.search(self._marked) else shlex.split(self._marked)
+        return [] if words and words[0] in POSIX_WORDS else [word.split(MARK) for word in words]
 
     @property
     def program(self) -> str:
         """The first word, if it plainly names a program that a machine must have installed."""
-        found = re.match(r"\s*(/[\w./+-]+|\w[\w.+-]*) +[^ (]", self.join(_MARK * len(self.fields)))
-        return found[1] if found and found[1] not in SHELL_WORDS else ""
+        found = re.match(r"\s*(/[\w./+-]+|\w[\w.+-]*) +[^ (]", self._marked)
+        return found[1] if found and found[1] not in POSIX_WORDS else ""
 
     def find_problem(self, values: Sequence[str]) -> str:
-        """Some shells evaluate a variable inside `$((…))` as an expression, which can run commands."""
-        for value, quote in zip(values, self._quotes, strict=True):
+        """bash evaluates a variable in arithmetic as an expression, in which a subscript can run commands."""
+        for value, quote in zip(values, self._quotes, strict=True) if self._evaluates else ():
             if quote == ARITHMETIC and not re.fullmatch(r"-?[0-9]+", value):
                 return f"{value!r} is not an integer, and is used in $((…))"
+            if _SUBSCRIPT_WITH_CODE.search(value):
+                return f"bash could run {value!r} as code, because the command has arithmetic or arrays"
         return ""
 
     def show(self, values: Sequence[str]) -> str:
@@ -158,38 +98,69 @@ class CommandTemplate(Template):
 def _quote(value: str, around: str) -> str:
     if around == "'":
         return value.replace("'", "'\\''")
-    return re.sub(r'[$`"\\]', r"\\\g<0>", value) if around == '"' else shlex.quote(value)
+    special = {'"': r'[$`"\\]', DOCUMENT: r"[$`\\]", ESCAPES: r"['\\]"}.get(around)
+    return re.sub(special, r"\\\g<0>", value) if special else shlex.quote(value)
 
 
-def _list_quotes(pieces: Sequence[str]) -> Iterator[str]:
-    """Yield what is open at the end of each piece but the last: a quote, `$((`, or something else.
+def _list_quotes(marked: str) -> Iterator[str]:
+    """Yield what is open at each mark: a quote, `$((`, a here-document, or something else.
 
-    A mistake here, in a here-document for example, splits an item into words or shows quotes. It never runs the item.
+    A mistake here splits an item into words or shows quotes. It never runs the item.
     """
-    opened = [""]
-    for number, piece in enumerate(pieces, 1):
-        position = 0
-        while found := _OPENERS.search(piece, position):
-            position = found.start() + _follow(opened, found[0])
-        if number < len(pieces):
+    opened, position = [""], 0
+    delimiters: list[re.Match[str]] = []
+    while found := _TOKENS.search(marked, position):
+        token, position = found[0], found.end()
+        is_code = opened[-1] not in ("'", '"', ESCAPES) and ARITHMETIC not in opened
+        if MARK in token:
+            if token != MARK and opened[-1] != "'":
+                raise ValueError("a backslash cannot quote a placeholder: choose another one with -I")
             yield ARITHMETIC if ARITHMETIC in opened else opened[-1]
-    if opened[-1] in ("'", '"') and not re.search(r"#|<<", "".join(pieces)):
+        elif is_code and token == "#" and marked[: found.start()][-1:] in " \t\n;&|":
+            position = f"{marked}\n".index("\n", position)
+            yield from [""] * marked.count(MARK, found.end(), position)
+        elif is_code and token == DOCUMENT:
+            delimiters += filter(None, [_DELIMITER.match(marked, position)])
+        elif is_code and token == "\n":
+            while delimiters:
+                quote, word = delimiters.pop(0).groups()
+                last = re.compile(rf"^\t*{re.escape(word)}$|\Z", re.MULTILINE).search(marked, position)
+                assert last is not None
+                yield from _list_document_quotes(marked[position : last.start()], bool(quote))
+                position = last.end()
+        elif token not in ("#", "\n", "<<", "<<<"):
+            position = found.start() + _follow(opened, token)
+    if opened[-1] in ("'", '"') and not re.search(r"#|<<", marked):
         raise ValueError(f"the command lacks a closing {opened[-1]}")
+
+
+def _list_document_quotes(body: str, is_quoted: bool) -> Iterator[str]:
+    """A here-document is like text in double quotes, except that it may contain them."""
+    if is_quoted:
+        yield from [QUOTED_DOCUMENT] * body.count(MARK)
+        return
+    opened, position = ['"'], 0
+    while found := _TOKENS.search(body, position):
+        token, position = found[0], found.end()
+        if MARK in token:
+            yield ARITHMETIC if ARITHMETIC in opened else DOCUMENT if len(opened) == 1 else opened[-1]
+        elif token not in ("#", "\n", "<<", "<<<") and (token != '"' or len(opened) > 1):
+            position = found.start() + _follow(opened, token)
 
 
 def _follow(opened: list[str], token: str) -> int:
     """Open or close a level. Return how many characters of the token were used."""
     inside = opened[-1]
-    if inside == "'":
+    if inside in ("'", ESCAPES):
         if token == "'":
             opened.pop()
-        return 1
+        return 2 if inside == ESCAPES and token.startswith("\\") else 1
     if (token == inside and token in '"`') or (token, inside) == ("))", ARITHMETIC):
         opened.pop()
     elif token.startswith(")"):
         if inside in ("(", "$("):
             opened.pop()
         return 1
-    elif not token.startswith("\\") and (inside != '"' or token not in "'("):
+    elif not token.startswith("\\") and (inside != '"' or token not in ("'", "(", ESCAPES)):
         opened.append(token)
     return len(token)

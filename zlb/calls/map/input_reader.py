@@ -84,6 +84,16 @@ FindStored = Callable[[int, Sequence[PlainRow]], Sequence[StoredResult | None]]
 """Looks up consecutive rows, given the number of the first."""
 
 
+class BlockingInput:
+    """An iterator that may wait for a long time, and that any thread may read. Results do not wait for it."""
+
+    def __init__(self, items: Iterator[Any]) -> None:
+        self._items = items
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._items
+
+
 class MapInput:
     """The rows of `zip(*iterables)`. One thread at a time may read."""
 
@@ -94,6 +104,7 @@ class MapInput:
         self.size = None if None in sizes else min((size for size in sizes if size is not None), default=0)
         self.is_collection = all(map(_is_collection, iterables))
         """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
+        self.is_blocking = all(type(iterable) is BlockingInput for iterable in iterables) and bool(iterables)
         self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
         self.has_only_scalars = True
         """Whether that holds for all rows so far."""

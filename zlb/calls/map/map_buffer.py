@@ -5,7 +5,8 @@ of bytes. Three kinds of threads meet here, under one condition variable:
 
 * The consumer reads the input while it waits for results. An iterator may be tied to that thread, as a cursor is.
 * The runner's thread takes rows, in batches whose size follows how long calls take, and delivers results.
-* A reader thread keeps the calls going while the consumer is busy, if the input is a large collection.
+* A reader thread keeps the calls going while the consumer is busy, if the input is a large collection. It alone reads
+  a `BlockingInput`.
 """
 
 from __future__ import annotations
@@ -95,6 +96,8 @@ class MapBuffer:
         self._save_error: BaseException | None = None
         self.is_alone = False
         """Whether each call needs a batch, and so a delivery, of its own."""
+        self.skips_cancelled = False
+        """Whether the results behind a cancelled call are still taken, in order."""
         self.call_ns = 0.0
         self.chunksize = 1
         """The smallest batch that the program wants."""
@@ -233,6 +236,9 @@ class MapBuffer:
 
     def read(self, wanted: int | None, deadline: float | None) -> None:
         """Read as far ahead as is allowed. A slow iterator is left once the result `wanted` is there or overdue."""
+        if self._input.is_blocking and wanted is not None:
+            self._start_reader()
+            return
         if not self._should_read():
             return
         with self._reading:
@@ -286,7 +292,8 @@ class MapBuffer:
 
     def _start_reader(self) -> None:
         with self._changed:
-            if self._input.is_collection and self._reader is None and not self._is_read:
+            may_read = self._input.is_collection or self._input.is_blocking
+            if may_read and self._reader is None and not self._is_read:
                 self._reader = threading.Thread(target=self._read_all, name="zlb-map-input", daemon=True)
                 self._reader.start()
 
@@ -321,10 +328,14 @@ class MapBuffer:
 
     def _find(self, number: int) -> int | None:
         """Return the first call of the results that the consumer may take next, if they are there."""
-        if self.ordered:
+        if self.ordered and not self.skips_cancelled:
             return number if number in self._results else None
         with self._changed:
-            return next(iter(self._results), None)
+            if not self.ordered:
+                return next(iter(self._results), None)
+            if self.is_over and self._is_withdrawn:  # a gap stays for good
+                return min(self._results, default=None)
+            return number if number in self._results else None
 
     def wait(self, number: int, deadline: float | None) -> tuple[int, MapDelivery] | None:
         """Return the results that begin with that call, or with any if order does not matter; None after the last."""
@@ -349,7 +360,7 @@ class MapBuffer:
                 left = None if deadline is None else deadline - time.monotonic()
                 if left is not None and left <= 0:
                     raise TimeoutError(f"timed out waiting for the result of call {number}")
-                if not self._should_read():
+                if self._input.is_blocking or not self._should_read():
                     self._changed.wait(limit_wait(left))
         if was_full:
             self._kick()

@@ -192,15 +192,25 @@ def _open_envelope(envelope: object, calls: int) -> Decoded:
 def _make_error(encoded: object) -> BaseException:
     error: BaseException
     match encoded:
-        case ["CommandFailed", [str(why), int() | None as code, bytes(stdout), bytes(stderr)], trace]:
+        case ["CommandFailed", [str(why), int() | None as code, *ending], trace] if _is_ending(ending):
             code = None if code is None else code & 0xFFFF_FFFF
-            error = CommandFailed(_clean(why) or "it failed", code, stdout, stderr)
+            error = CommandFailed(_clean(why) or "it failed", code, *ending)
         case [str(name), [text], trace]:
             error = _make_builtin_error(name, _clean(text))
         case _:
             raise ValueError("it has a malformed exception")
     error.__cause__ = RemoteTraceback(_clean(trace))
     return error
+
+
+def _is_ending(ending: list[object]) -> bool:
+    """Return whether these are a command's stdout and stderr, and perhaps the seconds that it took."""
+    match ending:
+        case [bytes() | str(), bytes() | str()]:
+            return True
+        case [bytes() | str(), bytes() | str(), float(seconds)]:
+            return math.isfinite(seconds)
+    return False
 
 
 def _make_builtin_error(name: str, text: str) -> Exception:

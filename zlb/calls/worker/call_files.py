@@ -49,6 +49,8 @@ class Opened(NamedTuple):
 
 class RunningCall:
     def __init__(self) -> None:
+        self.work_path = ""
+        """Is removed with the worker."""
         self.spooled: list[OutputFile] = []
         self.list_discarded: Callable[[], list[str]] = list
         self.opened: dict[str, Opened] | None = None
@@ -108,6 +110,14 @@ def note_opened(path: str, appends: bool) -> None:
 def list_discarded() -> list[str]:
     """Return the files that the call has written in its private directory so far, and that will not be returned."""
     return running.list_discarded()
+
+
+def make_directory() -> str:
+    """Return a new, empty directory for a call that has no files."""
+    import tempfile
+
+    os.makedirs(running.work_path, exist_ok=True)
+    return tempfile.mkdtemp(prefix="empty-", dir=running.work_path)
 
 
 def spool(file: IO[bytes]) -> bytes | str:

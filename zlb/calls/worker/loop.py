@@ -71,6 +71,7 @@ class WorkerLoop:
         self._is_confined: bool = is_confined
         """Then the peer cannot see our files, and a stored result follows its reply."""
         lower_process_priority(nice)
+        running.work_path = work_path(self._scratch, os.getpid())
         self._program = WorkerProgram(self._scratch, generation, path, is_confined)
         self._loader = CallLoader()
         self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None

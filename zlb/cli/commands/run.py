@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,19 +14,21 @@ from click.core import ParameterSource
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
+from zlb.cli.options.run_request import RunCommand, WaitType, read_run
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.limits import SECOND, SLOTS_MAX
+from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX, SLOTS_MAX
 from zlb.drivers.system.signals import list_stop_signals
 
 if TYPE_CHECKING:
-    from zlb.api.grid import Grid
-    from zlb.calls.commands.items import CommandPlan
-    from zlb.calls.commands.template import Item
+    from zlb.api.command_grid import CommandGrid
+    from zlb.calls.commands.running import CommandRun
     from zlb.cli.output.run_report import RunReport
     from zlb.membership.grid_target import GridTarget
 
-FILES, LIMITS, RESUME, WHERE, OUTPUT = "Input and files", "Limits", "Resuming", "Where", "Output"
+ITEMS, COMMAND, FILES, LIMITS = "Items", "The command", "Files", "Limits"
+RESUME, WHERE, OUTPUT = "Resuming", "Where", "Output"
 TRIES_MAX = 1000
+GROUP_MAX = 100_000
 ENGINE_CONFLICTS = {
     "cores": "each command takes one slot of the cluster",
     "volunteers": "a cluster has no volunteers",
@@ -35,32 +36,69 @@ ENGINE_CONFLICTS = {
 }
 
 EPILOG = """\b
+Lists:
+  ::: A B    these items      :::: FILE    its lines      otherwise, stdin
+  Several lists give all combinations. After :::+ or ::::+ they are paired.
+
+\b
 Placeholders:
   {} the item    {.} without its extension    {/} without its directory
   {//} its directory    {/.} without both     {#} its number, from 1
-  {1}, {2.} the value from the first or second list after :::
+  {1}, {2.}, {-1}, {name} the value from one list or column
+  With --plus: {..} without two extensions, {%SUFFIX}, {#PREFIX}
 
 \b
 Examples:
-  zlb run 'wc -l {}' ::: *.txt
+  zlb run 'sort {} | wc -l' ::: *.txt
   zlb run --send {} --return {}.xz --checkpoint xz.db 'xz -k {}' ::: *.log
-  find . -name '*.wav' | zlb run --send {} --return {.}.flac 'flac {}'
+  find . -name '*.txt' | zlb run --tag --send {} 'wc -l < {}'
+  zlb run --colsep , --header : 'wc -c {reads} > {sample}.n' :::: samples.csv
+  zlb run --plus --link 'cat {} > {1%_1.fq.gz}.gz' ::: *_1.fq.gz ::: *_2.fq.gz
 
 Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 Ctrl-C.
 """
 
 
-@shared.command("run", epilog=EPILOG, variables="ZLB_RUN")
+@click.command("run", cls=RunCommand, epilog=EPILOG, variables="ZLB_RUN")
 @click.argument("words", nargs=-1, metavar="COMMAND [::: ITEM...]...", type=click.UNPROCESSED)
+@shared.option("-0", "--null", heading=ITEMS, is_flag=True, help="Items end with NUL, not a newline.")
+@shared.option("-r", "--no-run-if-empty", heading=ITEMS, is_flag=True, help="Skip blank items.")
 @shared.option(
-    "-0", "--null", heading=FILES, is_flag=True, help="Items on stdin end with NUL, not a newline."
+    "-C",
+    "--colsep",
+    heading=ITEMS,
+    metavar="SEP",
+    help="Split lines into columns at a character such as , or '\\t', as in CSV, or at a regular expression.",
+)
+@shared.option("--header", heading=ITEMS, metavar=":", help="The first line of each list names its columns.")
+@shared.option("--link", heading=ITEMS, is_flag=True, help="Pair the lists instead of combining them.")
+@shared.option(
+    "-N",
+    "--max-replace-args",
+    "group_size",
+    heading=ITEMS,
+    type=types.NumberType(0, GROUP_MAX),
+    help="Give each command N items, as {1}, {2} and so on.",
+)
+@shared.option(
+    "-I", "placeholder", heading=COMMAND, metavar="TEXT", default="{}", help="Stands for the item."
+)
+@shared.option("--plus", heading=COMMAND, is_flag=True, help="Enable more placeholders; see below.")
+@shared.option("--quote", heading=COMMAND, is_flag=True, help="Take each word of the command as it is.")
+@shared.option("--shell", heading=COMMAND, metavar="NAME", show_default="bash", help="A POSIX shell to use.")
+@shared.option(
+    "--env",
+    heading=COMMAND,
+    metavar="NAME[=VALUE]",
+    multiple=True,
+    help="Set this variable everywhere. Those that the command names go to peers that lack them. Repeatable.",
 )
 @shared.option(
     "--send",
     heading=FILES,
-    metavar="PATH",
+    metavar="PATTERN",
     multiple=True,
-    help="A file or directory that the command reads; placeholders work. Repeatable.",
+    help="A file or directory that the command reads, or a glob; placeholders work. Repeatable.",
 )
 @shared.option(
     "--return",
@@ -69,6 +107,13 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     metavar="PATTERN",
     multiple=True,
     help="A file that the command must write, or a glob; placeholders work. Repeatable.",
+)
+@shared.option(
+    "--workdir",
+    "--wd",
+    heading=FILES,
+    metavar="DIR",
+    help="Run in DIR, on machines that share it. With '...', run anywhere in a temporary directory.",
 )
 @shared.option(
     "-j",
@@ -86,6 +131,21 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     type=types.NumberType(1, TRIES_MAX),
     default=1,
     help="Try a failing command N times in all. A crash of its peer does not count.",
+)
+@shared.option(
+    "--halt",
+    heading=LIMITS,
+    metavar="WHEN",
+    default="never",
+    help="Stop early: now,fail=1 kills the other commands, soon,fail=10% lets them finish; also success=N.",
+)
+@shared.option(
+    "--max-output",
+    heading=LIMITS,
+    type=types.CountType(),
+    metavar="BYTES",
+    default=f"{COMMAND_OUTPUT_BYTES_MAX >> 30}Gi",
+    help="Kill a command that prints more than this.",
 )
 @shared.option(
     "--memory",
@@ -106,13 +166,20 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=RESUME,
     type=click.Choice(["error", "restart", "reuse"]),
     default="error",
-    help="What to do if the checkpoint was written for another command.",
+    help="What to do if the checkpoint was written for another command, script or variable.",
 )
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
 @shared.peer_option(WHERE, "A peer to run on; the others are discovered. Repeatable.")
 @shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
 @shared.engine_option(WHERE)
 @shared.keys_option(WHERE)
+@shared.option(
+    "--wait",
+    heading=WHERE,
+    type=WaitType(),
+    show_default="30s; with --checkpoint, forever",
+    help="How long to wait when all peers are gone.",
+)
 @shared.option(
     "--volunteers",
     heading=WHERE,
@@ -127,10 +194,11 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 )
 @shared.option("-k", "--keep-order", heading=OUTPUT, is_flag=True, help="Print in the order of the items.")
 @shared.option("--tag", heading=OUTPUT, is_flag=True, help="Begin each line with its item and a tab.")
+@shared.option("--line-buffer", "--lb", heading=OUTPUT, is_flag=True, help="Print lines as they come.")
 @shared.option(
     "--json", heading=OUTPUT, is_flag=True, help="Write one JSON object per item, with its output."
 )
-@shared.option("--dry-run", heading=OUTPUT, is_flag=True, help="Print the commands instead of running them.")
+@shared.option("--dry-run", heading=OUTPUT, is_flag=True, help="Only print the commands that would run.")
 @shared.option(
     "-q", "--quiet", heading=OUTPUT, is_flag=True, help="Show no progress and no summary of successes."
 )
@@ -138,93 +206,87 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 def run(ctx: click.Context, /, **flags: Any) -> None:
     """Run a command once for each item, on this machine or the grid.
 
-    Items follow ':::', or are the lines of stdin. They are always text, never shell syntax. Options go before the
-    command, which runs in sh. With --send or --return it runs in a directory that has only the files sent.
+    The command runs in bash, and its options follow GNU parallel. Items are always text, never shell syntax.
+
+    A command that names a path here runs only on machines that share this directory. With --send or --return it runs
+    on any machine, in a directory that has only the files sent. Other commands run anywhere, in an empty directory.
     """
     from zlb.cli.output.run_report import RunReport
 
-    if flags["if_changed"] != "error" and flags["checkpoint"] is None:
-        raise click.UsageError("--if-changed needs --checkpoint")
-    if flags["tag"] and flags["json"]:
-        raise click.UsageError("--tag and --json cannot be combined: each object names its item")
     target = _choose_target(ctx) if flags["engine"] else None  # now, to refuse the options that it excludes
-    flags = ctx.params
-    _check_verification(flags)
-    plan, items = _read_plan(flags)
-    report = RunReport(ctx, plan.command, flags["tag"], flags["json"], flags["quiet"], flags["volunteers"])
-    if flags["dry_run"]:
-        report.show_commands(items)
+    if target and target.engine is None:
+        ctx.params["engine"] = None  # another option has overridden ZLB_ENGINE
+    request = read_run(ctx)
+    report = RunReport(ctx, request, flags["json"], flags["quiet"])
+    with _explain_change(flags["checkpoint"]):
+        if flags["dry_run"]:
+            _show_commands(request, report)
+        else:
+            ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report))
+
+
+def _show_commands(request: CommandRun, report: RunReport) -> None:
+    from zlb.membership.grid_target import GridTarget
+
+    if request.options.checkpoint is None:
+        report.show_commands(enumerate(request.items, 1))
         return
-    from zlb.calls.map.checkpoint.map_checkpoint import CodeChanged
-
-    try:
-        with _interrupt_on_signals():
-            _run_items(ctx, target or _choose_target(ctx), plan, items, report)
-    except CodeChanged:
-        raise ZlbError(
-            f"the checkpoint {flags['checkpoint']} was written for another command or other --send files: "
-            "pass --if-changed restart to start afresh, or --if-changed reuse to accept its results",
-            ExitCode.USAGE,
-        ) from None
-    except KeyboardInterrupt:
-        report.finish(flags["checkpoint"], is_interrupted=True)
-        raise
-    ctx.exit(report.finish(flags["checkpoint"], is_interrupted=False))
+    with _open_grid(GridTarget(shared.chosen_state_dir(), 1, is_named=True), request) as grid:
+        report.show_commands(grid.list_unfinished())
 
 
-run.allow_interspersed_args = False  # the command's own options are not ours
-
-
-def _run_items(
-    ctx: click.Context, target: GridTarget, plan: CommandPlan, items: Iterable[Item], report: RunReport
-) -> None:
-    from zlb.calls.commands.running import run_commands
+def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:
     from zlb.core.grid_errors import JobFailed
 
-    flags, engine = ctx.params, None
+    engine = None
     if target.engine is not None:
         from zlb.cli.options.engine import connect_quietly
 
-        engine = connect_quietly(ctx)
-    resuming = {"checkpoint": flags["checkpoint"], "if_changed": flags["if_changed"]}
-    with _open_grid(flags, target._replace(engine=engine), plan) as grid:
-        outcomes = run_commands(grid, plan, items, flags["keep_order"], not flags["quiet"], **resuming)
-        with closing(outcomes):
+        with _interrupt_on_signals():
+            engine = connect_quietly(ctx)
+    grid = _open_grid(target._replace(engine=engine), request)
+    try:
+        with _interrupt_on_signals(), grid, closing(grid.list_outcomes(not ctx.params["quiet"])) as outcomes:
             for item, outcome in outcomes:
                 if engine and engine.failure and isinstance(outcome.error, JobFailed):
                     report.failure = engine.failure  # all other items would fail in the same way
-                    return
-                report.add(item, outcome)
+                    break
+                report.add(item, outcome, grid.spool)
+    except KeyboardInterrupt:
+        report.finish(grid.attempts, is_interrupted=True)
+        raise
+    except JobFailed as error:  # this machine's disk is full
+        report.failure = error
+    report.has_halted = grid.has_halted
+    return report.finish(grid.attempts, is_interrupted=False)
 
 
-def _check_verification(flags: dict[str, Any]) -> None:
-    if flags["local"] and flags["volunteers"]:
-        raise click.UsageError("--local and --volunteers cannot be combined")
-    if flags["verify"] is None:
-        return
-    from zlb.search.request import parse_call_verification
-
-    try:
-        _, share = parse_call_verification(flags["verify"])
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--verify") from None
-    if share and not flags["volunteers"]:
-        raise click.UsageError("--verify spot checks volunteers, so it needs --volunteers")
-
-
-def _read_plan(flags: dict[str, Any]) -> tuple[CommandPlan, Iterable[Item]]:
-    from zlb.calls.commands.items import make_plan, read_items, split_sources
+def _open_grid(target: GridTarget, request: CommandRun) -> CommandGrid:
+    from zlb.api.command_grid import CommandGrid
+    from zlb.cli.output.run_report import write_bytes
 
     try:
-        command, sources = split_sources(flags["words"])
-        plan = make_plan(command, len(sources) or 1, flags["send"], flags["returns"])
+        return CommandGrid(target, request, write_bytes if request.options.is_live else None)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    if sources and flags["null"]:
-        raise click.UsageError("-0 is for items on stdin, not for those after :::")
-    if not sources and os.isatty(0):
-        raise click.UsageError("there are no items: list them after :::, or pipe them to stdin")
-    return plan, list(product(*sources)) if sources else read_items(0, flags["null"])
+
+
+@contextmanager
+def _explain_change(checkpoint: Path | None) -> Iterator[None]:
+    try:
+        yield
+    except ZlbError as error:
+        from zlb.calls.map.checkpoint.map_checkpoint import CodeChanged
+        from zlb.calls.program.digests import FUNCTION
+
+        if not isinstance(error, CodeChanged):
+            raise
+        parts = ["the command"] if FUNCTION in error.parts else error.parts
+        raise ZlbError(
+            f"the checkpoint {checkpoint} was written before a change to {', '.join(parts)}: "
+            "pass --if-changed restart to start afresh, or --if-changed reuse to keep the finished items",
+            ExitCode.USAGE,
+        ) from None
 
 
 def _choose_target(ctx: click.Context) -> GridTarget:
@@ -248,24 +310,6 @@ def _choose_target(ctx: click.Context) -> GridTarget:
         if flags["memory"]:
             shared.complain(ctx, "warning: on an engine, --memory limits each command but reserves nothing")
     return target
-
-
-def _open_grid(flags: dict[str, Any], target: GridTarget, plan: CommandPlan) -> Grid:
-    from zlb.api.command_grid import CommandGrid
-
-    timeout = flags["timeout"] and flags["timeout"] / SECOND
-    try:
-        grid = CommandGrid(
-            target,
-            flags["jobs"] or None,
-            plan.common_files,
-            flags["retries"],
-            flags["volunteers"],
-            flags["verify"],
-        )
-        return grid.options(timeout=timeout, memory=flags["memory"], cores=flags["cores"])
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
 
 
 @contextmanager

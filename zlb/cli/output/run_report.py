@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import codecs
+import json
 import os
 import sys
-from collections.abc import Iterable
-from pathlib import Path
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from zlb.calls.commands.execution import CommandFailed
-from zlb.calls.commands.template import CommandTemplate, Item
+from zlb.calls.commands.running import CommandRun, make_tag
 from zlb.cli.options import command as shared
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
+    from zlb.calls.client.attempt_log import AttemptLog
+    from zlb.calls.commands.capture import Output
+    from zlb.calls.commands.placeholders import Item
     from zlb.calls.map.result_iterator import CallOutcome
+    from zlb.calls.packing.spool import Spool
+
+OLD_PEER = "it needs zlb 0.4.0 or newer there"
 
 
 class _Ending(NamedTuple):
@@ -25,75 +33,78 @@ class _Ending(NamedTuple):
 
     error: str
     exit_code: int | None
-    stdout: bytes = b""
-    stderr: bytes = b""
+    stdout: Output = b""
+    stderr: Output = b""
+    duration_s: float | None = None
 
 
 class RunReport:
-    def __init__(
-        self,
-        ctx: click.Context,
-        command: CommandTemplate,
-        tags: bool,
-        as_json: bool,
-        quiet: bool,
-        escapes: bool,
-    ) -> None:
-        self._ctx, self._command, self._tags, self._as_json, self._quiet = ctx, command, tags, as_json, quiet
-        self._escapes = escapes
-        """Whether output may come from strangers, who must not control the terminal."""
+    def __init__(self, ctx: click.Context, run: CommandRun, as_json: bool, quiet: bool) -> None:
+        self._ctx, self._as_json, self._quiet = ctx, as_json, quiet
+        self._plan, self._options = run.plan, run.options
         self._done = self._resumed = 0
         self._failures: list[tuple[int, str]] = []
         self.failure: ZlbError | None = None
         """Why the run has ended before all items were tried."""
+        self.has_halted = False
 
-    def show_commands(self, items: Iterable[Item]) -> None:
-        for number, item in enumerate(items, 1):
+    def show_commands(self, items: Iterable[tuple[int, Item]]) -> None:
+        for number, item in items:
             if self._as_json:
                 self._write_json("command", self._describe(item, number))
             else:
-                self._write(item, os.fsencode(self._show(item, number)) + b"\n", b"")
+                self._write(1, item, [os.fsencode(self._plan.show(item, number)) + b"\n"])
 
-    def add(self, item: Item, outcome: CallOutcome) -> None:
+    def add(self, item: Item, outcome: CallOutcome, spool: Spool) -> None:
         number, ending = outcome.number + 1, _read_ending(outcome)
-        if ending.error:
-            here = "" if ending.exit_code is None else ", on this machine"  # else it may have run nowhere
-            where = f", on {outcome.where}" if outcome.where else here
-            # The line names the command already, and calls are numbered from 0 but items from 1.
-            error = ending.error.replace(f"call {outcome.number} of {self._command.text}", "the command")
-            self._failures.append((number, f"{self._show(item, number)}: {error}{where}"))
-        else:
+        is_stored = self._options.checkpoint is not None and not ending.error
+        try:
+            stdout, stderr = (_open(spool, output, is_stored) for output in (ending.stdout, ending.stderr))
+        except ValueError as error:
+            ending, stdout, stderr = _Ending(str(error), None), (), ()
+        self._count(item, outcome, ending)
+        if self._as_json:
+            fields = {"event": "item"} | self._describe(item, number)
+            fields |= {"exit_code": ending.exit_code, "error": ending.error or None}
+            fields |= {"peer": outcome.where or None, "resumed": outcome.is_resumed}
+            fields["duration_s"] = ending.duration_s and round(ending.duration_s, 6)
+            _write_pieces(1, _encode_json(fields, {"stdout": stdout, "stderr": stderr}))
+        elif outcome.is_resumed or not self._options.is_live:
+            self._write(1, item, stdout)
+            self._write(2, item, stderr)
+
+    def _count(self, item: Item, outcome: CallOutcome, ending: _Ending) -> None:
+        if not ending.error:
             self._done += 1
             self._resumed += outcome.is_resumed
-        if not self._as_json:
-            self._write(item, ending.stdout, ending.stderr)
             return
-        fields = self._describe(item, number) | {
-            "exit_code": ending.exit_code,
-            "error": ending.error or None,
-            "peer": outcome.where or None,
-            "resumed": outcome.is_resumed,
-            "stdout": ending.stdout.decode(errors="surrogateescape"),
-            "stderr": ending.stderr.decode(errors="surrogateescape"),
-        }
-        self._write_json("item", fields)
+        here = "" if ending.exit_code is None else ", on this machine"  # else it may have run nowhere
+        where = f", on {outcome.where}" if outcome.where else here
+        # The line names the command already, and calls are numbered from 0 but items from 1.
+        error = ending.error.replace(f"call {outcome.number} of {self._plan.command.text}", "the command")
+        number = outcome.number + 1
+        self._failures.append((number, f"{self._plan.show(item, number)}: {error}{where}"))
 
-    def finish(self, checkpoint: Path | None, is_interrupted: bool) -> ExitCode:
-        failed = len(self._failures)
-        code = ExitCode.INTERRUPTED if is_interrupted else ExitCode.FAILED if failed else ExitCode.FOUND
-        if self.failure and not is_interrupted:
+    def finish(self, attempts: AttemptLog, is_interrupted: bool) -> ExitCode:
+        failed, checkpoint, rule = len(self._failures), self._options.checkpoint, self._options.halt
+        has_found = self.has_halted and rule is not None and not rule.counts_failures
+        code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
+        if is_interrupted:
+            code = ExitCode.INTERRUPTED
+        elif self.failure:
             shared.complain(self._ctx, str(self.failure))
             code = self.failure.exit_code
         if self._as_json:
             status = "cancelled" if is_interrupted else "failed" if code else "complete"
-            self._write_json(
-                "done",
-                {"status": status, "succeeded": self._done, "failed": failed, "resumed": self._resumed},
-            )
+            counts = {"succeeded": self._done, "failed": failed, "resumed": self._resumed}
+            losses = {"repeated": attempts.repeated, "lost_s": attempts.lost_ns / SECOND}
+            self._write_json("done", {"status": status, **counts, **losses, "halted": self.has_halted})
         if failed:
             shared.complain(self._ctx, f"{failed:,} of {humanize.count(failed + self._done, 'item')} failed:")
             for _, line in sorted(self._failures):
                 click.echo(f"  {humanize.escape_controls(line)}", err=True)
+        if self.has_halted:
+            shared.complain(self._ctx, "stopped by --halt")
         if self._resumed and not self._quiet:
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {checkpoint}")
         if code and checkpoint and not self._quiet:
@@ -102,29 +113,56 @@ class RunReport:
             )
         return code
 
-    def _show(self, item: Item, number: int) -> str:
-        return self._command.show(self._command.read(item, number))
-
     def _describe(self, item: Item, number: int) -> dict[str, object]:
-        return {"number": number, "item": list(item), "command": self._show(item, number)}
+        return {"number": number, "item": list(item), "command": self._plan.show(item, number)}
 
     def _write_json(self, event: str, fields: dict[str, object]) -> None:
-        _write_bytes(1, shared.as_json({"event": event} | fields).encode() + b"\n")
+        write_bytes(1, shared.as_json({"event": event} | fields).encode() + b"\n")
 
-    def _write(self, item: Item, stdout: bytes, stderr: bytes) -> None:
-        for stream, data in ((1, stdout), (2, stderr)):
-            if self._escapes and (sys.stdout if stream == 1 else sys.stderr).isatty():
-                data = humanize.escape_controls(data.decode(errors="backslashreplace")).encode()
-            if data and self._tags:
-                tag = os.fsencode(" ".join(item)) + b"\t"
-                data = tag + data[:-1].replace(b"\n", b"\n" + tag) + data[-1:]
-            if data:
-                _write_bytes(stream, data)
+    def _write(self, stream: int, item: Item, pieces: Iterable[bytes]) -> None:
+        if not pieces:
+            return
+        # Volunteers are strangers, who must not control the terminal.
+        if self._options.volunteers and (sys.stdout if stream == 1 else sys.stderr).isatty():
+            texts = codecs.iterdecode(pieces, "utf-8", "backslashreplace")
+            pieces = (humanize.escape_controls(text).encode() for text in texts)
+        _write_pieces(stream, _add_tags(make_tag(item), pieces) if self._options.tags_lines else pieces)
 
 
-def _write_bytes(stream: int, data: bytes) -> None:
+def _open(spool: Spool, output: Output, is_stored: bool) -> Iterable[bytes]:
+    """Raise `ValueError` if a peer names output that it has not sent."""
+    if isinstance(output, bytes):
+        return [output] if output else ()
+    if not spool.locate(output).exists():
+        raise ValueError("its output has not arrived")
+    return spool.read(output, keep=is_stored)
+
+
+def _add_tags(tag: bytes, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    is_at_line_start = True
+    for piece in pieces:
+        yield tag * is_at_line_start + piece[:-1].replace(b"\n", b"\n" + tag) + piece[-1:]
+        is_at_line_start = piece.endswith(b"\n")
+
+
+def _encode_json(fields: dict[str, object], outputs: dict[str, Iterable[bytes]]) -> Iterator[bytes]:
+    """Yield one object in pieces, since output may be larger than the memory."""
+    yield shared.as_json(fields).encode()[:-1]
+    for name, pieces in outputs.items():
+        yield f',"{name}":"'.encode()
+        for text in codecs.iterdecode(pieces, "utf-8", "surrogateescape"):
+            yield json.dumps(text)[1:-1].encode()
+        yield b'"'
+    yield b"}\n"
+
+
+def write_bytes(stream: int, data: bytes) -> None:
+    _write_pieces(stream, [data])
+
+
+def _write_pieces(stream: int, pieces: Iterable[bytes]) -> None:
     file = (sys.stdout if stream == 1 else sys.stderr).buffer
-    file.write(data)
+    file.writelines(pieces)
     file.flush()
 
 
@@ -132,14 +170,16 @@ def _read_ending(outcome: CallOutcome) -> _Ending:
     error = outcome.error
     if error is None:
         match outcome.value:
-            case bytes(stdout), bytes(stderr):
+            case bytes() | str() as stdout, bytes() | str() as stderr:
                 return _Ending("", 0, stdout, stderr)
+            case bytes() | str() as stdout, bytes() | str() as stderr, float(seconds) if 0 <= seconds < 1e9:
+                return _Ending("", 0, stdout, stderr, seconds)
         return _Ending("its result is not the output of a command", None)
     if isinstance(error, CommandFailed):
         return _Ending(*error.args)
     if isinstance(error, TimeoutError):
         output = error.__cause__.args[2:] if isinstance(error.__cause__, CommandFailed) else ()
         return _Ending("killed by --timeout", None, *output)
-    if isinstance(error, ModuleNotFoundError) and "zlb." in str(error):
-        return _Ending("commands need zlb 0.3.0 or newer there", None)
+    if isinstance(error, ModuleNotFoundError | AttributeError) and "zlb.calls" in str(error):
+        return _Ending(OLD_PEER, None)
     return _Ending(str(error).partition("\n")[0] or type(error).__name__, None)

@@ -1,0 +1,229 @@
+"""How lists are read, and what a command line means and refers to."""
+
+import os
+import pickle
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from zlb.calls.commands.execution import CommandFailed, CommandSettings
+from zlb.calls.commands.items import STDIN, ItemFormat, ItemList, read_items
+from zlb.calls.commands.plan import CommandLine, CommandPlan
+from zlb.calls.commands.references import PathFinder, list_scripts
+from zlb.calls.commands.running import CommandRun, RunOptions
+from zlb.core.text_input import InputError
+
+ODD_ITEMS = (
+    "a b",
+    "it's",
+    'q"q',
+    "$(touch bad)",
+    "`touch bad`",
+    "; touch bad",
+    "*",
+    "{}",
+    "é",
+    "",
+    "a\nb",
+    "$HOME",
+)
+SHEET = ItemFormat(column_separator=",", has_header=True, skips_blanks=True)
+
+
+@pytest.fixture(autouse=True)
+def keep_working_directory_variable(monkeypatch):
+    """Commands run in this process here, and set it."""
+    monkeypatch.setenv("PWD", os.getcwd())
+
+
+def run_here(command, *item, **options):
+    """Run one command without a grid, and return its output."""
+    plan = CommandPlan(CommandLine(command, len(item), **options))
+    function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
+    return function(plan.make_arguments(item, 1))[0].decode()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "printf %s",
+        "env printf %s '{}'",
+        'env printf %s "{}"',
+        "printf %s '{}' | cat",
+        'printf %s "{}" | cat',
+        'printf %s "$(printf %s {})"',
+        'printf %s "$(printf %s "{}")"',
+        "printf %.0s \"'\" \\\" '\\'; f() { printf %s {}; }; f other",
+        "printf %.0s $'\\''; printf %s $'{}'",
+        "# it's a comment\nprintf %s {}",
+        "head -c -1 <<END\n{}\nEND",
+        "true <<END\nit's\nEND\nprintf %s {}",
+        "head -c -1 <<< {}",
+    ],
+)
+def test_an_item_is_text_inside_any_quotes(command):
+    for item in [*ODD_ITEMS, "\\", "'$(touch bad)'", '"$(touch bad)"']:
+        assert run_here(command, item) == item
+    assert not os.listdir()
+
+
+@pytest.mark.parametrize(
+    "command", ["printf %s {}", "printf %s '<{}>'", 'printf %s "<{}>"', "printf %s $'<{}>'"]
+)
+def test_the_command_that_is_shown_does_the_same(command):
+    plan = CommandPlan(CommandLine(command))
+    for item in ODD_ITEMS:
+        assert subprocess.check_output(["bash", "-c", plan.show((item,), 1)], text=True) == run_here(
+            command, item
+        )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "echo $(( {} ))",
+        "(( {} ))",
+        "[[ {} -eq 1 ]]",
+        "x={}; echo $((x))",
+        "let x={}",
+        "s=abc; n={}; echo ${s:n}",
+        "a=(1); echo ${a[{}]}",
+        "declare -i n={}",
+        "printf -v {} x",
+    ],
+)
+def test_bash_does_not_run_an_item_as_arithmetic(command):
+    with pytest.raises(CommandFailed, match=r"is not an integer|could run"):
+        run_here(command, "a[$(touch bad)]")
+    assert not os.listdir()
+
+
+def test_arithmetic_built_in_commands_and_variables_of_the_shell_work():
+    assert run_here("echo $(( ({} + 1) * 2 )) {}", "20") == "42 20\n"
+    assert run_here("X={}; set -- a b; echo ${X} ${#}", "x") == "x 2\n"
+    Path("settings").write_text("echo sourced")
+    assert run_here("source", "./settings") == "sourced\n"
+    with pytest.raises(CommandFailed, match="exit code 3"):
+        run_here("exit", "3")
+
+
+def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
+    assert run_here("echo $0", "a", shell="sh") == "sh a\n"
+    with pytest.raises(ValueError, match="needs a POSIX shell"):
+        run_here("echo", "a", shell="false")
+
+
+@pytest.mark.parametrize(
+    ("command", "item", "path"),
+    [
+        ("wc {}", "in.txt", "in.txt"),
+        ("echo {/.}", "out/../in.txt", "out/../in.txt"),
+        ("cat {}.txt", "in", "in.txt"),
+        ("tool --in=in.txt", "x", "in.txt"),
+        ("tool -Iout", "x", "out"),
+        ("python -c 'open(\"in.txt\")'", "x", "in.txt"),
+        ("tool -o out/deep/{}", "x", "out"),
+        ("cat *.txt", "x", "in.txt"),
+        ("cat {in,other}.txt", "x", "in.txt"),
+        ("cat $DATA", "x", "in.txt"),
+        ("echo $PWD", "x", "."),
+        ("true; ls -l", "x", "."),
+        ("tool > {}.new", "x", "x.new"),
+        ("tool 2>/dev/null >&2 </proc/version", "x", None),
+        ("/bin/echo $HOME / '*' $((2 * 3 > 1))", "x", None),
+        ("case {} in *) awk '$1 > 2';; esac", "x", None),
+        ("curl", "https://example.org/tmp/a", None),
+    ],
+)
+def test_the_paths_that_a_command_names_are_found(command, item, path, monkeypatch):
+    Path("in.txt").touch()
+    Path("out").mkdir()
+    monkeypatch.setenv("DATA", "in.txt")
+    template = CommandPlan(CommandLine(command)).command
+    found = PathFinder(template, os.getcwd()).find((item,), template.read((item,), 1))
+    assert set(found) == ({path} if path else set())
+
+
+def test_scripts_are_told_from_data_and_outputs(monkeypatch):
+    Path("bin").mkdir()
+    for name in "tool", "bin/mine", "step.py", "plain", "data", "out.sh":
+        Path(name).write_text("#!/bin/sh\n")
+        Path(name).chmod(0o755 if name in ("tool", "bin/mine") else 0o644)
+    monkeypatch.setenv("PATH", f"{os.getcwd()}/bin:{os.environ['PATH']}")
+    command = CommandPlan(
+        CommandLine("nice ./tool data | mine; uv run step.py; perl plain {} | zcat > out.sh")
+    ).command
+    assert list(list_scripts(command, os.getcwd())) == ["./tool", "mine", "step.py", "plain"]
+
+
+def read_file(content, form):
+    Path("items").write_bytes(content)
+    names, items = read_items([ItemList(path="items")], form)
+    return names, list(items)
+
+
+@pytest.mark.parametrize(
+    "content", [b"a b\nc\n", b"a b\r\nc", b"\xef\xbb\xbfa b\nc\n", "a b\r\nc\r\n".encode("utf-16")]
+)
+def test_lines_may_come_from_any_editor(content):
+    assert read_file(content, ItemFormat()) == ((), [("a b",), ("c",)])
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'id,note\n1,"a, ""b"""\n',
+        b'\xef\xbb\xbf"id","note"\r\n"1","a, ""b"""\r\n,\r\n',
+        b'sep=,\n\n id , note\n1, "a, ""b""",\n',
+    ],
+)
+def test_sheets_may_come_from_any_spreadsheet(content):
+    assert read_file(content, SHEET) == (("id", "note"), [("1", 'a, "b"')])
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (b"id,note\n1,a,b\n", "row 2 has 3 columns"),
+        (b"id,note\n1\n", "row 2 has 1 column"),
+        (b'id,note\n1,"a\n', "quoted field is malformed"),
+        (b"sep=;\nid;note\n", "needs --colsep ';'"),
+        (b"one\0two\0", "zero byte"),
+        (b"", "--header needs a first line"),
+    ],
+)
+def test_a_malformed_sheet_is_refused_before_any_item_runs(content, cause):
+    Path("items").write_bytes(content)
+    with pytest.raises(InputError, match=cause):
+        read_items([ItemList(path="items")], SHEET)
+
+
+def test_blank_items_cause_one_warning(caplog):
+    assert read_file(b"a\n\n \n", ItemFormat())[1] == [("a",), ("",), (" ",)]
+    assert len(caplog.messages) == 1 and "pass -r" in caplog.messages[0]
+
+
+def test_a_row_that_lacks_a_column_fails_without_running():
+    plan = CommandPlan(CommandLine("rm -r out/{2}", width=None))
+    assert "needs 2 columns" in plan.make_arguments(("a",), 1)[1]
+
+
+def test_items_of_a_slow_pipe_are_yielded_as_they_arrive(monkeypatch):
+    reader, writer = os.pipe()
+    os.write(writer, b"first\n")
+    monkeypatch.setattr(os, "dup", lambda _: reader)
+    _, items = read_items([ItemList(path=STDIN)], ItemFormat())
+    monkeypatch.undo()
+    assert next(items) == ("first",)
+    os.write(writer, b"last\n")
+    os.close(writer)
+    assert list(items) == [("last",)]
+
+
+def test_the_description_of_a_run_can_be_stored():
+    Path("ref").touch()
+    _, items = read_items([ItemList(("a", "b")), ItemList(("1",))], ItemFormat())
+    plan = CommandPlan(CommandLine("cat ref > {1}{2}", 2, sends=["ref"], returns=["{1}{2}"]))
+    stored = pickle.loads(pickle.dumps(CommandRun(plan, items, RunOptions())))
+    assert [stored.plan.show(item, 1) for item in stored.items] == ["cat ref > a1", "cat ref > b1"]

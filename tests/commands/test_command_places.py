@@ -1,0 +1,179 @@
+"""Where an item lands never changes its result: directories, variables and files on real peers."""
+
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import start_machine, zlb_run
+from zlb.calls.commands.shared_directory import DirectoryNotShared, DirectoryToken
+
+pytestmark = pytest.mark.slow
+DEADLINE_S = 60
+
+
+def test_commands_that_name_a_file_run_only_on_the_peer_that_shares_it(far, near):
+    names = [f"{number}.txt" for number in range(9)]
+    for name in names:
+        Path(name).write_text("line\n" * 5)
+    ended = zlb_run(*far.option, *near.option, "--json", "sort {} | wc -l", ":::", *names)
+    assert [(item["stdout"], item["peer"]) for item in ended.items] == [("5\n", near.node)] * 9
+    assert ended.err.count("--send") == 1 and "leaves out 1 of 2 peers" in ended.err
+    assert sorted(os.listdir()) == names
+
+
+def test_a_late_item_that_names_a_file_runs_here_if_no_peer_shares_it(far):
+    Path("real").touch()
+    ended = zlb_run(*far.option, "--json", "-k", "test -e {} && echo yes || echo no", ":::", "none", "real")
+    assert [item["stdout"] for item in ended.items] == ["no\n", "yes\n"]
+    assert ended.items[1]["peer"] is None and "commands run on this machine" in ended.err
+
+
+def test_commands_move_here_when_the_peers_that_share_the_directory_are_gone(
+    far, tmp_path_factory, state_dir
+):
+    Path("data").write_text("x")
+    home = tmp_path_factory.mktemp("leaving")
+    with start_machine(home, state_dir, None) as leaving:
+        peer = "$(cut -d' ' -f4 /proc/$PPID/stat)"
+        command = f'cat data; [ "$(hostname)" != {home.name} ] || {{ kill {peer}; sleep 600; }} # {{}}'
+        ended = zlb_run(*far.option, *leaving.option, "-j1", "--wait=0", "--json", command, ":::", "a", "b")
+    assert [(item["stdout"], item["peer"]) for item in ended.items] == [("x", None)] * 2, ended.err
+    assert "no peer that has the files and the program is left" in ended.err
+
+
+def test_a_peer_must_also_share_the_other_directories_that_a_command_names(
+    far, directory, tmp_path, monkeypatch
+):
+    (data := directory / "data").write_text("hidden from the peer")
+    monkeypatch.chdir(tmp_path)
+    ended = zlb_run(*far.option, "--json", "cat {} | wc -w", ":::", str(data))
+    assert [(item["stdout"], item["peer"]) for item in ended.items] == [("4\n", None)]
+
+
+def test_verified_commands_do_not_fall_back_to_this_machine(far):
+    Path("data").touch()
+    ended = zlb_run(*far.option, "--verify", "quorum:2", "cat", ":::", "data")
+    assert ended.code == 2 and "With --verify, name the files in --send" in ended.err
+
+
+def load_elsewhere(proof):
+    return pickle.loads(pickle.dumps(proof._replace(submitter=("another machine", 1))))
+
+
+@pytest.mark.parametrize("is_writable", [True, False])
+def test_a_copy_at_the_same_path_is_not_the_directory(is_writable, directory, monkeypatch):
+    def refuse(path):
+        raise PermissionError(path)
+
+    with monkeypatch.context() as patch:
+        if not is_writable:
+            patch.setattr(os, "mkdir", refuse)
+        token = DirectoryToken(str(directory))
+    assert load_elsewhere(token.proof) == str(directory)
+    token.remove()
+    assert not os.listdir(directory)
+    directory.rename(directory.with_name("moved"))
+    directory.mkdir()
+    with pytest.raises(DirectoryNotShared):
+        load_elsewhere(token.proof)
+
+
+def test_a_killed_run_leaves_no_token():
+    program = "import os, signal, zlb.calls.commands.shared_directory as s; t = s.DirectoryToken('.');"
+    program += "print(len(os.listdir()), flush=True); os.kill(os.getpid(), signal.SIGKILL)"
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    assert (ended.stdout, ended.returncode) == (b"1\n", -signal.SIGKILL)
+    deadline = time.monotonic() + DEADLINE_S
+    while os.listdir():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def test_an_item_whose_files_are_discarded_fails_also_on_a_peer_of_this_machine(start_peer):
+    option = "--peer", start_peer("--slots", "1").endpoint
+    ended = zlb_run(*option, "--json", "-k", "[ {} = none ] || touch {}.out", ":::", "a", "none")
+    assert [item["error"] is None for item in ended.items] == [False, True]
+    assert ended.code == 6 and "such as a.out, were discarded" in ended.err and not os.listdir()
+    assert zlb_run(*option, "--workdir", "...", "touch {}.out", ":::", "a").code == 0
+    Path("in").touch()
+    assert (
+        "such as in.out, were discarded" in zlb_run(*option, "--send", "{}", "touch {}.out", ":::", "in").err
+    )
+
+
+def test_a_peer_keeps_its_own_variable_with_one_warning_unless_it_is_forced(far, monkeypatch):
+    monkeypatch.setenv("OWN_VALUE", "mine")
+    ended = zlb_run(*far.option, "--quiet", "echo $OWN_VALUE; basename $HOME # {}", ":::", "a", "b")
+    assert [line[:3] for line in ended.out.split()] == ["far"] * 4
+    assert ended.err.count("has another value") == ended.err.count("--env OWN_VALUE") == 1
+    forced = "--env", "OWN_VALUE", "--env", "NEW=a,b"
+    assert zlb_run(*far.option, "--quiet", *forced, "echo $OWN_VALUE $NEW", ":::", "x")[1:] == (
+        "mine a,b x\n",
+        "",
+    )
+
+
+def test_with_volunteers_only_the_variables_of_env_travel(far, monkeypatch):
+    monkeypatch.setenv("SECRET", "hidden")
+    ended = zlb_run(*far.option, "--volunteers", "--env", "OPEN=shown", "echo $SECRET $OPEN", ":::", "a")
+    assert ended.out == "shown a\n" and "name SECRET in --env" in ended.err
+
+
+def test_exit_code_127_is_not_repeated_on_another_peer(far, near, tmp_path):
+    log = tmp_path / "log"
+    ended = zlb_run(
+        *far.option, *near.option, "--workdir", "...", f"echo {{}} >> {log}; exit 127", ":::", "a"
+    )
+    assert (ended.code, log.read_text()) == (6, "a\n")
+
+
+def test_globs_absolute_paths_and_parents_travel_in_both_directions(far, directory):
+    outside = directory.parent
+    for name in "ref.fa", "ref.idx", "s.in":
+        (outside / name).write_text(f"{name}\n")
+    Path("a.h").write_text("header\n")
+    sends = f"{outside}/ref.*", "{}", "*.h", "../{/}"
+    options = [word for send in sends for word in ("--send", send)]
+    command = f"cat {outside}/ref.fa {outside}/ref.idx {{}} a.h ../{{/}} > {{.}}.out"
+    ended = zlb_run(*far.option, "--json", *options, "--return", "{.}.out", command, ":::", f"{outside}/s.in")
+    assert [(item["error"], item["peer"]) for item in ended.items] == [(None, far.node)]
+    assert (outside / "s.out").read_text().split() == ["ref.fa", "ref.idx", "s.in", "header", "s.in"]
+
+
+def test_a_failed_command_returns_its_log_beside_an_earlier_one_and_appends_add_up(far):
+    Path("old.log").write_text("good\n")
+    assert (
+        zlb_run(*far.option, "--return", "{}.log", "echo bad > {}.log; false", ":::", "new", "old").code == 6
+    )
+    assert {path.name: path.read_text() for path in Path().iterdir()} == {
+        "new.log": "bad\n",
+        "old.log": "good\n",
+        "old.log.failed": "bad\n",
+    }
+    assert zlb_run(*far.option, "--return", "old.log", "echo {} >> old.log", ":::", "a", "b").code == 0
+    assert Path("old.log").read_text() == "good\na\nb\n"
+
+
+def test_large_output_arrives_whole_and_again_from_the_checkpoint(far):
+    words = *far.option, "--tag", "--checkpoint", "run.db", "seq {}", ":::", "300000"
+    expected = "".join(f"300000\t{number}\n" for number in range(1, 300_001))
+    first, second = zlb_run(*words), zlb_run(*words)
+    assert (first.out == expected, second.out == expected, "1 item came from" in second.err) == (True,) * 3
+    assert len(os.listdir("run.db.output")) == 1
+    (item,) = zlb_run("--json", *words[3:]).items
+    assert item["resumed"] and item["stdout"].endswith("\n299999\n300000\n")
+
+
+def test_lines_are_shown_while_their_command_runs(near):
+    command = "echo early; until [ -e go ]; do sleep 0.05; done; printf late # {}"
+    words = "run", *near.option, "--quiet", "--workdir", ".", "--line-buffer", "--tag", command, ":::", "a"
+    with subprocess.Popen([sys.executable, "-m", "zlb", *words], stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline() == b"a\tearly\n"
+        Path("go").touch()
+        assert (process.stdout.read(), process.wait()) == (b"a\tlate", 0)

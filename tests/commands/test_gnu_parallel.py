@@ -1,0 +1,174 @@
+"""Command lines in the style of GNU parallel's manual give its output and files wherever they run, or are refused."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import zlb_run
+
+pytestmark = pytest.mark.slow
+FILES = {
+    "a.txt": "pear\napple\nfig\n",
+    "b c.txt": "disk full\ndisk ok\n",
+    "empty.txt": "",
+    "ids": "7\n8\n",
+    "gaps": "x\n\ny\n",
+    "sheet.tsv": "sample\treads\ns1\treads/s1_1.fq.gz\ns2\treads/s2_1.fq.gz\n",
+    "sheet.csv": "a.txt, 1\nids ,2\n",
+    "reads/s1_1.fq.gz": "A\n",
+    "reads/s1_2.fq.gz": "C\n",
+    "reads/s2_1.fq.gz": "G\n",
+    "reads/s2_2.fq.gz": "T\n",
+    "step.sh": '#!/bin/sh\necho step "$1"\n',
+    "bare": '[[ $1 ]] && echo bare "$1"\n',
+}
+VARIABLES = {"KMER": "31", "BASH_FUNC_greet%%": '() { echo "hello $1 $KMER"; }'}
+SAME = r"""
+echo ::: a 'b  c' "it's" '$HOME' '*'
+echo {} {.} {/} {//} {/.} {#} ::: d/e.f.g /x .rc
+echo {2} {1.} {-1} ::: a.x b.y ::: 1 2
+echo {1} {2} {3} ::: a b :::+ 1 2 ::: x y
+--link echo ::: a b c ::: 1 2
+echo :::: ids ::::+ sheet.csv
+echo {1}-{2} :::: - ids < gaps
+-r echo out-{} < gaps
+-0 'printf "<%s>\n" {}' < <(printf 'a\nb\0c\0')
+-I @ echo @ {} {.} ::: a.b
+-N2 echo {2} x{1} ::: 1 2 3 4 5
+-N3 echo {} end ::: 1 2 3 4
+-N0 echo same ::: 1 2
+--tag 'echo {1}; echo {2}' ::: a b ::: 1
+--colsep , 'head -n {2} {1}' :::: sheet.csv
+--colsep ' +' echo {2} {} ::: 'a  b' 'c d e'
+--colsep '\t' --header : 'cat {reads} > {sample}.out' :::: sheet.tsv
+--header : echo {size}-{name/} ::: name d/a d/b ::: size 1 2
+--plus echo {..} {/..} {...} {%.gz} {#d} ::: d/s.1.fq.gz a.gz
+--plus 'cat {} {%_1.fq.gz}_2.fq.gz > {/..}.both' ::: reads/*_1.fq.gz
+--link 'cat {1} {2}' ::: reads/*_1.fq.gz ::: reads/*_2.fq.gz
+wc -l ::: *.txt
+'sort {} | wc -l' ::: *.txt
+'sort {} > {.}.sorted' ::: *.txt
+'echo r > {}.out' ::: p q
+-j1 'echo {} >> all.log' ::: p q
+'cat {}.txt | wc -c' ::: a empty
+'cat *.txt | grep -c {}' ::: disk
+'dd if=a.txt bs=1 count={} 2>/dev/null | wc -c' ::: 3
+'ls | grep -c {}' ::: sheet
+mv {} {.}.md ::: *.txt
+'mkdir -p reads/{}/{raw,qc}' ::: p
+'gzip -n < {} | gzip -d | tee {}.copy' ::: ids
+./step.sh ::: p q
+./bare ::: p
+'[[ -s {} ]] && echo full || echo empty' ::: *.txt
+'cat {} &> {}.log' ::: missing
+'diff <(sort {}) {} | wc -l' ::: a.txt
+'set -o pipefail; false {} | cat' ::: p
+'echo -e "a\tb" {}; echo {} | cat' ::: 'C:\new'
+echo ::: --version -n 'C:\new'
+'for i in {1..3}; do echo $((i * {})); done' ::: 2
+'f={}; echo ${f^^} ${f%.*} $(tr a b <<< {})' ::: a.b
+'echo {} k=$KMER' ::: p
+greet ::: p
+--env KMER 'printenv KM{}' ::: ER
+--quote grep -c 'disk full' ::: 'b c.txt'
+--workdir reads 'cat {}' ::: s1_1.fq.gz
+-j1 --halt now,fail=1 'echo {}; echo {} > ran{}; exit {}' ::: 0 3 4
+-j1 --halt soon,success=1 'echo {}; exit {}' ::: 1 0 2
+--dry-run 'xz -k {} > {.}.out' ::: a.log 'b c.log'
+""".strip().splitlines()
+REFUSED = {
+    "mv {} '{=s:txt:md:=}' ::: *.txt": "it is Perl",
+    "echo '{1= $_=uc =}' ::: a": "it is Perl",
+    "echo {%} ::: a": "use {#}",
+    "echo {..} ::: a.b.c": "needs --plus",
+    "--plus echo {/a/b} ::: a": "Use bash for more",
+    "--plus echo {##} ::: a": "Use bash for more",
+    "-q grep 'disk full' ::: *.txt": "--quote in GNU parallel",
+    "-X echo ::: a b": "group items with -N",
+    "-n2 echo ::: a b": "group items with -N",
+    "-N2 echo pre{}post ::: a b": "use {1}, {2}",
+    "--pipe wc -l < ids": "with split",
+    "-a ids echo": "after ::::",
+    "--joblog log echo ::: a": "use --checkpoint",
+    "-S server echo ::: a": "zlb peer",
+    "-j+0 echo ::: a": "is not a number",
+    "--halt now,done=1 echo ::: a": "fail=N",
+    "--header 2 echo ::: a": "--header :",
+    "'echo $PARALLEL_SEQ' ::: a": "use {#}",
+    "'echo {1..{}}' ::: 3": "seq",
+    "::: 'echo a'": "eval {}",
+}
+
+
+def write_files(directory):
+    for name, text in FILES.items():
+        path = directory / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(0o755 if name in ("step.sh", "bare") else 0o644)
+
+
+def read_files(directory):
+    return {
+        path.relative_to(directory): path.is_file() and path.read_bytes() for path in directory.rglob("*")
+    }
+
+
+def split_line(line):
+    """Return the words and the stdin that bash makes of a line."""
+    script = f"""show() {{ printf '%s\\0' "$@" >&2; cat; }}; show {line}"""
+    shown = subprocess.run(["bash", "-c", script], input=b"", capture_output=True, check=True)
+    return os.fsdecode(shown.stderr).split("\0")[:-1], shown.stdout
+
+
+@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+@pytest.mark.parametrize("line", SAME)
+def test_a_line_gives_the_same_result_in_every_place(line, directory, far, near, monkeypatch):
+    for name, value in (
+        VARIABLES | {"PARALLEL_HOME": str(directory.parent), "PARALLEL_SHELL": "bash"}
+    ).items():
+        monkeypatch.setenv(name, value)
+    write_files(directory)
+    words, stdin = split_line(line)
+    theirs = subprocess.run(
+        ["parallel", "--will-cite", "-k", *words], input=stdin, capture_output=True, check=False
+    )
+    expected = theirs.returncode == 0, theirs.stdout.decode(), read_files(directory)
+    for name, place in {"local": ("--local", "-j1"), "far": far.option, "near": near.option}.items():
+        write_files(own := directory.with_name(name))
+        monkeypatch.chdir(own)
+        ours = zlb_run(*place, "--quiet", "-k", *words, stdin=stdin)
+        assert (ours.code == 0, ours.out, read_files(own)) == expected, (name, ours.err)
+        assert name == "far" or "commands run on this machine" not in ours.err
+
+
+@pytest.mark.parametrize(("line", "alternative"), REFUSED.items())
+def test_a_line_is_refused_with_an_alternative_before_any_peer_is_asked(line, alternative, directory):
+    write_files(directory)
+    before = read_files(directory)
+    words, stdin = split_line(line)
+    ours = zlb_run(*words, stdin=stdin)
+    assert (ours.code, ours.out, read_files(directory)) == (2, "", before)
+    assert alternative in ours.err
+
+
+def test_every_example_of_the_help_runs_on_a_grid(far, near, directory):
+    from zlb.cli.commands.run import EPILOG
+
+    write_files(directory)
+    files = {"x.log": "x", "samples.csv": "sample,reads\r\ns,a.txt\r\n", "s_1.fq.gz": "1", "s_2.fq.gz": "2"}
+    for name, text in files.items():
+        Path(name).write_text(text)
+    outputs = []
+    for example in [line for line in EPILOG.splitlines() if "zlb run" in line]:
+        producer, _, line = example.partition("zlb run")
+        words, stdin = split_line(f"{line} < <({producer.rstrip('| ')} | sort)" if producer.strip() else line)
+        ended = zlb_run(*far.option, *near.option, "-k", *words, stdin=stdin)
+        outputs.append((ended.code, ended.out))
+    counts = "./a.txt\t3\n./b c.txt\t2\n./empty.txt\t0\n"
+    assert outputs == [(0, "3\n2\n0\n"), (0, ""), (0, counts), (0, ""), (0, "")]
+    assert (Path("s.n").read_text(), Path("s.gz").read_text()) == ("15 a.txt\n", "12")
+    assert Path("x.log.xz").exists()

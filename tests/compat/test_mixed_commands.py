@@ -1,0 +1,61 @@
+"""`zlb run` with the checkpoints, submitters and peers of release 0.3.0."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.compat.releases import CURRENT, PREVIOUS, open_releases
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def old_and_new(tmp_path_factory, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with open_releases(tmp_path_factory) as releases:
+        yield releases.install(PREVIOUS, "desk"), releases.install(CURRENT, "desk")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("date", "+{1}%N{2.}{#}", ":::", "a", "b", ":::", "c.d"),
+        (
+            "--send",
+            "ref",
+            "--send",
+            "{}",
+            "--return",
+            "{}.out",
+            'cat ref "{}" > {}.out; date +%N$HOME',
+            ":::",
+            "in",
+            "ref",
+        ),
+    ],
+    ids=["plain", "with files"],
+)
+def test_an_old_checkpoint_resumes_without_running_anything(old_and_new, words):
+    Path("ref").write_text("reference")
+    Path("in").write_text("input")
+    first, second = (one.run("run", "-j1", "-k", "--checkpoint", "run.db", *words) for one in old_and_new)
+    assert second.out == first.out and "2 items came from run.db" in second.err
+
+
+def test_an_old_submitter_keeps_its_meaning_on_a_new_peer(old_and_new):
+    old, new = old_and_new
+    answer = old.run(
+        "run", "--peer", new.serve("peer").endpoint, "-k", "echo $0; exit {}", ":::", "0", "3", code=6
+    )
+    assert answer.out == "sh\nsh\n" and "exit code 3" in answer.err
+
+
+def test_an_old_peer_gives_the_same_result_or_none(old_and_new):
+    old, new = old_and_new
+    run = "run", "--peer", old.serve("peer").endpoint, "-k"
+    answer = new.run(*run, "[[ {} == a* ]] && echo {}{1,2} || touch lost", ":::", "a b", "c", code=6)
+    assert answer.out == "a b1 a b2\n" and "its files were discarded" in answer.err
+    Path("in").write_text("input")
+    new.run(*run, "--send", "{}", "--return", "{}.out", "cat {} &> {}.out", ":::", "in")
+    assert Path("in.out").read_text() == "input"
+    assert "needs zlb 0.4.0" in new.run(*run, "--env", "K=1", "echo $K", ":::", "a", code=6).err

@@ -1,0 +1,270 @@
+"""What `zlb run` runs for each item, and what a checkpoint knows it by. A plan can be pickled."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from zlb.calls.commands.execution import OPTIONLESS_BUILT_INS, CommandCode, CommandSettings, ShellCommand
+from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, check_groups
+from zlb.calls.commands.references import (
+    MACHINE_VARIABLE,
+    list_redirections,
+    list_scripts,
+    list_variables,
+    name_function,
+)
+from zlb.calls.commands.template import BASH_WORDS, CommandTemplate
+from zlb.calls.commands.transfers import Transfers, is_moved, place_values
+from zlb.calls.input_files import OutputPatterns
+from zlb.calls.packing.resources import WORKER_VARIABLES
+
+TEMPORARY = "..."
+"""As in GNU parallel, the `--workdir` that stands for a temporary directory on each machine."""
+_BUILT_IN_FILES = frozenset(("kill", "printf", "pwd", "test"))
+"""bash's own differ from the files of these names."""
+_UNKNOWN_COLUMN = re.compile(r"'[^']*'|(?<!\$)(\{[^\W\d][\w -]*[/.]*\})")
+
+log = logging.getLogger("zlb")
+
+
+class CommandLine(NamedTuple):
+    """What the user has asked for."""
+
+    text: str
+    width: int | None = 1
+    """How many values an item has; None if rows are split into any number of columns."""
+    is_grouped: bool = False
+    """Whether items are groups, of which the last may have fewer values."""
+    syntax: PlaceholderSyntax = PlaceholderSyntax()
+    sends: Sequence[str] = ()
+    returns: Sequence[str] = ()
+    shell: str = ""
+    workdir: str = ""
+    env: Sequence[str] = ()
+
+
+class _Variant(NamedTuple):
+    """The command for items of one width."""
+
+    template: CommandTemplate
+    code: CommandCode
+
+
+class CommandPlan:
+    """Raises `ValueError` for all that is wrong whatever the item."""
+
+    def __init__(self, line: CommandLine) -> None:
+        self.line = line
+        self.transfers = Transfers(line.sends, line.returns, line.syntax)
+        self.directory = _choose_directory(line.workdir, self.transfers.is_used)
+        self._forced = _read_forced_variables(line.env)
+        self._variables = list_variables(" ".join([line.text, *self._list_forced_functions()]))
+        for name, value in self._variables.items():
+            if value and not MACHINE_VARIABLE.fullmatch(name) and name not in self._forced:
+                self._forced |= (
+                    {name: placed} if (placed := self.transfers.place_text(value)) != value else {}
+                )
+        self._variants: dict[int, _Variant] = {}
+        self._needed_width = self._find_needed_width()
+        self._width = max(self._needed_width, 1) if line.width is None else line.width
+        self.command = self._find_variant(self._width).template
+        self._scripts = {
+            word: _digest(path) for word, path in list_scripts(self.command, self.directory).items()
+        }
+        self._check()
+
+    def _list_forced_functions(self) -> list[str]:
+        return [value for name, value in self._forced.items() if name.startswith("BASH_FUNC_")]
+
+    def _find_needed_width(self) -> int:
+        texts = self.line.text, *self.transfers.own_sends, *self.transfers.returns
+        return max(self.transfers.find_template(text, 0).needed_width for text in texts)
+
+    def _check(self) -> None:
+        line = self.line
+        if self._needed_width > self._width:
+            source = "lists of items, each after ':::', or --colsep or -N" if line.width == 1 else "values"
+            raise ValueError(f"{{{self._needed_width}}} needs {self._needed_width} {source}")
+        if line.is_grouped and self._width > 1:
+            check_groups(self.command.text, line.syntax)
+        unknown = _UNKNOWN_COLUMN.findall(self.command.join(" " * len(self.command.fields)))
+        if line.syntax.names and any(unknown):
+            names = ", ".join(map(repr, line.syntax.names))
+            raise ValueError(f"{max(unknown)} is not a column: the header has {names}")
+        for name in self._variables:
+            if name in ("PARALLEL_SEQ", "PARALLEL_JOBSLOT", "PARALLEL_PID", "PARALLEL_TMP"):
+                raise ValueError(f"${name} is not set by zlb: use {{#}} for the item's number, or mktemp")
+        if re.search(r"(?<!\$)\{0\}", line.text):
+            log.warning("{0} is text here, unlike in GNU parallel: write {} for the item")
+        if line.shell:
+            _check_shell(line.shell)
+
+    def _find_variant(self, width: int) -> _Variant:
+        if width not in self._variants:
+            line = self.line
+            template = CommandTemplate(line.text, line.syntax, width)
+            placed = CommandTemplate(self.transfers.place_text(line.text), line.syntax, width)
+            words = tuple(map(tuple, placed.words))
+            is_plain = words and not (line.shell or self._is_shell_word(words[0][0]))
+            code = CommandCode(placed.script, words if is_plain else (), tuple(list_redirections(placed)))
+            self._variants[width] = _Variant(template, code)
+        return self._variants[width]
+
+    def _is_shell_word(self, word: str) -> bool:
+        return word in BASH_WORDS or word in _BUILT_IN_FILES or name_function(word) in self._variables
+
+    def find_template(self, item: Item) -> CommandTemplate:
+        return self._find_variant(len(item) if self._width else 0).template
+
+    def find_own_code(self, item: Item) -> CommandCode | None:
+        """Return None unless the item's number of values calls for another script than the function has."""
+        if len(item) == self._width or not self._width:
+            return None
+        code = self._find_variant(len(item)).code
+        return None if code == self._variants[self._width].code else code
+
+    def show(self, item: Item, number: int) -> str:
+        template = self.find_template(item)
+        return template.show(template.read(item, number))
+
+    def make_function(self, settings: CommandSettings, shares_variables: bool = True) -> ShellCommand:
+        """Add the shell and the variables to `settings`. Without `shares_variables`, only those of --env travel."""
+        named, of_machine = [], []
+        for name, value in self._variables.items():
+            if name in self._forced or (value is None and name in WORKER_VARIABLES):
+                continue
+            if not MACHINE_VARIABLE.fullmatch(name):
+                named.append((name, value))
+            elif value is not None:
+                of_machine.append((name, value))
+        if not shares_variables:
+            if withheld := [name for name, value in named if value is not None]:
+                log.warning(
+                    "with --volunteers, variables are not sent: name %s in --env", ", ".join(withheld)
+                )
+            named, of_machine = [], []
+        settings = settings._replace(
+            shell=self.line.shell,
+            named_variables=tuple(named),
+            machine_variables=tuple(of_machine),
+            forced_variables=tuple(self._forced.items()),
+        )
+        program = self.command.program
+        if self._is_shell_word(program) or program in OPTIONLESS_BUILT_INS or self._is_sent(program):
+            program = ""
+        return ShellCommand.create(self.command.text, self._variants[self._width].code, program, settings)
+
+    def _is_sent(self, program: str) -> bool:
+        return self.transfers.place_text(program) != program
+
+    def make_arguments(self, item: Item, number: int) -> tuple[Any, ...]:
+        """Return the argument for `ShellCommand`. Checkpoints of release 0.3.0 know the item by it."""
+        template = self.find_template(item)
+        values = template.read(item, number)
+        if "\0" in "".join(item):
+            return values, "the item has a zero byte: use -0 for input from find -print0"
+        if len(item) < self._needed_width and not self.line.is_grouped:
+            return values, f"the command needs {self._needed_width} columns, but the item has {len(item)}"
+        problem = template.find_problem(values)
+        if not self.transfers.is_used:
+            return values, problem
+        try:
+            files, patterns = self.transfers.list_files(item, number)
+            names = [*patterns, *(file.name for file in (*files, *self.transfers.common))]
+            if moved := list(filter(is_moved, names)):
+                values = place_values(template, values, moved)
+        except ValueError as error:
+            return values, str(error)
+        return (
+            (values, problem, OutputPatterns(tuple(patterns)), *files)
+            if files or patterns
+            else (values, problem)
+        )
+
+    def list_code(self) -> tuple[ShellCommand, dict[str, object]]:
+        """Return what a checkpoint compares: the function as release 0.3.0 made it, and the other parts by name."""
+        command = self.command
+        named = {
+            name: value for name, value in self._variables.items() if not MACHINE_VARIABLE.fullmatch(name)
+        }
+        named = {name: value for name, value in named.items() if value is not None}
+        parts: dict[str, object] = {
+            "the placeholders": list(map(tuple, command.fields)),
+            "--return": self.transfers.returns,
+            "--shell": self.line.shell,
+            "--workdir": self.line.workdir.replace(TEMPORARY, ""),
+            "the variables": _hide(sorted((named | self._forced).items())),
+        }
+        parts |= {f"the script {word}": digest for word, digest in self._scripts.items()}
+        return ShellCommand(command.text, command.script, command.words, command.program), parts
+
+    def list_keys(
+        self, item: Item, number: int, arguments: Sequence[Any], reuses: bool
+    ) -> list[tuple[Any, ...]]:
+        """Return the key under which a checkpoint stores an item's result, and others under which it may have one.
+
+        The first is the item rather than the values of the placeholders, so that a corrected command finds it too.
+        """
+        files = arguments[3:]
+        texts = self.line.text, *self.transfers.returns
+        is_numbered = any("{#}" in text for text in texts)
+        numbers = [number, None] if is_numbered else [None, number]
+        return [*(("item", item, known, *files) for known in numbers[: 1 + reuses]), (arguments,)]
+
+
+def _hide(value: object) -> bytes:
+    """A variable may be a secret, and a checkpoint would store a short value as it is."""
+    return hashlib.sha256(ascii(value).encode()).digest()
+
+
+def _digest(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()
+
+
+def _choose_directory(workdir: str, has_transfers: bool) -> str:
+    if workdir in ("", TEMPORARY):
+        return os.getcwd()
+    if has_transfers:
+        raise ValueError(
+            "--workdir DIR uses files where they are, so it cannot be combined with --send or --return"
+        )
+    if not os.path.isdir(workdir):
+        raise ValueError(f"--workdir needs a directory that exists here, not {workdir!r}")
+    return os.path.realpath(workdir)
+
+
+def _read_forced_variables(entries: Sequence[str]) -> dict[str, str]:
+    variables = {}
+    for entry in entries:
+        name, has_value, value = entry.partition("=")
+        if has_value and re.fullmatch(r"[A-Za-z_]\w*", name):
+            variables[name] = value
+            continue
+        for name in entry.split(","):
+            if name == "_":
+                raise ValueError("--env _ is not supported: name each variable")
+            found = [known for known in (name, name_function(name)) if known in os.environ]
+            if not found:
+                raise ValueError(f"--env needs an exported variable or NAME=VALUE, and {name!r} is neither")
+            variables |= {known: os.environ[known] for known in found}
+    return variables
+
+
+def _check_shell(shell: str) -> None:
+    """Items are passed as in a POSIX shell, so try that. A shell that only the peers have cannot be tried."""
+    if shutil.which(shell) is None:
+        return
+    template = CommandTemplate("printf %s", PlaceholderSyntax(), 1)
+    command = [shell, "-c", template.script, shell, "a b"]
+    if subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout != b"a b":
+        raise ValueError(
+            f"--shell needs a POSIX shell such as sh, ksh or zsh: run {shell} in the command instead"
+        )

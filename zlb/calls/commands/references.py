@@ -1,0 +1,186 @@
+"""What a command line refers to on this machine: paths, scripts and variables.
+
+The line is only split into words, not interpreted. In doubt a word counts as a path, since that costs some speed and is
+announced, while a path that is overlooked could change a result.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.template import CommandTemplate
+
+MACHINE_VARIABLE = re.compile(
+    r"HOME|USER|LOGNAME|HOST(NAME)?|SHELL|SHLVL|(OLD)?PWD|PATH|LD_LIBRARY_PATH|TMP(DIR)?|TEMP|TERM|DISPLAY"
+    r"|VIRTUAL_ENV|CONDA_PREFIX|CUDA_VISIBLE_DEVICES|(XDG|SSH|SLURM|ZLB)_\w+"
+)
+"""Variables that are expected to differ between machines."""
+DIRECTORY_PROGRAMS = frozenset(("du", "find", "git", "ls", "make", "pwd", "realpath", "rg", "tree"))
+"""They use the working directory without naming it."""
+
+_TOKEN = re.compile(
+    r"""((?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^\s|&;<>()`'"\\])+)|&?>>|&>|[<>]&|>\||\S|\n""", re.DOTALL
+)
+_QUOTED = re.compile(r"""\\(.)|'([^']*)'|"((?:\\.|[^"\\])*)\"""", re.DOTALL)
+_ARITHMETIC = re.compile(r"\(\((?:[^()]|\([^()]*\))*\)\)")
+_FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`]+""")
+_VALUE = re.compile(r"\0(\d+)\0")
+_VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(/?)")
+_SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
+_INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
+_SCRIPT_NAME = re.compile(r".*\.(?:sh|bash|py|pl|rb|[Rr]|jl|awk|sed)")
+_KEYWORDS = frozenset(("do", "then", "else", "elif", "if", "while", "until", "!", "{", "time", "exec"))
+
+
+class _Word(NamedTuple):
+    text: str
+    """Without its quotes. Value n is written as NUL, n, NUL."""
+    is_pattern: bool
+    after: str
+    """The word or operator before it."""
+
+    @property
+    def is_command(self) -> bool:
+        return self.after in _KEYWORDS or self.after in ("", "\n", ";", "&", "|", "(", "`")
+
+    @property
+    def is_written(self) -> bool:
+        return self.after in (">", ">>", "&>", "&>>", ">|")
+
+
+def _list_words(template: CommandTemplate) -> Iterator[_Word]:
+    line = template.join([f"\0{index}\0" for index in range(len(template.fields))])
+    after = ""
+    for token in _TOKEN.finditer(_ARITHMETIC.sub(" ", line).replace(" *)", " )")):
+        if token[1]:
+            is_pattern = bool(re.search(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}", _QUOTED.sub("", token[1])))
+            text = _QUOTED.sub(lambda quoted: "".join(quoted.groups("")), token[1])
+            yield _Word(_expand(text), is_pattern, after)
+        after = token[0]
+
+
+def _expand(word: str) -> str:
+    """Insert the variables that may hold a path. Each machine may have its own `$HOME` and `$TMPDIR`."""
+
+    def read(found: re.Match[str]) -> str:
+        name, slash = found[1] or found[2], found[3]
+        if name == "PWD":
+            return f".{slash}"
+        is_own = MACHINE_VARIABLE.fullmatch(name) and not (name == "HOME" and slash)
+        return found[0] if is_own or name not in os.environ else os.environ[name] + slash
+
+    return _VARIABLE.sub(read, os.path.expanduser(word) if word.startswith("~/") else word)
+
+
+class PathFinder:
+    """Finds the paths that a command names and that exist in `directory`, or whose own directory does."""
+
+    def __init__(self, template: CommandTemplate, directory: str) -> None:
+        self._directory = directory
+        self._fixed: list[str] = []
+        """What the command names whatever the item."""
+        self._varying: list[_Word] = []
+        for word in _list_words(template):
+            if word.is_command and word.text in DIRECTORY_PROGRAMS:
+                self._fixed.append(".")
+            # A path may follow an option, as in --in=a.txt or -Idir, or be in the code for an interpreter.
+            parts = {word.text, re.sub(r"^-\w", "", word.text), *_FRAGMENT.findall(word.text)}
+            for part in sorted(parts):
+                candidate = word if part == word.text else _Word(part, word.is_pattern, " ")
+                if "\0" in part:
+                    self._varying.append(candidate)
+                else:
+                    self._fixed += self._resolve(candidate, ())
+
+    def find(self, item: Item, values: Sequence[str]) -> list[str]:
+        found = [*self._fixed]
+        for word in self._varying:
+            found += self._resolve(word, values)
+        for value in item:
+            found += self._find_nearest(value) if value not in values else ()
+        return found
+
+    def _resolve(self, word: _Word, values: Sequence[str]) -> list[str]:
+        path = _VALUE.sub(lambda found: values[int(found[1])], word.text)
+        if found := self._find_nearest(path):
+            return found
+        if word.is_pattern:
+            pattern = _VALUE.sub(lambda found: glob.escape(values[int(found[1])]), word.text)
+            if match := next(glob.iglob(re.sub(r"\{[^{}]*\}", "*", pattern), root_dir=self._directory), ""):
+                return [match]
+        return [path] if word.is_written and path and not path.startswith(("/", "$")) else []
+
+    def _find_nearest(self, path: str) -> list[str]:
+        """Return the path, or its nearest ancestor that exists. Devices and installed programs are left out."""
+        while path and not _SYSTEM_PATH.fullmatch(path):
+            if os.path.lexists(os.path.join(self._directory, path)):
+                is_installed = re.fullmatch(r"/(.*/)?s?bin(/[^/]*)?", path)
+                return [] if is_installed and not path.startswith(self._directory + os.sep) else [path]
+            path = path.rpartition("/")[0]
+        return []
+
+
+def list_redirections(template: CommandTemplate) -> Iterator[tuple[str, bool]]:
+    """See `CommandCode.redirections`."""
+    is_tee = appends = False
+    for word in _list_words(template):
+        if word.is_command:
+            is_tee, appends = word.text == "tee", False
+        elif word.is_written:
+            yield word.text, word.after.endswith(">>")
+        elif is_tee and word.text in ("-a", "--append"):
+            appends = True
+        elif is_tee:
+            yield word.text, appends
+
+
+def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
+    """Return the user's own programs that a command runs: the path of each, by the word that names it."""
+    scripts = {}
+    for word in _list_words(template):
+        if "\0" in word.text or word.is_written:
+            continue
+        path = os.path.join(directory, word.text)
+        if word.is_command and "/" not in word.text:
+            path = shutil.which(word.text) or ""
+            is_program = bool(path) and _has_interpreter(path)
+        else:
+            is_run = _INTERPRETER.fullmatch(os.path.basename(word.after)) or _SCRIPT_NAME.fullmatch(path)
+            is_program = bool(is_run) or ("/" in word.text and os.access(path, os.X_OK))
+        is_installed = path.startswith(("/usr/", "/bin/", "/sbin/")) and not path.startswith(directory)
+        if is_program and os.path.isfile(path) and os.access(path, os.R_OK) and not is_installed:
+            scripts[word.text] = path
+    return scripts
+
+
+def _has_interpreter(path: str) -> bool:
+    if not os.access(path, os.R_OK):
+        return False
+    with open(path, "rb") as file:
+        return file.read(2) == b"#!"
+
+
+def name_function(name: str) -> str:
+    """Return the variable in which bash exports a function."""
+    return f"BASH_FUNC_{name}%%"
+
+
+def list_variables(text: str) -> dict[str, str | None]:
+    """Return the variables and exported functions that a command names, or these do. None: it is not exported here."""
+    variables: dict[str, str | None] = {}
+    texts = [text]
+    for code in texts:
+        variables |= {name: os.environ.get(name) for name in re.findall(r"\$\{?[#!]?([A-Za-z_]\w*)", code)}
+        for word in re.findall(r"[A-Za-z_][\w-]*\w|[A-Za-z]\w*", code):
+            variables |= {name: os.environ[name] for name in word.split("-") if name in os.environ}
+            if (function := name_function(word)) in os.environ and function not in variables:
+                variables[function] = os.environ[function]
+                texts.append(os.environ[function])
+    variables.pop("_", None)
+    return variables
