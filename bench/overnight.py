@@ -1,4 +1,4 @@
-"""What overnight runs cost: `zlb run` beside GNU parallel, checkpoints, and large input files.
+"""What overnight runs cost: `zlb run` beside GNU parallel and HyperQueue, checkpoints, and large files.
 
 All use two slots: local processes, or two one-slot peers over loopback TCP. Commands are timed as whole processes.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -36,6 +37,19 @@ with zlb.Grid(sys.argv[1]) as grid:
     began = time.perf_counter()
     print(grid.submit(os.path.getsize, zlb.File("large")).result() / (time.perf_counter() - began))
 {PEAK}"""
+PRINT = """import resource, subprocess, sys
+with subprocess.Popen(sys.argv[2:], stdout=subprocess.PIPE) as run:
+    assert sum(map(len, iter(lambda: run.stdout.read(1 << 16), b""))) == int(sys.argv[1])
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)"""
+HYPERQUEUE = """import sys
+from hyperqueue import Job, LocalCluster
+from hyperqueue.cluster import WorkerConfig
+with LocalCluster(worker_config=WorkerConfig(cores=2)) as cluster:
+    client, job = cluster.client(), Job()
+    for line in sys.stdin:
+        job.program(["true", line.strip()], stdout=None, stderr=None)
+    client.wait_for_jobs([client.submit(job)])"""
+"""Unlike the others, it discards the output: by default it would write two files for each task."""
 
 
 def time_call(function: Callable[[], object]) -> float:
@@ -50,15 +64,15 @@ def run_python(source: str, *arguments: object) -> list[float]:
 
 
 @contextmanager
-def start_peers(count: int) -> Iterator[list[str]]:
+def start_peers(count: int, python: str = sys.executable) -> Iterator[list[str]]:
     with ExitStack() as stack:
         yield [
-            stack.enter_context(start_peer("--slots", "1", "--listen", "tcp://127.0.0.1:*"))
+            stack.enter_context(start_peer("--slots", "1", "--listen", "tcp://127.0.0.1:*", python=python))
             for _ in range(count)
         ]
 
 
-def measure_commands(count: int) -> dict[str, float]:
+def measure_commands(count: int, other: Path | None, hyperqueue: str) -> dict[str, float]:
     lines = "".join(f"{number}\n" for number in range(count)).encode()
 
     def rate(*command: str) -> float:
@@ -66,15 +80,65 @@ def measure_commands(count: int) -> dict[str, float]:
             partial(subprocess.run, command, input=lines, check=True, capture_output=True)
         )
 
-    run = sys.executable, "-m", "zlb", "run"
-    figures = {"zlb run, local, items/s": rate(*run, "-j2", "true")}
-    with start_peers(2) as (first, second):
-        figures["zlb run, two peers, items/s"] = rate(*run, "--peer", first, "--peer", second, "true")
+    def rate_zlb(python: str) -> dict[str, float]:
+        run = python, "-m", "zlb", "run"
+        local = rate(*run, "-j2", "true")
+        with start_peers(2, python) as (first, second):
+            return {"local": local, "two peers": rate(*run, "--peer", first, "--peer", second, "true")}
+
+    ours = rate_zlb(sys.executable)
+    figures = {f"zlb run, {where}, items/s": value for where, value in ours.items()}
+    for where, value in rate_zlb(str(other / ".venv/bin/python")).items() if other else ():
+        figures[f"other checkout, {where}, items/s"] = value
+        figures[f"zlb run / other checkout, {where}"] = ours[where] / value
     figures["xargs -P2, items/s"] = rate("xargs", "-P2", "-n1", "true")
+    rivals = {}
     if shutil.which("parallel"):
-        rival = figures["GNU parallel, items/s"] = rate("parallel", "--will-cite", "-j2", "true")
-        for where in ("local", "two peers"):
-            figures[f"zlb run, {where} / GNU parallel"] = figures[f"zlb run, {where}, items/s"] / rival
+        rivals["GNU parallel"] = rate("parallel", "--will-cite", "-j2", "true")
+    if why := explain_no_hyperqueue(hyperqueue):
+        click.echo(f"HyperQueue is left out: {why}", err=True)
+    else:
+        rivals["HyperQueue"] = rate(hyperqueue, "-c", HYPERQUEUE)
+    for name, rival in rivals.items():
+        figures[f"{name}, items/s"] = rival
+        figures |= {f"zlb run, {where} / {name}": value / rival for where, value in ours.items()}
+    return figures
+
+
+def explain_no_hyperqueue(python: str) -> str:
+    if subprocess.run([python, "-c", "import hyperqueue"], capture_output=True, check=False).returncode:
+        return "pip install hyperqueue, or pass --hyperqueue"
+    try:
+        socket.gethostbyname(socket.gethostname())
+    except OSError:
+        return "its worker needs a host name that resolves"
+    return ""
+
+
+def measure_output(size: int) -> dict[str, float]:
+    """Of the submitter and its workers, the largest counts."""
+    run = sys.executable, "-m", "zlb", "run", "--quiet"
+    command = "head -c {} /dev/zero", ":::", str(size)
+    with start_peers(1) as (endpoint,):
+        places = {"local": ("--local",), "on a peer": ("--peer", endpoint)}
+        return {
+            f"{size // MB} MB of stdout, {where}, peak MB": run_python(PRINT, size, *run, *place, *command)[0]
+            / 1000
+            for where, place in places.items()
+        }
+
+
+def measure_reference(size: int) -> dict[str, float]:
+    """Counts the bytes on the loopback interface, so nothing else should use that."""
+    np.random.default_rng(1).integers(0, 256, size, np.uint8).tofile("reference")
+    figures = {}
+    with start_peers(1) as (endpoint,):
+        run = sys.executable, "-m", "zlb", "run", "--peer", endpoint, "--send", "reference"
+        for which in ("first", "second"):
+            before = psutil.net_io_counters(pernic=True)["lo"].bytes_sent
+            subprocess.run([*run, "wc -c < reference # {}", ":::", "a"], check=True, capture_output=True)
+            sent = psutil.net_io_counters(pernic=True)["lo"].bytes_sent - before
+            figures[f"{size // MB} MB reference, {which} run, % sent"] = 100 * sent / size
     return figures
 
 
@@ -116,23 +180,49 @@ def measure_file(size: int) -> dict[str, float]:
 
 @click.command(help=__doc__)
 @common.options(3, 5.0, "How long each map of 10 ms calls takes.")
-@click.argument("parts", nargs=-1, type=click.Choice(["commands", "checkpoint", "file"]))
+@click.argument(
+    "parts", nargs=-1, type=click.Choice(["commands", "checkpoint", "file", "output", "reference"])
+)
 @click.option("--items", default=5_000, show_default=True, help="Commands to run.")
 @click.option("--results", default=1_000_000, show_default=True, help="Results to resume.")
-@click.option("--megabytes", default=2_000, show_default=True, help="The size of the input file.")
+@click.option(
+    "--megabytes",
+    default=2_000,
+    show_default=True,
+    help="The size of the input file. Stdout has a fifth of it, and the reference a quarter.",
+)
+@click.option(
+    "--against",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Another checkout, with a .venv, whose commands to time too.",
+)
+@click.option(
+    "--hyperqueue", default=sys.executable, metavar="PYTHON", help="A Python that has this package."
+)
 def main(
-    rounds: int, seconds: float, save: bool, parts: Sequence[str], items: int, results: int, megabytes: int
+    rounds: int,
+    seconds: float,
+    save: bool,
+    parts: Sequence[str],
+    items: int,
+    results: int,
+    megabytes: int,
+    against: Path | None,
+    hyperqueue: str,
 ) -> None:
     measures = {
-        "commands": partial(measure_commands, items),
+        "commands": partial(measure_commands, items, against, hyperqueue),
         "checkpoint": partial(measure_checkpoint, seconds, results),
         "file": partial(measure_file, megabytes * MB),
+        "output": partial(measure_output, megabytes * MB // 5),
+        "reference": partial(measure_reference, megabytes * MB // 4),
     }
     found: dict[str, list[dict[str, float]]] = {part: [] for part in parts or measures}
     for _ in range(rounds):
         for part, figures in found.items():
             with tempfile.TemporaryDirectory() as directory, chdir(directory):
                 os.environ["ZLB_STATE_DIR"] = os.environ["PARALLEL_HOME"] = directory
+                os.environ["XDG_CACHE_HOME"] = directory
                 figures.append(measures[part]())
     summary = common.summarize_rounds(found)
     common.print_table(

@@ -76,10 +76,10 @@ class System(NamedTuple):
 
 
 @contextmanager
-def start_peer(*options: str) -> Iterator[str]:
+def start_peer(*options: str, python: str = sys.executable) -> Iterator[str]:
     """Yield its endpoint, once it has measured its hash rate and is idle."""
     nice = str(max(0, os.nice(0)))
-    command = [sys.executable, "-u", "-m", "zlb", "peer", "--nice", nice, *options]
+    command = [python, "-u", "-m", "zlb", "peer", "--nice", nice, *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as peer:
         try:
             assert peer.stdout is not None

@@ -294,12 +294,6 @@ def to_relative(path: str) -> str | None:
     return None if parts.anchor or ".." in parts.parts else "/".join(parts.parts)
 
 
-def check_relative(path: str, what: str) -> str:
-    if (relative := to_relative(path)) is None:
-        raise ValueError(f"{what} must be a relative path inside the working directory, not {path!r}")
-    return relative
-
-
 def read_patterns(outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[str]) -> tuple[str, ...]:
     """Return the patterns of `options(outputs=...)`. Raise `ValueError`."""
     try:
