@@ -28,7 +28,7 @@ from zlb.protocols.calls.attempts import (
     should_repeat,
 )
 from zlb.protocols.calls.channel import ResultPart
-from zlb.protocols.calls.events import AttemptEnded, CallsNotice, CallsWait, DataReceived
+from zlb.protocols.calls.events import AttemptEnded, CallsNotice, CallsWait, DataReceived, ResultsDropped
 from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import RunSigner
@@ -280,6 +280,8 @@ class CallsScenario:
                 self._count_once("printed", number)
             case DataReceived(_, piece):
                 self._counts["received", piece.blob] += len(piece.data)
+            case ResultsDropped(_, blob) if blob:
+                self._count_once("dropped", blob)
             case CallsWait(reason) | CallsNotice(reason):
                 self.reasons.append(reason)
             case UpdateBlobs(_, ReleaseBlobs()):
@@ -343,13 +345,11 @@ class CallsScenario:
                 pool.running.remove(key)
                 self._end_after(MS, name, key, Died("SIGKILL"))
                 continue
+            results = number if call.result_bytes else b"%d" % number
             if name in call.fails_on:
-                self._end_after(
-                    self.failure_ns, name, key, Finished(b"%d" % number, self.failure_ns, failed=1)
-                )
+                self._end_after(self.failure_ns, name, key, Finished(results, self.failure_ns, failed=1))
                 continue
             busy_ns = call.duration_ns * self.slowness.get(name, 1)
-            results = number if call.result_bytes else b"%d" % number
             self._end_after(
                 busy_ns, name, key, Finished(results, busy_ns, done=1, store_failed=name in self.full_disks)
             )
@@ -380,6 +380,9 @@ class CallsScenario:
     def _on_ended(self, program: str, event: AttemptEnded) -> None:
         node, number, outcome = event.node, event.ended.number, event.ended.outcome
         self._count_once("ended", number)
+        assert not self._counts["dropped", number], (
+            f"the results of batch {number} were dropped before its end"
+        )
         call = self._attempts[number]
         if isinstance(outcome, Finished | Died):
             call.attempts += 1

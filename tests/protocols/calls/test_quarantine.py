@@ -5,7 +5,7 @@ import pytest
 from tests.simulated.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls.quarantine import HOLD_NS
+from zlb.protocols.calls.quarantine import HOLD_NS, SUSPECT_FAILURES
 
 EVERYWHERE = "p0", "p1", "p2"
 
@@ -45,6 +45,16 @@ def test_a_peer_that_takes_seconds_to_fail_fails_no_call_either():
     scenario = make([["p0"]] * 12, 10 * SECOND)
     scenario.failure_ns = 2 * HOLD_NS
     assert list_failed(scenario) == []
+
+
+@pytest.mark.parametrize("is_volunteer", [False, True])
+def test_a_broken_peer_is_found_although_its_failures_have_large_results(is_volunteer):
+    scenario = make([])
+    if is_volunteer:
+        scenario.world.machines["s"].node.calls.sessions["p0"].distrust()
+    scenario.submit([Call(SECOND, 2, result_bytes=20_000, fails_on=["p0"]) for _ in range(30)])
+    assert len(list_failed(scenario)) == (SUSPECT_FAILURES if is_volunteer else 0)
+    assert len(list_warnings(scenario)) == 1
 
 
 def test_an_item_that_fails_everywhere_does_not_clear_a_broken_peer():

@@ -28,11 +28,11 @@ from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.attempts import MACHINE_LEFT, list_failed_peers
-from zlb.protocols.calls.events import AttemptEnded, CallsNotice
+from zlb.protocols.calls.events import AttemptEnded, CallsNotice, ResultsDropped
 from zlb.protocols.calls.placement import list_suitable
 from zlb.protocols.calls.session import CallAttempt, PeerSession
 from zlb.protocols.calls.volunteer import clean_text
-from zlb.wire.call_messages import Died
+from zlb.wire.call_messages import BatchEnded, Died, Finished
 
 SUSPECT_FAILURES = 3
 """It doubles each time that the items turn out to be at fault, so a run with many bad items repeats few of them."""
@@ -127,6 +127,9 @@ class Quarantine(Subcore):
             if session.status.slots and (node, name) not in self.suspects
         ]
 
+    def _succeeds_elsewhere(self, name: str) -> bool:
+        return any(session.is_succeeding.get(name) for session in self._list_references(name))
+
     # -- ends
 
     def on_success(self, node: NodeId, attempt: CallAttempt) -> None:
@@ -160,8 +163,15 @@ class Quarantine(Subcore):
         is_crash = isinstance(event.ended.outcome, Died) and not event.ended.expired
         if streak.is_out:
             self._emit(replace(event, blames_peer=True))
-        elif is_crash or event.blames_peer or not may_hold:  # the first two are repeated anyway
+        elif is_crash or event.blames_peer:  # it is repeated anyway
             self._emit(event)
+        elif not may_hold:  # it can be a trial now or never
+            is_trial = (
+                key in self.suspects and streak.trial_at == NEVER and self._succeeds_elsewhere(attempt.name)
+            )
+            if is_trial:
+                streak.trial_at = now
+            self._emit(replace(event, blames_peer=is_trial))
         else:
             if not streak.held:
                 streak.release_at = now + min(HOLD_NS + SUSPECT_FAILURES * event.ran_ns, HOLD_NS_MAX)
@@ -173,7 +183,16 @@ class Quarantine(Subcore):
         for streak in self.holding.values():
             for event in [event for event in streak.held if event.ended.number == number]:
                 streak.held.remove(event)
-                self._emit(event)
+                self._emit_held(event, blames_peer=False)
+
+    def holds(self, ended: BatchEnded) -> bool:
+        return any(event.ended is ended for streak in self.holding.values() for event in streak.held)
+
+    def on_closing(self, node: NodeId) -> None:
+        """Release the failures of a peer whose blobs are about to be dropped, if they have any."""
+        for key, streak in list(self.holding.items()):
+            if key[0] == node and any(map(_find_blob, streak.held)):
+                self._release(key)
 
     def review(self, now: int, unplaced: Collection[CallAttempt], drained_at: int) -> None:
         """Start trials, and release the failures that nothing can be learned about.
@@ -187,13 +206,12 @@ class Quarantine(Subcore):
                 if now >= streak.release_at or not (session and _runs(session, name)):
                     self._release(key)
                 continue
-            references = self._list_references(name)
-            if any(session.is_succeeding.get(name) for session in references):
+            if self._succeeds_elsewhere(name):
                 if streak.held and not self._has_open_trial(key, unplaced, drained_at):
                     streak.trial_at = now
                     trial = streak.held.pop(-1 if streak.failed_trials else 0)  # bad items come in runs
-                    self._emit(replace(trial, blames_peer=True))
-            elif not any(_runs(session, name) for session in references):
+                    self._emit_held(trial, blames_peer=True)
+            elif not any(_runs(session, name) for session in self._list_references(name)):
                 self._release(key)
 
     def _has_open_trial(self, key: Key, unplaced: Collection[CallAttempt], drained_at: int) -> bool:
@@ -229,8 +247,13 @@ class Quarantine(Subcore):
     def _release(self, key: Key, blames_peer: bool = False) -> None:
         if streak := self.holding.pop(key, None):
             for event in streak.held:
-                self._emit(replace(event, blames_peer=blames_peer))
+                self._emit_held(event, blames_peer)
             streak.held = []
+
+    def _emit_held(self, event: AttemptEnded, blames_peer: bool) -> None:
+        self._emit(replace(event, blames_peer=blames_peer))
+        if blob := _find_blob(event):
+            self._emit(ResultsDropped(event.node, blob))
 
     def _warn(self, node: str, name: str, error: str) -> None:
         if node not in self._warned:
@@ -239,6 +262,12 @@ class Quarantine(Subcore):
                 f"{node} fails calls of {name} that succeed elsewhere, and gets no more until it works again"
             )
             self._emit(CallsNotice(f"{text}; its first error: {clean_text(error)}"))
+
+
+def _find_blob(event: AttemptEnded) -> int:
+    """Return the blob with its results, such as the log of a failed command; 0 if there is none."""
+    outcome = event.ended.outcome
+    return outcome.results if isinstance(outcome, Finished) and isinstance(outcome.results, int) else 0
 
 
 def _runs(session: PeerSession, name: str) -> bool:

@@ -230,6 +230,7 @@ class CallScheduler(Core):
             del self._peer_tokens[node]
             for sibling in session.siblings:
                 sibling.siblings.remove(session)
+            self._quarantine.on_closing(node)
             self._emit(ResultsDropped(node, 0))
             for attempt in session.attempts.values():
                 self._lose(now, session, attempt, PEER_LOST)
@@ -351,7 +352,8 @@ class CallScheduler(Core):
             session.ended_at = now
             self._conclude(now, session, attempt, ended, is_inline=not blob)
         if blob:
-            self._emit(ResultsDropped(session.node, blob))
+            if not self._quarantine.holds(ended):  # else it drops them later
+                self._emit(ResultsDropped(session.node, blob))
         elif isinstance(outcome, Recalled):
             session.suspend_unneeded_blobs()
 
@@ -367,9 +369,7 @@ class CallScheduler(Core):
             else:
                 self._on_failed(now, session, attempt, ended, is_inline)
             return
-        if (
-            attempt.is_interrupted
-        ):  # peers before 0.4.0 pass on what a call returns after catching the interrupt
+        if attempt.is_interrupted:  # peers before 0.4.0 pass on partial results
             self._lose(now, session, attempt, Died(f"{PEER_LEFT} ({session.status.reason})"))
             return
         if attempt.sent_at:
@@ -414,7 +414,8 @@ class CallScheduler(Core):
         blames_peer = self._is_fault_of_peer(session, attempt, ended.outcome)
         ran_ns = session.measure_run(now, attempt)
         event = AttemptEnded(session.node, ended, attempt.started_at, ran_ns, blames_peer)
-        self._quarantine.on_failure(now, attempt, event, may_hold=is_inline)
+        # The memory that a volunteer's large results may take is bounded only until they end.
+        self._quarantine.on_failure(now, attempt, event, may_hold=is_inline or session.filter is None)
 
     def _is_fault_of_peer(self, session: PeerSession, attempt: CallAttempt, outcome: BatchOutcome) -> bool:
         """Return whether a peer lacks a module or disk space, and the call can be repeated on another one."""
