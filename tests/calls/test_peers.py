@@ -8,12 +8,14 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import closing
 from logging.handlers import QueueHandler
 from queue import SimpleQueue
 
 import pytest
 
 import zlb
+from tests.support.waiting import wait_until
 from zlb.membership.grid_target import find_target
 from zlb.protocols.calls.channel import CallChannel
 
@@ -140,6 +142,19 @@ def test_calls_fail_once_all_peers_have_been_gone_for_long(start_peer, monkeypat
         for future in futures:
             with pytest.raises(zlb.JobFailed, match=r"all peers have been gone for 0.1 s"):
                 future.result(DEADLINE_S)
+
+
+def test_only_a_map_with_a_checkpoint_waits_without_limit(start_peer, monkeypatch, tmp_path, caplog):
+    monkeypatch.setattr("zlb.protocols.calls.submitter.EXPLAIN_TICKS", 1)
+    peer = start_peer("--slots", "1")
+    with zlb.Grid(peer.endpoint) as grid, zlb.Grid(peer.endpoint, wait=0) as impatient:
+        assert grid.count_slots() == impatient.count_slots() == 1
+        peer.process.send_signal(signal.SIGTERM)
+        peer.process.wait(DEADLINE_S)
+        with closing(grid.map(abs, [1], checkpoint=tmp_path / "a.db")):
+            wait_until(lambda: "none is connected, and they wait without limit" in caplog.text)
+        with pytest.raises(zlb.JobFailed, match="gone for 0 s"):
+            next(impatient.map(abs, [1], checkpoint=tmp_path / "b.db"))
 
 
 def test_nobody_there_is_told():

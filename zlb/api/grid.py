@@ -242,8 +242,6 @@ class Grid(Executor):
                 log.warning("buffersize has no effect with costs, unless ordered=False")
                 buffersize = None
             iterables, order = order_by_cost(iterables, costs)
-        if checkpoint is not None and options.wait is None:
-            options = options._replace(wait=math.inf)
         with self._open_checkpoint(checkpoint, if_changed, fn, version) as store:
             calls = self._make_map(self._calls, options, fn, iterables, buffersize, ordered, store)
         return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)

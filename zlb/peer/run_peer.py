@@ -209,9 +209,7 @@ def _run_as(
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     _announce_functions(reactor.node, options, sandbox, on_event)
-    if drain is not None:
-        drain.on_request(partial(reactor.call, reactor.node.on_drain))
-    _serve(reactor, bus, options, on_event, stop)
+    _serve(reactor, bus, options, on_event, stop, drain)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
 
@@ -229,10 +227,17 @@ def _announce_functions(
 
 
 def _serve(
-    reactor: Reactor, bus: Bus, options: PeerOptions, on_event: Callable[[PeerEvent], None], stop: StopToken
+    reactor: Reactor,
+    bus: Bus,
+    options: PeerOptions,
+    on_event: Callable[[PeerEvent], None],
+    stop: StopToken,
+    drain: StopToken | None,
 ) -> None:
     """Run a peer's reactor with its helper threads until it stops."""
     assert isinstance(reactor.node, Peer) and bus.listen is not None
+    if drain is not None:
+        drain.on_request(partial(reactor.call, reactor.node.on_drain))
     reporter = WorkReporter(reactor, reactor.node.worker, on_event)
     with (
         _rest_when_due(reactor, options.lending, on_event),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -46,6 +47,8 @@ class MapCalls:
         ordered: bool,
         checkpoint: MapCheckpoint | None = None,
     ) -> None:
+        if checkpoint and options.wait is None:  # it is meant to last, and its peers may reboot
+            options = options._replace(wait=math.inf)
         self.options, self.queue = options, queue
         self.spec, self._checkpoint = pack_spec(queue, options, function), checkpoint
         packed = self.spec.function
@@ -238,7 +241,9 @@ class _MapCall(Call):
 
     def __init__(self, owner: MapCalls, rows: CallRows, history: History) -> None:
         arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
-        owner.spec = owner.spec._replace(program=owner.queue.program.extend(owner.spec.program, arguments))
+        program = owner.queue.program.extend(owner.spec.program, arguments)
+        if program is not owner.spec.program:
+            owner.spec = owner.spec._replace(program=program)
         super().__init__(owner.queue, owner.spec, arguments, inputs)
         self._owner, self._rows, self.count, self.history = owner, rows, len(rows.rows), history
         owner.queue.recent.keep(self._arguments.buffers)

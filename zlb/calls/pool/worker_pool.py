@@ -32,7 +32,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any
 
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
@@ -334,7 +334,8 @@ class WorkerPool:
         ready = self._events.wait(-(-wait_ns // MS) if wait_ns <= SECOND else None)
         with self._lock:
             for worker, events in ready.items():
-                self._read(cast("WorkerHandle", worker), events)
+                assert isinstance(worker, WorkerHandle)
+                self._read(worker, events)
             if (now := time.monotonic_ns()) >= self._check_at:
                 self._read_direct()  # a batch must not time out because the owner is late
                 self._check(now)
@@ -366,7 +367,8 @@ class WorkerPool:
 
     def _read_direct(self) -> None:
         for worker in self._events.list_replying():
-            self._read(cast("WorkerHandle", worker), [])
+            assert isinstance(worker, WorkerHandle)
+            self._read(worker, [])
 
     def _read(self, worker: WorkerHandle, events: list[int]) -> None:
         # A worker replies only once its output was read. So after the replies, any output is the running batch's.
