@@ -91,6 +91,7 @@ class Call:
     fails_on: Container[str] = ()
     """The peers on which it raises an exception."""
     wait_ns: int = NO_PEER_NS_MAX
+    may_hold: bool = True
     history: History = ()
     where: str = ""
     attempts: int = 0
@@ -267,6 +268,7 @@ class CallsScenario:
             batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), call.history
         )
         attempt.may_move = may_move(call.history, call.retries)
+        attempt.may_hold = call.may_hold
         attempt.wait_ns = call.wait_ns
         attempt.reused = [call.argument] if call.argument.origin else []
         return attempt

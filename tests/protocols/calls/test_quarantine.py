@@ -74,9 +74,11 @@ def test_items_that_fail_everywhere_put_no_peer_out_and_are_rarely_repeated(bad,
     assert scenario.world.now < (60 - len(bad)) * SECOND / 3 + 8 * SECOND
 
 
-def test_a_single_failure_does_not_wait_for_long_calls():
+@pytest.mark.parametrize(("may_hold", "delay_ns"), [(True, HOLD_NS + SECOND), (False, 100 * MS)])
+def test_a_single_failure_does_not_wait_for_long_calls(may_hold, delay_ns):
     scenario = make([EVERYWHERE, (), (), ()], 100 * SECOND)
-    scenario.world.run(2 * SECOND + HOLD_NS)
+    scenario.calls[0].may_hold = may_hold
+    scenario.world.run(SECOND + delay_ns)
     assert scenario.calls[0].outcome.failed
 
 

@@ -56,7 +56,9 @@ class HaltingCalls(MapCalls):
             self._is_queued = False  # `remove` queues this map again
             if len(self._calls) >= self._jobs:  # else another thread has just called it
                 return None
-        return super().take()
+        if batch := super().take():
+            batch.may_hold = False  # further calls would start meanwhile
+        return batch
 
     def deliver(self, first: int, delivery: MapDelivery, *files: Any) -> None:
         has_failed = bool(delivery.failed) or isinstance(delivery.results, BaseException)

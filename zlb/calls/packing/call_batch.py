@@ -86,6 +86,8 @@ class Batch:
     history: History = ()
     may_move = False
     """Whether its calls run again if their machine leaves."""
+    may_hold = True
+    """Whether its failure may be held back while its peer is compared with others. See `quarantine.py`."""
     wait_s: float | None = None
     """See `Options.wait`."""
     started_at = ran_ns = 0

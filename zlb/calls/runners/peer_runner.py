@@ -321,6 +321,7 @@ class PeerRunner:
         )
         attempt.name = batch.name
         attempt.may_move = batch.may_move
+        attempt.may_hold = batch.may_hold
         attempt.wait_ns = (
             limits.NO_PEER_NS_MAX if batch.wait_s is None else int(min(batch.wait_s * limits.SECOND, NEVER))
         )

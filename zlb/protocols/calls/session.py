@@ -82,6 +82,8 @@ class CallAttempt:
     """Of its function."""
     may_move: bool = False
     """Whether its calls run again if their machine leaves."""
+    may_hold: bool = True
+    """Whether `Quarantine` may delay its failure."""
     wait_ns: int = limits.NO_PEER_NS_MAX
     """How long it waits when the peers that suit it are gone."""
     taken_at: int = 0

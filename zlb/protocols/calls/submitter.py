@@ -415,7 +415,8 @@ class CallScheduler(Core):
         ran_ns = session.measure_run(now, attempt)
         event = AttemptEnded(session.node, ended, attempt.started_at, ran_ns, blames_peer)
         # The memory that a volunteer's large results may take is bounded only until they end.
-        self._quarantine.on_failure(now, attempt, event, may_hold=is_inline or session.filter is None)
+        may_hold = attempt.may_hold and (is_inline or session.filter is None)
+        self._quarantine.on_failure(now, attempt, event, may_hold)
 
     def _is_fault_of_peer(self, session: PeerSession, attempt: CallAttempt, outcome: BatchOutcome) -> bool:
         """Return whether a peer lacks a module or disk space, and the call can be repeated on another one."""
