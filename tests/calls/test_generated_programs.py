@@ -272,6 +272,28 @@ class Programs(RuleBasedStateMachine):
         if "buffersize" in how or container is iter:  # the rest of the input would be read in a later state
             self.check()
 
+    @rule(
+        function=FUNCTIONS,
+        arguments=st.lists(source_of(ARGUMENTS), min_size=1, max_size=3),
+        change=source_of(CHANGES + SCRIPT_CHANGES),
+        if_changed=st.sampled_from(["error", "restart"]),
+    )
+    def resume(self, function, arguments, change, if_changed):
+        """Whatever has changed since earlier maps with the same checkpoint, a map is right or refuses."""
+        for source in ("", change):
+            self.run(source)
+            expected = [self.expect(function, argument) for argument in arguments]
+            options = {"checkpoint": self.path.with_suffix(".db"), "if_changed": if_changed}
+            items = list(map(self.evaluate, arguments))
+            try:
+                results = self.grid.map(self.evaluate(function), items, return_exceptions=True, **options)
+            except zlb.ZlbError as error:
+                if if_changed != "error" or "was written before a change" not in str(error):
+                    raise
+            else:
+                found = [type(one).__name__ if isinstance(one, Exception) else repr(one) for one in results]
+                assert found == expected
+
     @rule()
     def check(self):
         while self.checks:

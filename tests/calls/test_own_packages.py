@@ -191,7 +191,8 @@ def test_changed_variables_travel_and_those_of_the_machine_do_not(peers, home, c
             assert grid.submit(config.read).result() == config.read()
         assert grid.submit(user.read).result() == (1, True)
         assert grid.submit(config.machine).result() == ("peer-0", True, True, "ready")
-        assert not caplog.text
+        [warning] = caplog.messages
+        assert "lab_config.HOST has another value" in warning
         config.RATE = config.LOCK
         assert grid.submit(config.read).result()[0] == 1
         assert "calls see lab_config.RATE as it is after its import" in caplog.text

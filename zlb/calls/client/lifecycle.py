@@ -121,10 +121,14 @@ def pack_spec(
     queue: CallQueue, options: Options, function: Callable[..., Any], arguments: PackedArguments | None = None
 ) -> CallSpec:
     """Take a snapshot of the function and the program."""
-    packed, files = queue.functions.pack(function)
+    places = queue.program.places
+    packed, files = queue.functions.pack(function, places)
+    program = queue.capture(packed, arguments)
+    if queue.program.places is not places:  # now it is known which objects the function shares with modules
+        packed, files = queue.functions.pack(function, queue.program.places)
+        program = queue.capture(packed, arguments)
     if options.outputs:
         files = CallFiles(outputs=options.outputs).merge(files)
-    program = queue.capture(packed, arguments)
     if (files or program.setup.files) and queue.is_remote:  # all calls read these
         name_for_caches((*program.blobs.values(), *(files.blobs if files else ())))
     return CallSpec(name_of(function), packed, program, options, files)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import operator
 import os
+import pickle
 import pkgutil
 import re
 import sys
@@ -26,6 +27,8 @@ MODULES_MAX = 256
 CODE_BYTES = 64 * 1024
 """The start of a pickle, in which any word may name a module. In the data that follows, `find_own_modules` looks."""
 IMPORT_LINE = re.compile(rb"^.*import(?: *\([^)]*|.*)", re.MULTILINE)
+_WORD = re.compile(rb"(?<![\w/\\])[A-Za-z_]\w*+(?![/\\])")
+_SHORT_STRING = re.compile(rb"(?s)\x8c(?=(.))")
 
 _loaded: dict[str, tuple[object, int]] = {}
 """The imported modules of the program as `_list_imported` gives them, each with how it was loaded."""
@@ -131,7 +134,7 @@ def pack_own_modules(function: bytes) -> dict[str, bytes]:
     and those that these import. Packages are whole, with their data files.
     """
     look = _look()
-    return _pack_modules(_select_candidates(_find_words(function), look), look)
+    return _pack_modules(_select_candidates(find_words(function), look), look)
 
 
 def _look() -> tuple[object, ...]:
@@ -160,7 +163,7 @@ def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> dict[str, 
 def _pack_once(files: tuple[PackageFile, ...], _program: object) -> tuple[bytes, set[str]]:
     """Return a ZIP file and the words in its imports. Files are read once, so that all calls run the same code."""
     archive, source = pack_files(files)
-    return archive, _find_words(b"\n".join(IMPORT_LINE.findall(source)))
+    return archive, find_words(b"\n".join(IMPORT_LINE.findall(source)))
 
 
 def _select_candidates(words: set[str], look: tuple[object, ...]) -> frozenset[str]:
@@ -221,6 +224,13 @@ def _get_spec(module: object) -> ModuleSpec | None:
     return spec if isinstance(spec, ModuleSpec) else None
 
 
-def _find_words(data: bytes) -> set[str]:
+def find_words(data: bytes) -> set[str]:
     """Leave out the parts of paths: code comes with the name of its file."""
-    return {word.decode() for word in re.findall(rb"(?<![\w/\\])[A-Za-z_]\w*+(?![/\\])", data)}
+    words = set(map(bytes.decode, _WORD.findall(data)))
+    for found in _SHORT_STRING.finditer(data):  # in a pickle, the length before a text may look like a letter
+        words.update(
+            data[found.end() + 1 : found.end() + 1 + found[1][0]].decode(errors="replace").split(".")
+        )
+    if not data.isascii() and data[:1] != pickle.PROTO:  # source, whose names need not be ASCII
+        words.update(re.findall(r"\w+", data.decode(errors="replace")))
+    return words

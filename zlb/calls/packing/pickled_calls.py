@@ -28,13 +28,14 @@ from importlib import import_module
 from importlib.machinery import PathFinder
 from itertools import chain
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.own_modules import find_own_modules
 from zlb.calls.packing.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
+from zlb.calls.worker.module_variables import SHARED, Place
 from zlb.calls.worker.results import REPORT_MARK, SCALARS
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
@@ -97,6 +98,12 @@ class _FutureBuffer(bytearray):
 def was_sent(name: str) -> bool:
     """Return whether this process has pickled the class that cloudpickle knows under this name."""
     return name in _sent
+
+
+def travels_by_value(module: str) -> bool:
+    """Return whether a module is one that other processes cannot import."""
+    _see_whether_importable(module)
+    return module.encode() in _by_value
 
 
 def is_importable(value: Any) -> bool:
@@ -250,11 +257,12 @@ def pack(
     smallest: int = BUFFER_BYTES_MIN,
     reducers: Reducers | None = None,
     classes: list[type] | None = None,
+    places: Mapping[int, Place] | None = None,
 ) -> bytes:
     """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
 
     Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
-    Classes that travel by value are added to `classes`.
+    Classes that travel by value are added to `classes`. Objects that have `places` in modules are marked as shared.
     """
 
     def stays_inside(buffer: pickle.PickleBuffer) -> bool:
@@ -272,16 +280,42 @@ def pack(
         pickler.dispatch_table = list_reducers() | reducers if reducers else list_reducers()
         pickler.dump(value)
         packed = plain.getvalue()
-        if not any(map(packed.__contains__, _by_value)):
+        if not any(map(packed.__contains__, _by_value)) and not (places and _find_shared(pickler, places)):
             return packed
     except Exception:  # noqa: BLE001 - cloudpickle can do more
         pass
-    buffers.clear()
-    packed_by_value = io.BytesIO()
-    by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
-    by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
-    by_value.dump(value)
-    return packed_by_value.getvalue()
+    shared: list[object] = []
+    while True:  # a second time only if the first has met shared objects
+        buffers.clear()
+        packed_by_value = io.BytesIO()
+        by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
+        by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
+        for part in shared:
+            _dump_shared(by_value, packed_by_value, part, (places or {})[id(part)])
+        by_value.dump(value)
+        if shared or not places or not (shared := _find_shared(by_value, places)):
+            return packed_by_value.getvalue()
+
+
+def _find_shared(pickler: Any, places: Mapping[int, Place]) -> list[object]:
+    """Return the objects with a place that a pickler has met, each before those that contain it."""
+    memo = pickler.memo.copy()
+    found = sorted((memo[number] for number in places.keys() & memo.keys()), key=operator.itemgetter(0))
+    return [part for _, part in reversed(found)]
+
+
+def _dump_shared(pickler: Any, file: io.BytesIO, part: object, place: Place) -> None:
+    """Write a marked object, so that all later references to it get what the worker makes of the mark.
+
+    A pickler has no hook for dicts and lists, so its memo is redirected instead. Where nothing knows the mark, as on
+    engines and older peers, `typing.cast` returns the copy.
+    """
+    pickler.dump(marked := CallOnLoad(cast, (SHARED, place), part))
+    file.seek(-1, os.SEEK_END)
+    file.write(pickle.POP)  # instead of STOP
+    memo = pickler.memo.copy()
+    copy_index, marked_index = memo[id(part)][0], memo[id(marked)][0]
+    pickler.memo = memo | {id(part): (marked_index, part), id(marked): (copy_index, marked)}
 
 
 def pack_value(
@@ -290,10 +324,11 @@ def pack_value(
     smallest: int = BUFFER_BYTES_MIN,
     reducers: Reducers | None = None,
     classes: list[type] | None = None,
+    places: Mapping[int, Place] | None = None,
 ) -> bytes:
     """Like `pack`, but without futures. Raises a `TypeError` that names the part which cannot be pickled."""
     try:
-        packed = pack(value, buffers, smallest, reducers, classes)
+        packed = pack(value, buffers, smallest, reducers, classes, places)
     except Exception as error:
         what = _find_unpicklable(value) or str(error)
         raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
@@ -455,13 +490,15 @@ def _pack_kept_result(value: object, remote: object) -> PackedResult:
     return PackedResult((data, intern(loader)), find_own_modules(packed))
 
 
-def pack_function(function: Callable[..., object]) -> PackedFunction:
+def pack_function(
+    function: Callable[..., object], places: Mapping[int, Place] | None = None
+) -> PackedFunction:
     """Pickle a function; raises `TypeError` that names what it refers to and cannot travel."""
     _see_whether_importable(
         getattr(function.func if type(function) is partial else function, "__module__", None) or ""
     )
     buffers: list[pickle.PickleBuffer] = []
-    packed = pack_value(function, buffers)
+    packed = pack_value(function, buffers, places=places)
     blobs = _snapshot(buffers)
     return PackedFunction(hash((packed, *(blob.id for blob in blobs))) & ~IS_MAP, (intern(packed), *blobs))
 

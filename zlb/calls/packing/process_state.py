@@ -102,9 +102,9 @@ def refer_to_libraries(function: FunctionType, slots: dict[str, Any]) -> None:
     _index.update()
     for key in ("__globals__", "__kwdefaults__"):
         if slots[key]:
-            slots[key] = {name: _refer(value, name) for name, value in slots[key].items()}
+            slots[key] = {name: refer(value, name) for name, value in slots[key].items()}
     if slots["__defaults__"]:
-        slots["__defaults__"] = tuple(map(_refer, slots["__defaults__"]))
+        slots["__defaults__"] = tuple(map(refer, slots["__defaults__"]))
     if slots["__closure__"]:
         slots["__closure__"] = tuple(map(_refer_cell, slots["__closure__"], function.__code__.co_freevars))
 
@@ -124,18 +124,18 @@ def _refer_cell(cell: CellType, variable: str) -> CellType:
         value = cell.cell_contents
     except ValueError:  # not assigned yet
         return cell
-    reference = _refer(value, variable)
+    reference = refer(value, variable)
     return cell if reference is value else CellType(reference)
 
 
-def _refer(value: Any, variable: str = "") -> object:
+def refer(value: Any, variable: str = "") -> object:
     """Return what to pickle for a variable: a reference, or the value itself."""
     owner = value.__self__ if issubclass(type(value), _METHODS) else value
     if reduce_singleton(owner) is not NotImplemented:
         return value
     path = _look_up(_index.public, value)
     if path is None:
-        if owner is not value and (reference := _refer(owner)) is not owner:
+        if owner is not value and (reference := refer(owner)) is not owner:
             return CallOnLoad(getattr, reference, value.__name__)
         return value
     module, _, attribute = path.partition(":")
@@ -150,6 +150,12 @@ def _refer(value: Any, variable: str = "") -> object:
     except Exception:  # noqa: BLE001 - a lock, say: only the worker's own object will do
         return CallOnLoad(resolve_name, path)
     return CallOnLoad(_make_resolver(), path, type(value).__name__, copy)
+
+
+def is_library_object(value: Any) -> bool:
+    """Return whether a variable that holds this value would travel as a reference."""
+    owner = value.__self__ if issubclass(type(value), _METHODS) else value
+    return reduce_singleton(owner) is not NotImplemented or refer(value) is not value
 
 
 def _make_resolver() -> Callable[[str, str, bytes], object]:

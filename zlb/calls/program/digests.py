@@ -29,6 +29,7 @@ from zlb.calls.program.own_code import (
     list_texts,
 )
 from zlb.calls.shared import Shared
+from zlb.calls.worker.module_variables import Variable, can_change_in_place
 from zlb.calls.worker.value_encoder import KEY_BYTES, SCALARS, ValueEncoder, join, shorten
 
 ORDER_BYTES = 8
@@ -150,6 +151,14 @@ class ValueWalk(ValueEncoder):
     def digest_whole(self, value: object) -> bytes:
         self.add("", value)
         return join("parts", sorted(name.encode() + digest for name, digest in self.parts.items()))
+
+    def has_met(self, variable: Variable) -> bool:
+        """Return whether the code so far can reach a variable of a module, under any name."""
+        module, owner, name = variable
+        name = owner.partition(".")[0] or name
+        value = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+        is_shared = (owner or can_change_in_place(type(value))) and id(value) in self._done
+        return bool(is_shared) or name_variable(module, name) in self.parts
 
     def _is_own(self, module: str) -> bool:
         return is_own(module)
@@ -319,11 +328,15 @@ class ValueWalk(ValueEncoder):
         ):  # a script's globals travel only by name
             return
         self._whole.add(name)
+        names = []
         for attribute, value in list(getattr(sys.modules.get(name), "__dict__", {}).items()):
             if issubclass(type(value), ModuleType):
                 self._add_whole_module(value.__name__)
             elif not attribute.startswith("__"):
                 self._add_variable(name, attribute, value)
+                names.append(attribute)
+        if name in sys.modules:
+            self.parts[f"the names in {name}"] = join(" ".join(sorted(names)), ())
 
 
 class ArgumentWalk(ValueWalk):

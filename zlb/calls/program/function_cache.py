@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import operator
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from itertools import chain, repeat
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.packing.pickled_calls import PackedFunction, is_importable, pack_function
+from zlb.calls.worker.module_variables import Place
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
 REFERENCES_MAX = 256
@@ -27,11 +28,13 @@ class FunctionCache:
         self._packed: dict[int, tuple[list[object], int, PackedFunction]] = {}
         """By the id of the code, which the references keep alive. Hashing code takes a microsecond."""
 
-    def pack(self, function: Callable[..., object]) -> tuple[PackedFunction, CallFiles | None]:
+    def pack(
+        self, function: Callable[..., object], places: Mapping[int, Place]
+    ) -> tuple[PackedFunction, CallFiles | None]:
         """Also return the files that the function holds. A cached one has none, as they are mutable."""
         references: list[object] = []
         if type(function) is not FunctionType or not _collect(function, references):
-            return collect_files(pack_function, function)
+            return collect_files(pack_function, function, places)
         if cached := self._packed.get(id(function.__code__)):
             known, modules, packed = cached  # the pickle also lists the submodules that were imported
             is_same = len(known) == len(references) and all(map(operator.is_, known, references))

@@ -1,183 +1,57 @@
-"""Follows the variables and class attributes of the program's own modules, such as `config.RATE`.
+"""What the workers of one grid must know about the program's own modules.
 
-Pickle refers to an importable module by name, so a worker would see only the values from its own import. A variable is
-therefore sent along with the program's settings once it is *changed*: it differs from its source when it is first seen
-(`imported_source.py`, `assignments.py`), or it is assigned or modified later. Checking costs time at every `submit`, so
-only modules that calls can reach are watched: those that their pickles name, and those that these import.
+Three values of each variable are compared: the program's, that of a fresh import on this machine, and a worker's.
+
+* If the first two differ, the program has changed the variable, and it is sent.
+* If only the worker's differs, its import has computed something else, such as a device or a password of that machine.
+  The worker keeps that value, and a warning names the variable if calls can reach it.
+
+Checking costs time at every `submit`, so only modules that calls may import are watched: those that their pickles
+name, and those that these import.
 """
 
 from __future__ import annotations
 
-import ast
 import marshal
 import operator
-import os
-import pickle
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
-from enum import EnumType
-from functools import partial
-from types import FunctionType, ModuleType
-from typing import Any
+from collections.abc import Callable, Collection, Iterator
+from hashlib import sha256
 
-from zlb.calls.packing.own_modules import IMPORT_LINE, identify_import, list_own_imported
+from zlb.calls.packing.own_modules import find_words, identify_import, list_own_imported, see_program
 from zlb.calls.packing.package_files import zip_files
-from zlb.calls.packing.pickled_calls import pack_value, warn_once
-from zlb.calls.program.assignments import find_assigned
-from zlb.calls.program.imported_source import Definitions, read_imported
+from zlb.calls.packing.pickled_calls import pack_value
+from zlb.calls.program import watched_modules
+from zlb.calls.program.baseline import import_afresh
+from zlb.calls.program.doubts import Doubts
+from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.object_graph import ObjectGraph
+from zlb.calls.program.variable_changes import SET_UP, Comparison, Keys, format_variable
+from zlb.calls.program.watched_modules import WatchedModule, is_data
+from zlb.calls.program.worker_reports import WorkerReports
 from zlb.calls.worker.imports import IMPORTED
-from zlb.calls.worker.module_variables import Change, ModuleChanges, Variable, find_owner
-from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
-
-MODIFIABLE_BYTES_MAX = 64 * 1024
-"""Larger values are compared at each `submit` only by their identity and length."""
-SECRET_LENGTH_MIN = 8
-"""Shorter values of environment variables occur in pickles by chance."""
-
-
-class _Namespace:
-    """The variables of a module, or the attributes of one of its classes."""
-
-    def __init__(
-        self, module: str, owner: str, variables: Mapping[str, Any], source: Definitions | None
-    ) -> None:
-        self._prefix, self.variables = (module, owner), variables
-        self._pickler = FingerprintPickler(())
-        self._large: dict[str, int] = {}
-        """The ids of values that are too large for fingerprints, or cannot be pickled."""
-        self._remember()
-        self.changed = {
-            name
-            for name, value in self._values.items()
-            if source
-            and _is_variable(name, value)
-            and source.may_be_changed(name, value)
-            and not (source.is_own_object(name) and self._is_tied_to_machine(name))
-        }
-        if source and not owner:  # a class decorator may have removed attributes
-            self.changed |= source.list_constants() - variables.keys()
-        assigned = find_assigned(find_owner(module, owner))
-        self.changed |= {name for name in assigned & variables.keys() if _is_variable(name, variables[name])}
-
-    def list_changed(self) -> Iterator[tuple[Variable, object]]:
-        return (((*self._prefix, name), self._values.get(name, UNDEFINED)) for name in sorted(self.changed))
-
-    def update(self) -> bool:
-        """Return whether anything has changed since the last time."""
-        values, fingerprints = self._values, self._fingerprints
-        if (
-            len(values) == len(self.variables)
-            and all(map(operator.is_, values.values(), self.variables.values()))
-            and all(map(self._has_fingerprint, fingerprints, fingerprints.values()))
-        ):
-            return False
-        self._remember()
-        changed = {
-            name
-            for name in values.keys() | self._values.keys()
-            if _is_variable(name, value := self._values.get(name, UNDEFINED))
-            and (
-                values.get(name, UNDEFINED) is not value
-                or fingerprints.get(name) != self._fingerprints.get(name)
-            )
-        }
-        self.changed |= changed
-        return bool(changed)
-
-    def add_to(self, graph: ObjectGraph) -> list[Callable[[], bool]]:
-        """Return a test for each value that the graph cannot watch, of whether it is unchanged."""
-        graph.add_namespace(self.variables)
-        rest = [name for name in self._fingerprints if not graph.add_value(self._values[name])]
-        return [partial(self._has_fingerprint, name, self._fingerprints[name]) for name in rest]
-
-    def _has_fingerprint(self, name: str, known: object) -> bool:
-        return self._take_fingerprint(name) == known
-
-    def _remember(self) -> None:
-        self._values = dict(self.variables)
-        self._fingerprints = {
-            name: self._take_fingerprint(name)
-            for name, value in self._values.items()
-            if _is_variable(name, value) and type(value) not in IMMUTABLE and not _is_code(value)
-        }
-
-    def _take_fingerprint(self, name: str) -> object:
-        value = self._values[name]
-        if self._large.get(name) != id(value):
-            fingerprint = self._pickler.fingerprint(value)
-            if fingerprint is not None and self._pickler.size <= MODIFIABLE_BYTES_MAX:
-                return fingerprint
-            self._large[name] = id(value)
-        return len(value) if issubclass(type(value), list | dict | set) else None
-
-    def _is_tied_to_machine(self, name: str) -> bool:
-        """An object that the module has made may be a model or a connection, or hold paths or secrets."""
-        if name in self._large:
-            return True
-        folder = os.path.dirname(sys.modules[self._prefix[0]].__file__ or "")
-        try:
-            packed = pickle.dumps(self._values[name], 5)
-        except Exception:  # noqa: BLE001 - it has a lambda, for instance
-            return True
-        secrets = (os.fsencode(value) for value in os.environ.values() if len(value) >= SECRET_LENGTH_MIN)
-        parts = map(os.fsencode, folder.split(os.sep))  # a `Path` is pickled in parts
-        return any(map(packed.__contains__, secrets)) or all(map(packed.__contains__, parts))
-
-
-def _is_variable(name: str, value: object) -> bool:
-    """Imports and Python's own bookkeeping add the other entries, here as in a worker."""
-    is_special = name == "_abc_impl" or (name.startswith("__") and name.endswith("__"))
-    return not is_special and not issubclass(type(value), ModuleType)
-
-
-def _is_own_class(value: object, module: str) -> bool:
-    return issubclass(type(value), type) and value.__module__ == module and not isinstance(value, EnumType)
-
-
-def _is_code(value: object) -> bool:
-    kind = type(value)
-    return kind is FunctionType or issubclass(kind, type) or hasattr(kind, "__get__")
-
-
-class _Module:
-    def __init__(self, name: str) -> None:
-        self.origin = identify_import(name)
-        variables = object.__getattribute__(sys.modules[name], "__dict__")  # a lazy module stays unloaded
-        source, self.imported = read_imported(variables["__spec__"], variables)
-        self.imports = b" ".join([name.encode(), *IMPORT_LINE.findall(source)])
-        definitions = None
-        with suppress(SyntaxError, ValueError):  # it was edited
-            definitions = Definitions(ast.parse(source).body, variables) if source else None
-        self.namespaces = [_Namespace(name, "", variables, definitions)]
-        scopes: list[tuple[str, Mapping[str, Any], Definitions | None]] = [("", variables, definitions)]
-        for prefix, members, scope in scopes:  # which grows by each class, for the classes nested in it
-            for member, kind in list(members.items()):
-                owner = prefix + member
-                if _is_own_class(kind, name) and (not prefix or kind.__qualname__ == owner):
-                    node = scope and scope.classes.get(member)
-                    body = Definitions(node.body, variables, definitions) if node else None
-                    self.namespaces.append(_Namespace(name, owner, vars(kind), body))
-                    scopes.append((f"{owner}.", vars(kind), body))
-        self.version = 0
-
-    def update(self) -> int:
-        """Return a number that grows with each change."""
-        self.version += sum(map(_Namespace.update, self.namespaces))
-        return self.version
-
-
-_modules: dict[str, _Module] = {}
-"""Shared by all grids, as a change is known only to those that have seen the value before."""
+from zlb.calls.worker.module_digests import list_entries
+from zlb.calls.worker.module_variables import IN_PLACE, Change, ModuleChanges, Place, Variable
+from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
 
 class ModuleWatcher:
     """The modules that the calls of one grid can reach. It must be replaced when a module is reloaded."""
 
-    def __init__(self) -> None:
-        self.modules: dict[str, _Module] = {}
+    def __init__(self, reports: WorkerReports) -> None:
+        self.modules: dict[str, WatchedModule] = {}
+        self.places: dict[int, Place] = {}
+        """Where they hold mutable objects, by id. It is replaced when that changes."""
+        self.doubts = Doubts(self.modules.keys, reports.differing.__setitem__)
+        self._reports = reports
+        reports.on_variable = self._compare_worker
+        self._expected: dict[str, tuple[Variable, Keys, str]] = {}
+        self._with_env: dict[str, dict[str, str]] = {}
+        """By module: the entries of a fresh import with the values of `env`, which are meant to differ."""
         self._versions: list[int] = []
+        self._changed: list[Comparison] = []
+        self._has_code = False
+        """Whether functions or classes travel by value. They bring the script's globals, which are not watched."""
         self._captured: ModuleChanges = {}, ()
         self._checks: list[Callable[[], bool]] = []
         """If there are any and all pass, `_captured` still holds. This is the usual case, and has to be fast."""
@@ -186,18 +60,25 @@ class ModuleWatcher:
 
     def watch(self, pickled: bytes) -> bool:
         """Add the modules that a pickle can reach. Return whether there are any new ones."""
-        pending, count = [pickled], len(self.modules)
-        while pending:
-            for name in _find_named(pending.pop(), self.modules):
-                if name not in _modules or _modules[name].origin is not identify_import(name):
-                    _modules[name] = _Module(name)
-                self.modules[name], self._checks = _modules[name], []
-                pending.append(self.modules[name].imports)
+        count = len(self.modules)
+        self._list_unwatched()
+        pending = [find_words(pickled)] if self.may_be_named(pickled) else []
+        with watched_modules.lock:
+            while pending:
+                for name in _find_named(pending.pop(), self.modules):
+                    self.modules[name], self._checks = watched_modules.watch_module(name), []
+                    pending.append(self.modules[name].imports)
+        if len(self.modules) > count:
+            self._list_unwatched()
+        if self.modules:
+            self.doubts.note_pickle(pickled)
+        return len(self.modules) > count
+
+    def _list_unwatched(self) -> None:
         groups = list_own_imported().items()
         self._unwatched = [
             top for top, members in groups if any(name not in self.modules for _, name in members)
         ]
-        return len(self.modules) > count
 
     @property
     def watches_all(self) -> bool:
@@ -225,65 +106,158 @@ class ModuleWatcher:
         """Return the changes as they are now."""
         if not self.modules or (self._checks and all(map(operator.call, self._checks))):
             return self._captured
-        if (versions := list(map(_Module.update, self.modules.values()))) != self._versions:
-            changes = tuple(filter(None, (_pack(*group) for group in self._group_changes())))
-            # Functions and classes that travel by value bring the script's globals, which are not watched.
-            self._versions = [] if any(b"cloudpickle" in packed for _, packed in changes) else versions
-            changed = {variable[0] for variables, _ in changes for variable in variables}
-            # A module that copies a variable at its import must do so before the change, as it did here.
-            names = [name.rpartition(".")[2].encode() for name in changed]
-            users = {
-                name: any(map(module.imports.__contains__, names)) for name, module in self.modules.items()
-            }
-            self._captured = users, changes
-        self._checks = self._list_checks() if self._versions else []
+        with watched_modules.lock:
+            modules = self.modules.values()
+            if not all(module.version for module in modules):
+                watched_modules.compare_new(modules)
+            watched_modules.update_modules(modules)
+            versions = [module.version for module in modules]
+            if versions != self._versions:
+                self._versions = versions
+                comparisons = {
+                    name: known for module in modules for name, known in module.comparisons.items()
+                }
+                self._changed = _order_changes(comparisons)
+                self._review(comparisons.values())
+                self._pack()
+            elif self._has_code:
+                self._pack()
+            self._checks = [] if self._has_code else self._list_checks()
         return self._captured
+
+    def _pack(self) -> None:
+        changes = tuple(self._pack_changes())
+        self._has_code = any(
+            b"_make_function" in packed or b"_make_skeleton" in packed for _, packed in changes
+        )
+        # A module that copies a variable at its import must do so before the change, as it did here.
+        names = {variable[0].rpartition(".")[2] for variables, _ in changes for variable in variables}
+        self._captured = (
+            {name: not names.isdisjoint(module.imports) for name, module in self.modules.items()},
+            changes,
+        )
 
     def _list_checks(self) -> list[Callable[[], bool]]:
         graph = ObjectGraph()
-        namespaces = (namespace for module in self.modules.values() for namespace in module.namespaces)
-        others = [check for namespace in namespaces for check in namespace.add_to(graph)]
+        others = [check for module in self.modules.values() for check in module.add_to(graph)]
         graph.remember()
         return [graph.is_unchanged, *others]
 
-    def _group_changes(self) -> Iterable[tuple[object, list[Variable]]]:
-        """Yield each changed value with its variables, including those that `from ... import` has bound to it."""
-        groups: dict[int, tuple[object, list[Variable]]] = {}
-        for module in self.modules.values():
-            for namespace in module.namespaces:
-                for variable, value in namespace.list_changed():
-                    key = hash(variable) if type(value) in IMMUTABLE else id(value)
-                    groups.setdefault(key, (value, []))[1].append(variable)
-        for value, variables in groups.values():
-            attribute = variables[0][2]
-            for name, module in self.modules.items():
-                is_alias = module.namespaces[0].variables.get(attribute, groups) is value
-                if (
-                    is_alias
-                    and attribute.encode() in module.imports
-                    and (name, "", attribute) not in variables
-                ):
-                    variables.append((name, "", attribute))
-        return groups.values()
+    def _pack_changes(self) -> Iterator[Change]:
+        """Yield the changed variables, and after them those that refer to them."""
+        groups: dict[object, list[Comparison]] = {}
+        for known in self._changed:
+            is_copied = type(known.value) not in IMMUTABLE and not (known.summary.kind or known.summary.home)
+            groups.setdefault(id(known.value) if is_copied else known.variable, []).append(known)
+        changed: set[Variable] = set()
+        earlier = sha256()
+        for first, *others in groups.values():
+            change = first.make_change(changed)
+            try:
+                packed = b"" if change is UNDEFINED else pack_value(change, [], sys.maxsize)
+            except TypeError as error:
+                self._doubt(first.variable, f"as it is after its import: {error}. {SET_UP}")
+                continue
+            changed.update(known.variable for known in (first, *others))
+            if first.targets:  # bytes after a pickle are ignored, but make workers load it again
+                packed += earlier.digest()
+            if len(groups) > 1:
+                earlier.update(packed)
+            variables = tuple(known.variable for known in (first, *others))
+            yield variables, packed + IN_PLACE if first.is_in_place else packed
+
+    def _review(self, comparisons: Collection[Comparison]) -> None:
+        """Note the doubts, what workers should report, and the objects that a function may share."""
+        places: dict[int, Place] = {}
+        expected: dict[str, tuple[Variable, Keys, str]] = {}
+        for known in comparisons:
+            variable, kind = known.variable, type(known.value)
+            if known.doubt:
+                self._doubt(variable, known.doubt)
+            elif (failure := self.modules[variable[0]].failure) and not callable(known.value):
+                self._doubt(
+                    variable, f"without your earlier changes, if any, as a fresh import failed: {failure}"
+                )
+            if self._reports.compares_modules:
+                expected |= known.expected
+            if is_data(known.value) and kind.__hash__ in (None, object.__hash__):
+                earlier = places.get(id(known.value))
+                aliases = earlier[0] if earlier and not earlier[1] else ()
+                places[id(known.value)] = (*aliases, variable), ()
+            for keys, field in known.objects:
+                places.setdefault(id(field), ((variable,), keys))
+        self._expected = expected
+        if places != self.places:
+            self.places = places
+
+    def _doubt(self, variable: Variable, how: str) -> None:
+        name = format_variable(variable)
+        self.doubts.add(variable, name, f"calls see {name} {how}")
+
+    def _compare_worker(self, entry: str, digest: str, where: str) -> None:
+        variable, keys, expected = self._expected.get(entry, (None, (), digest))
+        if variable is None or digest == expected or digest == self._expect_with_env(variable[0]).get(entry):
+            return
+        name = format_variable(variable, keys)
+        remedy = (
+            "To use yours, pass it as an argument, set it in Grid(initializer=...), or name the environment variable "
+            "that it comes from in env=. If it is meant to differ, compute it in a function."
+        )
+        self.doubts.add(
+            variable, name, f"{name} has another value on {where or 'a peer'}, and calls use that. {remedy}"
+        )
+
+    def _expect_with_env(self, module: str) -> dict[str, str]:
+        if module not in self._with_env and (env := self._reports.env.read_differing()):
+            names = list(self.modules)
+            for name, found in import_afresh(names, watched_modules.list_sources(), env).items():
+                summaries = {} if isinstance(found, str) else found
+                self._with_env[name] = dict(
+                    entry for pair in summaries.items() for entry in list_entries(*pair)
+                )
+        return self._with_env.get(module, {})
 
 
-def _find_named(text: bytes, known: Collection[str]) -> list[str]:
-    """Return the program's imported modules whose first and last names occur in the text."""
+def list_changed_variables(name: str) -> set[str]:
+    """Return the dotted names of the variables and classes that this process has changed in a module."""
+    see_program()
+    if not identify_import(name):
+        return set()
+    watcher = ModuleWatcher(WorkerReports(NamedVariables()))
+    watcher.watch(name.encode())
+    with watched_modules.lock:
+        watched_modules.compare_new(watcher.modules.values())
+        watched_modules.update_modules(watcher.modules.values())
+    changed = (variable for variable, known in watcher.modules[name].comparisons.items() if known.is_changed)
+    return {f"{name}.{owner.partition('.')[0] or attribute}" for _, owner, attribute in changed}
+
+
+def _order_changes(comparisons: dict[Variable, Comparison]) -> list[Comparison]:
+    """Return the changed variables and those that refer to them, each after the homes that it refers to."""
+    is_needed: dict[Variable, bool] = {}
+    ordered = []
+
+    def visit(variable: Variable) -> bool:
+        if variable not in is_needed and (known := comparisons.get(variable)):
+            is_needed[variable] = False  # for cycles
+            needed_targets = [target for target in sorted(known.targets) if visit(target)]
+            if known.is_changed or needed_targets:
+                is_needed[variable] = True
+                ordered.append(known)
+        return is_needed.get(variable, False)
+
+    for variable, known in comparisons.items():
+        if known.is_changed or known.targets:
+            visit(variable)
+    return ordered
+
+
+def _find_named(words: set[str], known: Collection[str]) -> list[str]:
+    """Return the program's imported modules whose first and last names are among the words."""
     return [
         name
         for top, members in list_own_imported().items()
-        if top in text
+        if top.decode() in words
         for last, name in members
-        if name not in known and last in text and identify_import(name)
+        if name not in known and last.decode() in words and identify_import(name)
     ]
-
-
-def _pack(value: object, variables: list[Variable]) -> Change | None:
-    try:
-        return tuple(variables), b"" if value is UNDEFINED else pack_value(value, [], sys.maxsize)
-    except TypeError as error:
-        name = ".".join(filter(None, variables[0]))
-        warn_once(
-            name, f"calls see {name} as it is after its import: {error}. Set it up in Grid(initializer=...)."
-        )
-        return None

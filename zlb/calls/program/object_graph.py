@@ -22,10 +22,9 @@ from types import (
     MappingProxyType,
     ModuleType,
     UnionType,
-    WrapperDescriptorType,
 )
 
-from zlb.calls.worker.snapshots import IMMUTABLE
+from zlb.calls.worker.snapshots import IMMUTABLE, is_written_in_python
 
 REFERENCES_MAX = 512
 """For a larger value, a pickle is about as fast."""
@@ -52,9 +51,7 @@ _CONTAINERS = {
     partial,
     BuiltinFunctionType,
 }
-_C_METHODS = BuiltinFunctionType, WrapperDescriptorType
 _MARK = [object()]
-_IMMUTABLE_TYPE, _HEAP_TYPE = 1 << 8, 1 << 9
 
 
 class ObjectGraph:
@@ -111,8 +108,4 @@ class ObjectGraph:
 
 def _is_transparent(kind: type) -> bool:
     """Return whether a class adds no state beyond references: it is a container, or was written in Python."""
-    if kind in _CONTAINERS or kind in IMMUTABLE:
-        return True
-    attributes = vars(kind)
-    has_c_methods = any(type(attributes.get(name)) in _C_METHODS for name in ("__new__", "__init__"))
-    return kind.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) == _HEAP_TYPE and not has_c_methods
+    return kind in _CONTAINERS or kind in IMMUTABLE or is_written_in_python(kind)

@@ -15,6 +15,7 @@ from zlb.calls.packing.call_batch import NO_PROGRAM, Program
 from zlb.calls.packing.own_modules import (
     CODE_BYTES,
     find_own_modules,
+    list_own_imported,
     list_own_names,
     pack_own_modules,
     see_program,
@@ -24,7 +25,8 @@ from zlb.calls.program.environment import NamedVariables, Values, prepend_variab
 from zlb.calls.program.module_state import ModuleWatcher
 from zlb.calls.program.worker_reports import WorkerReports
 from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
-from zlb.calls.worker.module_variables import ModuleChanges
+from zlb.calls.worker.module_digests import find_homes, read_variables
+from zlb.calls.worker.module_variables import ModuleChanges, Place
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
@@ -51,7 +53,7 @@ class ProgramTracker:
         self.reports = WorkerReports(env)
         self._initializer: tuple[Blob, ...] = ()
         if initializer:
-            packed, has_files = collect_files(pack_function, initializer)
+            packed, has_files = collect_files(pack_function, initializer, _find_all_places())
             if has_files:
                 raise TypeError("an initializer cannot take a zlb.File: list the file in Grid(files=[...])")
             self._initializer = packed.blobs
@@ -72,7 +74,9 @@ class ProgramTracker:
         self._is_remote = False
         self._own: frozenset[str] = frozenset()
         self._versions: dict[str, str] = {}
-        self._watcher = ModuleWatcher()
+        self._watcher = ModuleWatcher(self.reports)
+        self.places = self._watcher.places
+        """See `ModuleWatcher.places`. A function must be pickled again if `capture` has replaced it."""
         self._followed: ModuleChanges | None = None
         """The latest changes whose values were searched for further modules."""
         self._lock = threading.RLock()
@@ -125,6 +129,7 @@ class ProgramTracker:
                     numeric=prepend_variables(self._env_values, numeric),
                     variables=variables,
                     report_to=self.reports.address,
+                    reports_modules=self._is_remote,
                     own_modules=self._own,
                     versions=self._versions,
                 )
@@ -171,7 +176,8 @@ class ProgramTracker:
         own_only = self._is_remote or self.setup.requirements
         self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
         self._generation += 1
-        self._state, self._watcher = None, ModuleWatcher()
+        self._state, self._watcher = None, ModuleWatcher(self.reports)
+        self.reports.compares_modules = self._is_remote
         self._modules.clear()
         self._scanned.clear()
         if self._is_remote:
@@ -183,6 +189,8 @@ class ProgramTracker:
         start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
         if (has_code := b"_make_function" in start) or self._watcher.may_be_named(start):
             self._add_modules(start, has_code)
+        elif self._watcher.modules:
+            self._watcher.doubts.note_pickle(start)
         if arguments.head and not self._watcher.watches_all:
             self._add_data_modules([arguments.join()])
 
@@ -191,6 +199,8 @@ class ProgramTracker:
         while self._add_data_modules(pickled for _, pickled in variables[1]):
             variables = self._watcher.capture()
         self._followed = variables
+        if self._watcher.places or self.places:
+            self.places = self._watcher.places
         return variables
 
     def _add_data_modules(self, pickles: Iterable[bytes | memoryview]) -> bool:
@@ -203,6 +213,13 @@ class ProgramTracker:
         count = len(self._watcher.modules)
         if unwatched := [name.encode() for name in names if name not in self._watcher.modules]:
             self._add_modules(b" ".join(unwatched), has_code=False)
+            for module in filter(
+                sys.modules.__contains__, map(bytes.decode, unwatched)
+            ):  # any class may be in use
+                classes = (
+                    name for name, value in read_variables(module).items() if issubclass(type(value), type)
+                )
+                self._watcher.doubts.note_pickle(" ".join(classes).encode())
         return len(self._watcher.modules) > count
 
     def _add_modules(self, pickled: bytes, has_code: bool) -> None:
@@ -214,6 +231,12 @@ class ProgramTracker:
             self._modules[IMPORTED] = intern(self._watcher.pack_imported())
         if self._modules != before:
             self._state = None
+
+
+def _find_all_places() -> dict[int, Place]:
+    """For the initializer, which is pickled before any module is watched."""
+    names = [name for members in list_own_imported().values() for _, name in members if name in sys.modules]
+    return {number: ((variable,), ()) for number, variable in find_homes(names).items()}
 
 
 def _join_starts(*pickles: Blob) -> bytes:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from zlb.calls.packing.pickled_calls import report_receivers, warn_once
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.environment import NamedVariables
+from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.reports import digest_text
 
 VARIABLES_MAX = 1024
@@ -23,11 +24,13 @@ class WorkerReports:
         """A digest of each variable that calls have read. If workers disagree, it is one that differs from ours."""
         self.agreeing: dict[str, str | None] = {}
         """Those that had our value, with that value. The program may still change it."""
-        self.differing: set[str] = set()
-        """The module variables that calls can reach, and that had another value in some worker."""
+        self.differing: dict[str, Variable] = {}
+        """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
         self.on_variable: Callable[[str, str, str], None] = lambda name, digest, where: None
         """Is told the digest of a module's variable in a worker."""
-        self._env = env
+        self.compares_modules = False
+        """Local workers import what a fresh import on this machine does, so only others report their variables."""
+        self.env = env
         report_receivers[self.address] = self
 
     def receive(self, digests: dict[str, str], where: str) -> None:
@@ -35,8 +38,7 @@ class WorkerReports:
             if not name.startswith("$"):
                 self.on_variable(name, digest, where)
             elif (
-                name[1:] not in (*WORKER_VARIABLES, *self._env.names)
-                and len(self.environment) < VARIABLES_MAX
+                name[1:] not in (*WORKER_VARIABLES, *self.env.names) and len(self.environment) < VARIABLES_MAX
             ):
                 self._compare(name[1:], digest, where)
 

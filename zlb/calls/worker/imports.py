@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
@@ -75,6 +75,8 @@ class ProgramFinder:
         self.own: frozenset[str] = frozenset()
         """All top-level modules of the program, including those that were not sent."""
         self.imported: dict[str, bytes | CodeType] = {}
+        self.on_imported: Callable[[str], None] | None = None
+        """Is called when the import of one of `imported` has ended."""
         self.foreign: set[str] = set()
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
         self._versions: Mapping[str, str] = {}
@@ -107,7 +109,7 @@ class ProgramFinder:
             spec = PathFinder.find_spec(name, [self._directory]) or spec
         if spec and spec.origin and type(spec.loader) is SourceFileLoader:
             if name in self.imported:
-                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
+                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name], self.on_imported)
             elif _is_newer_than_cache(spec):
                 spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(spec.origin))
         if spec and spec.origin and name in self.own:
@@ -143,9 +145,20 @@ def _is_newer_than_cache(spec: ModuleSpec) -> bool:
 class _ImportedLoader(SourceFileLoader):
     """Runs the given source or code, whatever the file and its bytecode cache hold by now."""
 
-    def __init__(self, name: str, path: str, imported: bytes | CodeType) -> None:
+    def __init__(
+        self,
+        name: str,
+        path: str,
+        imported: bytes | CodeType,
+        on_imported: Callable[[str], None] | None = None,
+    ) -> None:
         super().__init__(name, path)
-        self._imported = imported
+        self._imported, self._on_imported = imported, on_imported
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        if self._on_imported and sys.modules.get(self.name) is module:
+            self._on_imported(self.name)
 
     def get_code(self, fullname: str) -> CodeType | None:
         if isinstance(self._imported, CodeType):

@@ -9,14 +9,17 @@ import sys
 from collections.abc import Iterable
 from typing import Any
 
+from zlb.calls.worker.snapshots import cache_by_type
+
 _STATELESS_MODULES = frozenset(
     ("_thread", "threading", "weakref", "_weakrefset", "_contextvars", "_abc", "multiprocessing.synchronize")
 )
-_STATELESS_BASES = frozenset(("Executor", "Handler", "CFuncPtr", "TypeVar"))
+_STATELESS_BASES = frozenset(("Executor", "Handler", "CFuncPtr", "TypeVar", "_Environ"))
 _X87_MANTISSA_BITS, _X87_BYTES = 63, 10
 """A `longdouble` of x86 is padded to 12 or 16 bytes."""
 
 
+@cache_by_type
 def is_stateless(kind: type) -> bool:
     """Recognise locks, pools, weak caches and the like, of which each process has its own by design."""
     return kind.__module__ in _STATELESS_MODULES or any(

@@ -22,11 +22,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import CodeType, FunctionType
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.worker.buffers import SHARED_MARK, MappedFile, Source, open_source
 from zlb.calls.worker.initializer import InitializedState
+from zlb.calls.worker.module_variables import SHARED, Bindings, shared_objects
 from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, StateSnapshot
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
@@ -69,6 +70,8 @@ class _Loaded:
         self.copies = loader.copies
         self.process_objects: dict[int, object] = {}
         """Library state and shared objects that the pickle refers to, by id."""
+        self.bindings: Bindings = []
+        """See `SharedObjects`."""
 
     @property
     def kept(self) -> Mapping[int, object]:
@@ -100,6 +103,15 @@ class _Loaded:
             self.process_objects[id(value)] = value
         return value
 
+    def share(self, typ: Any, val: object) -> object:
+        """Stands for `typing.cast`."""
+        if not (self.is_loading and self.loader.owns_process and type(typ) is tuple and typ[:1] == (SHARED,)):
+            return val
+        value, is_kept = shared_objects.add(typ[1], val)
+        if is_kept:
+            self.process_objects[id(value)] = value
+        return value
+
     def make_cache(self, *parameters: Any, **options: Any) -> Any:
         def decorate(function: Callable[..., object]) -> object:
             self.caches.append(self.reused_caches.get(len(self.caches)) or lru_cache(*parameters)(function))
@@ -122,6 +134,7 @@ class _Function(_Loaded):
         self.checks_always: bool = stale is not None and stale.checks_always
         self.is_stale = False
         began = time.thread_time()
+        shared_objects.use(self.bindings)
         self.load(code[:1], code[1:])
         self.variables = {name: dict(namespace) for name, namespace in self.modules.items()}
         """The content of `modules` before any arguments have added to it."""
@@ -177,7 +190,7 @@ class CallLoader:
     """
 
     def __init__(self, owns_process: bool = True, is_original: Callable[[str], bool] | None = None) -> None:
-        self._owns_process, self.is_original = owns_process, is_original
+        self.owns_process, self.is_original = owns_process, is_original
         self.initialized = InitializedState()
         self.copies: WeakValueDictionary[int, Any] = WeakValueDictionary()
         """Functions and classes that came by value, by id."""
@@ -200,9 +213,11 @@ class CallLoader:
         if initializer and not self._is_initialized:
             loaded = _Loaded(self)
             try:
+                shared_objects.use(loaded.bindings)
                 loaded.load(initializer[:1], initializer[1:])
                 self._main.update(_list_helpers(loaded.functions))
-                self.initialized.run(loaded.value, loaded.functions, loaded.classes)
+                with shared_objects.watch_initializer():
+                    self.initialized.run(loaded.value, loaded.functions, loaded.classes)
             except Exception as error:
                 from zlb.core.grid_errors import WorkerLost
 
@@ -216,7 +231,7 @@ class CallLoader:
 
     def _activate(self, key: int, code: Sequence[Source], checked_bytes: int) -> Any:
         previous, is_same, self._source = self._current, key == self._source[0], (key, code)
-        is_shared = self._is_disturbed or self.initialized.has_globals or not self._owns_process
+        is_shared = self._is_disturbed or self.initialized.has_globals or not self.owns_process
         if previous and is_same and not (is_shared or previous.snapshot.may_change):
             return previous.value
         self._current = None
@@ -224,8 +239,10 @@ class CallLoader:
         if previous is not None:
             previous.check_variables()
         function = self._functions.pop(key, None)
-        if function is not previous or self._is_disturbed or not self._owns_process:
+        if function is not previous or self._is_disturbed or not self.owns_process:
             self._restore(function)
+        if function is not None and not shared_objects.use(function.bindings):
+            function.is_stale = True
         if function is not None:
             if self.initialized.has_globals:  # another function may have assigned one of them
                 for namespace in function.modules.values():
@@ -353,6 +370,8 @@ class _Unpickler(pickle.Unpickler):
             return partial(_HOOKS[name], self._hooks, found)
         if (module, name) == ("pkgutil", "resolve_name"):
             return partial(self._loaded.resolve_name, found)
+        if found is cast:
+            return self._loaded.share
         if found is lru_cache:
             return self._loaded.make_cache
         return self._loaded.load_nested if found is pickle.loads else found

@@ -1,81 +1,214 @@
-"""Gives the program's own modules the variables that the submitter has changed. See `calls/program/module_state.py`."""
+"""Gives the program's own modules the variables that the submitter has changed. See `calls/program/module_state.py`.
+
+Where possible the worker's own object takes on the submitter's state, because other variables and default arguments
+may hold it too. The same serves objects that a script's function shares with a module: see `SharedObjects`.
+"""
 
 from __future__ import annotations
 
-import io
+import builtins
 import pickle
 import sys
-from contextlib import suppress
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from importlib import import_module
-from typing import Any, NamedTuple
+from types import SimpleNamespace
+from typing import Any
 
+from zlb.calls.worker.imports import is_installed
 from zlb.calls.worker.results import notices
-from zlb.calls.worker.snapshots import UNDEFINED
+from zlb.calls.worker.snapshots import UNDEFINED, cache_by_type, is_written_in_python, take_fingerprint
 
 Variable = tuple[str, str, str]
-"""A module, the dotted name of one of its classes or an empty string, and an attribute."""
+"""A module, the dotted name of one of its classes or functions or an empty string, and an attribute."""
 Change = tuple[tuple[Variable, ...], bytes]
 """Variables that hold the same object, and its pickle. Empty bytes mean that they were deleted."""
 ModuleChanges = tuple[dict[str, bool], tuple[Change, ...]]
 """The watched modules, each with whether it must be imported before the changes are made; and the changes."""
+Place = tuple[tuple[Variable, ...], tuple[str, ...]]
+"""Variables that hold the same object, and the keys or attributes that lead on from there."""
+
+IN_PLACE = b"in place"
+"""Follows the pickle of a change if the worker should keep its own object."""
+SHARED = "zlb: shared with a module"
+"""Marks such an object in a function's pickle, as `typing.cast((SHARED, place), value)`."""
+_CONTAINERS = (OrderedDict, defaultdict, Counter, dict, list, set)
+_BASES = (*_CONTAINERS, SimpleNamespace, object)
 
 
-class _Applied(NamedTuple):
-    value: object
-    originals: dict[Variable, object]
+@cache_by_type
+def can_change_in_place(kind: type) -> bool:
+    """Return whether the items and the `__dict__` of an object are all its state, and pickle makes a copy of it."""
+    added = [vars(base) for base in kind.__mro__ if base not in _BASES]
+    return (
+        kind is not object
+        and all(base in _BASES or is_written_in_python(base) for base in kind.__mro__)
+        and (issubclass(kind, _CONTAINERS) or bool(kind.__dictoffset__))
+        and not any(
+            base.get("__slots__") or "__reduce__" in base or "__reduce_ex__" in base for base in added
+        )
+        and not hasattr(kind, "__get__")
+        and str(kind.__module__).partition(".")[0] not in ("os", "threading", "weakref", "_weakrefset")
+    )
+
+
+def _read_state(value: Any) -> tuple[list[Any], dict[str, Any]]:
+    base: Any = next((base for base in _CONTAINERS if isinstance(value, base)), None)
+    items = [] if base is None else base.items(value) if issubclass(base, dict) else base.__iter__(value)
+    return list(items), dict(vars(value)) if type(value).__dictoffset__ else {}
+
+
+def _write_state(value: Any, items: list[Any], attributes: dict[str, Any]) -> None:
+    """This bypasses the methods of subclasses, which may refuse changes."""
+    if isinstance(value, dict):
+        base: Any = OrderedDict if isinstance(value, OrderedDict) else dict
+        base.clear(value)
+        for key, item in items:
+            base.__setitem__(value, key, item)
+    elif isinstance(value, list):
+        list.__setitem__(value, slice(None), items)
+    elif isinstance(value, set):
+        set.clear(value)
+        set.update(value, items)
+    if type(value).__dictoffset__ and not (isinstance(value, dict) and vars(value) is value):
+        vars(value).clear()
+        vars(value).update(attributes)
+
+
+class _Binding:
+    """Gives a place the value from the submitter, and can take that back. `value` is what the place then holds."""
+
+    def __init__(self, place: Place, value: object, is_in_place: bool) -> None:
+        self.place, self._copy = (
+            place,
+            value,
+        )  # a finalizer of the copy must not run while its state is in use
+        own = _read_place(place)
+        self._is_in_place = is_in_place and type(own) is type(value) and can_change_in_place(type(own))
+        self.value = own if self._is_in_place else value
+        self._hidden_state = _read_state(value) if self._is_in_place else ([], {})
+        self._originals = {} if place[1] else {variable: read_variable(variable) for variable in place[0]}
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the object that it changes is no longer in its place."""
+        return self._is_in_place and _read_place(self.place) is not self.value
+
+    def switch_on(self) -> None:
+        self._swap_state()
+        for variable, original in self._originals.items():
+            if read_variable(variable) is original:
+                _write(variable, self.value)
+
+    def switch_off(self, keeps_assigned: bool) -> None:
+        """With `keeps_assigned`, a variable that was assigned in this process stays as it is."""
+        self._swap_state()
+        for variable, original in self._originals.items():
+            if not keeps_assigned or read_variable(variable) is self.value:
+                _write(variable, original)
+
+    def renew(self) -> None:
+        """While it is off, note what the variables hold now."""
+        self._originals = {variable: read_variable(variable) for variable in self._originals}
+
+    def _swap_state(self) -> None:
+        if self._is_in_place:
+            state = _read_state(self.value)
+            _write_state(self.value, *self._hidden_state)
+            self._hidden_state = state
+
+
+Bindings = list[_Binding]
+
+
+class SharedObjects:
+    """Objects that the script's functions share with modules, as after `from config import cfg`.
+
+    A function's pickle has a copy of each. While that function is in use, the module's object has the state of the
+    copy and takes its place. So the function's snapshot sees what a call changes, and the next call starts afresh.
+    """
+
+    def __init__(self) -> None:
+        self._active: Bindings = []
+        self._initialized: dict[int, object] = {}
+        """The objects that the initializer has modified, by id. They belong to the process."""
+
+    def use(self, bindings: Bindings) -> bool:
+        """Switch to those of another function; `add` appends to them. Return False if it must be loaded again."""
+        if bindings is not self._active:
+            for binding in reversed(self._active):
+                binding.switch_off(keeps_assigned=False)
+            if any(binding.is_outdated for binding in bindings):
+                self._active = []
+                return False
+            self._active = bindings
+            for binding in bindings:
+                binding.renew()
+                binding.switch_on()
+        return True
+
+    def add(self, place: Place, copy: object) -> tuple[object, bool]:
+        """Return what the function gets for its copy, and whether that belongs to the process."""
+        for module in {variable[0] for variable in place[0]}:
+            with suppress(Exception):  # a call that needs the module will raise the same
+                import_module(module)
+        if id(own := _read_place(place)) in self._initialized:
+            return own, True
+        self._active.append(binding := _Binding(place, copy, is_in_place=True))
+        binding.switch_on()
+        return binding.value, False
+
+    @contextmanager
+    def watch_initializer(self) -> Iterator[None]:
+        """Keep what the initializer does to the objects of the program's modules."""
+        values = [binding.value for binding in self._active]
+        for name, module in list(sys.modules.items()):
+            path = getattr(module, "__dict__", {}).get("__file__")
+            if isinstance(path, str) and not is_installed(path) and name.partition(".")[0] != "zlb":
+                values += (value for value in vars(module).values() if can_change_in_place(type(value)))
+        before = [(value, take_fingerprint(value)) for value in values if value is not vars(builtins)]
+        yield
+        self._initialized = {id(value): value for value, known in before if take_fingerprint(value) != known}
+        self._active = [binding for binding in self._active if id(binding.value) not in self._initialized]
+
+
+shared_objects = SharedObjects()
 
 
 class ModuleVariables:
     def __init__(self) -> None:
-        self._applied: dict[Change, _Applied] = {}
+        self._applied: dict[Change, _Binding] = {}
 
     def apply(self, modules: dict[str, bool], changes: tuple[Change, ...]) -> None:
         """Undo the changes of earlier calls, and make these. See `ModuleChanges`.
 
         A variable that the initializer or a call has assigned here stays so until the submitter changes it again.
         """
+        shared_objects.use([])
         earlier, self._applied = self._applied, {}
-        for change, (value, originals) in earlier.items():
-            for variable, original in originals.items():
-                if change not in changes or _read(variable) is value:
-                    _write(variable, original)
+        for change, binding in reversed(earlier.items()):
+            binding.switch_off(keeps_assigned=change in changes)
         for module in filter(modules.get, modules):
             with suppress(Exception):  # a call that needs the module will raise the same
                 import_module(module)
         for change in changes:
-            variables = [variable for variable in change[0] if variable[0] in sys.modules]
             try:
-                applied = earlier.get(change) or _load(variables, change[1])
+                binding = earlier.get(change) or _load(*change)
             except Exception as error:  # noqa: BLE001 - most calls will not need it
                 name = ".".join(filter(None, change[0][0]))
                 notices.add(
                     f"{name} keeps its value from the import, as yours cannot be loaded: {error!r}", name
                 )
                 continue
-            self._applied[change] = applied
-            for variable, original in applied.originals.items():
-                if _read(variable) is original:
-                    _write(variable, applied.value)
+            self._applied[change] = binding
+            binding.switch_on()
 
 
-def _load(variables: list[Variable], packed: bytes) -> _Applied:
-    value = pickle.loads(packed) if packed and variables else UNDEFINED
-    originals = {variable: _read(variable) for variable in variables}
-    if originals and packed and _is_equal(value, own := originals[variables[0]]):
-        value = own  # it may be a sentinel that default arguments refer to
-    return _Applied(value, originals)
-
-
-def _is_equal(one: object, other: object) -> bool:
-    files = io.BytesIO(), io.BytesIO()
-    try:
-        for value, file in zip((one, other), files, strict=True):
-            pickler = pickle.Pickler(file, 5)
-            pickler.fast = True  # without references, which depend on what strings are interned
-            pickler.dump(value)
-    except Exception:  # noqa: BLE001 - then it is replaced
-        return False
-    return other is not UNDEFINED and files[0].getvalue() == files[1].getvalue()
+def _load(variables: Sequence[Variable], packed: bytes) -> _Binding:
+    imported = tuple(variable for variable in variables if variable[0] in sys.modules)
+    value = pickle.loads(packed) if packed and imported else UNDEFINED
+    return _Binding((imported, ()), value, is_in_place=packed.endswith(IN_PLACE))
 
 
 def find_owner(module: str, kind: str) -> Any:
@@ -86,12 +219,19 @@ def find_owner(module: str, kind: str) -> Any:
     return owner
 
 
-def _read(variable: Variable) -> object:
+def read_variable(variable: Variable) -> object:
     return getattr(find_owner(*variable[:2]), "__dict__", {}).get(variable[2], UNDEFINED)
 
 
+def _read_place(place: Place) -> object:
+    value = read_variable(place[0][0]) if place[0] else UNDEFINED
+    for key in place[1]:
+        value = (value if type(value) is dict else getattr(value, "__dict__", {})).get(key, UNDEFINED)
+    return value
+
+
 def _write(variable: Variable, value: object) -> None:
-    if (owner := find_owner(*variable[:2])) is None or _read(variable) is value:
+    if (owner := find_owner(*variable[:2])) is None or read_variable(variable) is value:
         return
     if value is UNDEFINED:
         delattr(owner, variable[2])

@@ -17,7 +17,7 @@ from zlb.calls.worker.buffers import Source, open_source
 from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
 from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
-from zlb.calls.worker.reports import Reporter
+from zlb.calls.worker.reports import ValueReporter
 from zlb.calls.worker.results import notices, report_discarded, result_format
 from zlb.calls.worker.stray_files import SHIPPED_TIMES
 from zlb.drivers.system.workers.child import identify_machine
@@ -44,6 +44,7 @@ class Settings(NamedTuple):
     """Whether results are to be plain data instead of pickles."""
     report_to: str = ""
     """The address for `reports.py`."""
+    reports_modules: bool = False
 
 
 def _is_valid_path(path: str) -> bool:
@@ -71,7 +72,7 @@ class WorkerProgram:
         sys.path[:] = path or sys.path
         self._finder, self._variables = ProgramFinder(self._modules), ModuleVariables()
         sys.meta_path.insert(0, self._finder)
-        self._reporter = Reporter()
+        self._reporter = ValueReporter()
         self._extracted: set[Source] = set()
 
     def apply(self, pickled_settings: Source, archives: Sequence[Source]) -> None:
@@ -100,6 +101,7 @@ class WorkerProgram:
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
         self._reporter.start(settings.report_to)
+        self._finder.on_imported = self._reporter.note_import if settings.reports_modules else None
         self._finder.is_at_home, self._finder.own = directory == settings.directory, settings.own_modules
         self._finder.compare_versions(settings.versions)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent

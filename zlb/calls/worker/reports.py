@@ -11,10 +11,14 @@ import os
 import sys
 from collections.abc import Iterator
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.module_variables import read_variable
 from zlb.calls.worker.results import REPORT_MARK, notices
+
+if TYPE_CHECKING:
+    from zlb.calls.worker.module_digests import ImportRecorder
 
 REPORT_LENGTH_MAX = 400
 """Within `limits.TEXT_BYTES_MAX`, at which the notices of volunteers are cut."""
@@ -27,11 +31,12 @@ def digest_text(value: str | None) -> str:
     return sha256(ascii(value).encode()).hexdigest()[:16]
 
 
-class Reporter:
+class ValueReporter:
     def __init__(self) -> None:
         self._address = ""
         self._environment: dict[str, str] = {}
         """As it was before any code of the program ran."""
+        self._recorder: ImportRecorder | None = None
         self._read: set[str | bytes] = set()
         self._copying: tuple[object, int] | None = None
         """The instruction that last iterated over the environment. What it reads is a copy, not a setting."""
@@ -74,6 +79,20 @@ class Reporter:
             name
         ]:  # else the program has set it here
             self.send({f"${name}": digest_text(value)})
+
+    def note_import(self, module: str) -> None:
+        """Report the module's variables after this batch, except those that the initializer or a call has assigned."""
+        from zlb.calls.worker.module_digests import ImportRecorder, list_entries
+
+        self._recorder = self._recorder or ImportRecorder()
+        summaries = self._recorder.record(module)
+        values = {variable: read_variable(variable) for variable in summaries}
+
+        def report() -> None:
+            kept = (pair for pair in summaries.items() if read_variable(pair[0]) is values[pair[0]])
+            self.send(dict(entry for pair in kept for entry in list_entries(*pair)))
+
+        notices.before_next.append(report)
 
     def send(self, digests: dict[str, str]) -> None:
         start = text = f"{REPORT_MARK} {self._address}"

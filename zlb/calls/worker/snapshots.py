@@ -18,7 +18,7 @@ import pickle
 import sys
 import time
 import zlib
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cached_property, lru_cache, partial
 from itertools import repeat
 from types import (
@@ -32,6 +32,7 @@ from types import (
     MethodType,
     ModuleType,
     NoneType,
+    WrapperDescriptorType,
 )
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
@@ -62,6 +63,8 @@ _PARTS = {
 }
 """Immutable wrappers, and what they hold."""
 _WRITING_NAMES = frozenset({"globals", "setattr", "delattr", "exec", "vars", "__dict__", "__globals__"})
+_C_METHODS = BuiltinFunctionType, WrapperDescriptorType
+_IMMUTABLE_TYPE, _HEAP_TYPE = 1 << 8, 1 << 9
 UNDEFINED = object()
 
 
@@ -251,6 +254,16 @@ class FingerprintPickler(pickle.Pickler):
 def take_fingerprint(value: object) -> object:
     """Return something that changes when the value is modified, or None if it cannot be pickled."""
     return FingerprintPickler(()).fingerprint(value)
+
+
+def cache_by_type(test: Callable[[type], bool]) -> Callable[[type], bool]:
+    return lru_cache(maxsize=1024)(test)
+
+
+def is_written_in_python(kind: type) -> bool:
+    attributes = vars(kind)
+    has_c_methods = any(type(attributes.get(name)) in _C_METHODS for name in ("__new__", "__init__"))
+    return kind.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) == _HEAP_TYPE and not has_c_methods
 
 
 def _list_mutable_ids(objects: list[Any]) -> set[int]:

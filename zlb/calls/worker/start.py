@@ -3,6 +3,8 @@
 import os
 import sys
 
+FRESH_IMPORT = "--fresh-import"
+
 
 def main() -> None:
     if "zlb" not in sys.modules:
@@ -13,9 +15,14 @@ def main() -> None:
         assert spec is not None and spec.loader is not None
         sys.modules["zlb"] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules["zlb"])
-    from zlb.calls.worker.loop import serve
+    if sys.argv[1:2] == [FRESH_IMPORT]:
+        from zlb.calls.worker import fresh_import
 
-    serve(sys.argv[1:])
+        fresh_import.main(sys.argv[2])
+    else:
+        from zlb.calls.worker.loop import serve
+
+        serve(sys.argv[1:])
     os._exit(0)  # without waiting for threads that calls have left behind
 
 

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from zlb.calls.program.digests import FUNCTION, ArgumentWalk, Cache, Move, RowDigest, ValueWalk, digest_files
 from zlb.calls.program.legacy_digests import LegacyWalk
+from zlb.calls.program.module_state import list_changed_variables
 from zlb.calls.worker.imports import is_installed
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.this_process import DirectoryReader
@@ -139,6 +140,12 @@ class CurrentCode:
         parts = (
             {VERSION: walk.parts[VERSION]} if self._is_vouched else walk.parts | {ORDER: walk.order.digest()}
         )
+        if (
+            not self._is_vouched
+        ):  # only one of two runs may have imported such a module, and set its variables
+            for module in walk.late_imports:
+                changed = sorted(walk.parts.keys() & list_changed_variables(module))
+                parts[f"the variables of {module}"] = " ".join(changed).encode()
         parts[CONTENTS] = sha256(digest_files(walk.files)).digest()
         return {name: digest.hex() for name, digest in parts.items()}
 
@@ -248,7 +255,7 @@ class RowKeys:
 
 def _find_folder() -> str:
     """Return the folder of the script, or the working directory of a notebook or command."""
-    script = getattr(sys.modules.get("__main__"), "__file__", None)
+    script: str | None = getattr(sys.modules.get("__main__"), "__file__", None)
     if script and script.endswith(".py") and not is_installed(script):
         return os.path.dirname(os.path.realpath(script))
     return os.path.realpath(DirectoryReader().read())

@@ -78,7 +78,7 @@ class WatchedInputs:
     """Those of a function as a whole. `walk` has been through its code."""
 
     def __init__(self, walk: ValueWalk, reports: WorkerReports, checkpoint: str | os.PathLike[str]) -> None:
-        self._reports = reports
+        self._walk, self._reports = walk, reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
         named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
         own = os.path.realpath(checkpoint)
@@ -126,7 +126,10 @@ class WatchedInputs:
 
     def update(self, records: Records) -> bool:
         """Add what the run has shown so far. Return whether that was anything new."""
-        news: Records = {VARIABLE + name: ["differed in a worker"] for name in list(self._reports.differing)}
+        doubtful = (
+            name for name, variable in list(self._reports.differing.items()) if self._walk.has_met(variable)
+        )
+        news: Records = {VARIABLE + name: ["differed in a worker"] for name in doubtful}
         for variable, digest in list(self._reports.environment.items()):
             if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
                 news[ENVIRONMENT + variable] = [digest]

@@ -1,0 +1,227 @@
+"""However a program holds a setting, calls give plain Python's answer, or a warning names the variable.
+
+That holds on this machine and on peers, and for fresh and resumed maps. A program that is right causes no warning.
+"""
+
+import copy
+import importlib
+import re
+import sys
+from types import ModuleType
+
+import pytest
+
+import zlb
+from tests.calls.ordinary_programs import IDIOMS, PRELUDE, Idiom
+from tests.support.separate_peers import start_separate_peers
+from tests.support.waiting import wait_until
+from zlb.calls.packing import pickled_calls
+
+pytestmark = pytest.mark.slow
+ITEMS = [10, 20, 30]
+
+
+class Program:
+    """An idiom with module names of its own, so that many can share a grid."""
+
+    def __init__(self, name, idiom, folder):
+        self.prefix, self.idiom = f"lab_{name}_", idiom
+        model = f"import config\n{idiom.model}\ndef read(): return {idiom.read}"
+        for module, source in (("config", idiom.config), ("model", model)):
+            (folder / f"{self.prefix}{module}.py").write_text(PRELUDE + self.rename(source))
+        importlib.invalidate_caches()
+        self.script = ModuleType("__main__")
+        self.run(f"{PRELUDE}import config, model\ndef call(x): {idiom.call}")
+        self.run("def draw(x): return repr(call(x)), os.urandom(4)")
+
+    def rename(self, source):
+        return re.sub(r"\b(config|model)\b", rf"{self.prefix}\1", source)
+
+    def run(self, source):
+        exec(self.rename(source), vars(self.script))
+
+    def change(self, value):
+        self.run(f"v = {value}\n{self.idiom.change}")
+
+    def expect(self):
+        """Each call starts from the state of the `map`, so a trial's change to `cfg` is undone."""
+        cfg, answers = vars(self.script).get("cfg"), []
+        for item in ITEMS:
+            before = copy.copy(cfg)
+            answers.append(repr(self.script.call(item)))
+            if isinstance(cfg, dict):
+                cfg.update(before)
+            elif cfg:
+                cfg.lr = before.lr
+        return answers
+
+
+@pytest.fixture(scope="module")
+def peers(tmp_path_factory):
+    with start_separate_peers(tmp_path_factory.mktemp("machines"), 1) as peers:
+        sys.path.insert(0, str(peers.home))
+        yield peers
+        sys.path.remove(str(peers.home))
+    for name in [name for name in sys.modules if name.startswith("lab_")]:
+        del sys.modules[name]
+
+
+def open_grid(peers, place, **options):
+    return zlb.Grid(*peers.endpoints if place == "peer" else [1], state_dir=peers.state_dir, **options)
+
+
+@pytest.fixture(scope="module", params=["local", "peer"])
+def table(request, peers):
+    """Yield a grid and the programs, each of which has changed its setting before zlb first saw its modules."""
+    place = request.param
+    programs = {
+        name: Program(f"{place}{n}", idiom, peers.home) for n, (name, idiom) in enumerate(IDIOMS.items())
+    }
+    for program in programs.values():
+        program.change(2)
+    modules = [name for name in sys.modules if name.startswith(f"lab_{place}")]
+    with open_grid(peers, place) as grid:
+        grid.submit(modules.count, 0).result()  # so that one fresh import serves them all
+        yield grid, programs, place
+
+
+@pytest.fixture(autouse=True)
+def forget_warnings(monkeypatch):
+    monkeypatch.setattr(pickled_calls, "_warned", set())
+
+
+@pytest.mark.parametrize("name", IDIOMS)
+def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatch, tmp_path):
+    grid, programs, place = table
+    program, options = programs[name], {"checkpoint": tmp_path / "run.db"}
+    warns = program.idiom.warns or (program.idiom.warns_on_peers if place == "peer" else "")
+    monkeypatch.setitem(sys.modules, "__main__", program.script)
+    first = list(grid.map(program.script.draw, ITEMS, **options))
+    if warns:  # rows have functions of the same name, so an earlier one may have brought the warning about
+        assert program.rename(warns) in grid._calls.program.reports.differing
+        caplog.clear()
+        assert list(grid.map(program.script.draw, ITEMS, **options)) == first
+        assert program.rename(warns) in caplog.text
+        return
+    assert [answer for answer, _ in first] == program.expect()
+    program.change(3)
+    with pytest.raises(zlb.ZlbError, match="was written before a change to"):
+        grid.map(program.script.draw, ITEMS, **options)
+    assert [repr(answer) for answer in grid.map(program.script.call, ITEMS)] == program.expect()
+    assert not [known for known in grid._calls.program.reports.differing if program.prefix in known]
+    options["checkpoint"] = tmp_path / "second.db"
+    assert len({tuple(grid.map(program.script.draw, ITEMS, **options)) for _ in range(2)}) == 1
+
+
+def test_nine_in_ten_idioms_give_the_answer():
+    assert len(IDIOMS) >= 40
+    assert sum(bool(idiom.warns or idiom.warns_on_peers) for idiom in IDIOMS.values()) <= len(IDIOMS) / 10
+
+
+@pytest.fixture
+def make_program(peers, request, monkeypatch):
+    def make(*fields, **options):
+        program = Program(re.sub(r"\W", "_", request.node.name), Idiom(*fields, **options), peers.home)
+        monkeypatch.setitem(sys.modules, "__main__", program.script)
+        program.change(2)
+        return program
+
+    return make
+
+
+def test_a_variable_from_the_environment_stays_at_home_unless_it_is_named(
+    peers, make_program, caplog, monkeypatch
+):
+    monkeypatch.setenv("LAB_RATE", "5")
+    program = make_program(
+        "cfg = {'rate': os.getenv('LAB_RATE'), 'lr': 1}", "config.cfg['lr'] = v", "config.cfg"
+    )
+    for env, rate in ((["LAB_RATE"], "5"), ({"LAB_RATE": "7"}, "7"), (None, None)):
+        assert not caplog.text
+        with open_grid(peers, "peer", env=env) as grid:
+            assert grid.submit(program.script.call, 0).result() == {"rate": rate, "lr": 2}
+    assert 'env=["LAB_RATE"]' in caplog.text and "config.cfg.rate has another value on" in caplog.text
+
+
+def test_a_variable_that_changes_after_workers_have_read_it_causes_a_warning(
+    make_program, caplog, monkeypatch
+):
+    program = make_program("", "", "os.getenv('LAB_RATE'), len(dict(os.environ))")
+    with zlb.Grid(1) as grid:
+        for rate in "12":
+            assert not caplog.text
+            monkeypatch.setenv("LAB_RATE", rate)
+            grid.submit(program.script.call, 0).result()
+    assert 'env=["LAB_RATE"]' in caplog.text
+
+
+def test_a_trial_leaves_nothing_behind_for_other_functions(make_program):
+    program = make_program(
+        "cfg = {'lr': 1}",
+        "from config import cfg",
+        "dict(config.cfg)",
+        call="cfg[x] = 1; return model.read()",
+    )
+    read = vars(program.script)[program.rename("model")].read
+    with zlb.Grid(1) as grid:
+        for key in "ab":
+            assert grid.submit(program.script.call, key).result() == {"lr": 1, key: 1}
+            assert grid.submit(read).result() == {"lr": 1}
+
+
+@pytest.mark.parametrize("prepare", ["lambda: cfg.update(table=1)", "config.prepare"])
+def test_what_an_initializer_does_to_a_shared_object_lasts(make_program, prepare):
+    source = "cfg = {}\ndef prepare(): cfg.update(table=1)"
+    program = make_program(
+        source, f"from config import cfg; prepare = {prepare}", "config.cfg", call="return cfg, model.read()"
+    )
+    with zlb.Grid(1, initializer=program.script.prepare) as grid:
+        assert list(grid.map(program.script.call, [0, 1])) == [({"table": 1},) * 2] * 2
+
+
+@pytest.mark.parametrize(
+    ("generator", "change", "draws", "warning"),
+    [
+        ("random.Random()", "", 2, "a random state of their worker's own"),
+        ("random.Random(1)", "config.rng.seed(2)", 1, "the same random state"),
+        ("default_rng()", "", 2, None),
+        ("default_rng()", "config.rng = config.default_rng(1)", 1, "the same random state"),
+    ],
+)
+def test_workers_keep_their_own_unseeded_generator(make_program, caplog, generator, change, draws, warning):
+    imports = "from numpy.random import default_rng\n" * ("default_rng" in generator)
+    program = make_program(f"{imports}rng = {generator}", change, "config.rng.random()")
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        assert len(set(grid.map(program.script.call, [0, 1]))) == draws
+    assert [warning in message for message in caplog.messages] == [True] * bool(warning)
+
+
+def test_a_module_is_imported_once_more_whatever_the_number_of_grids(make_program, tmp_path):
+    program = make_program(
+        f"with open({str(tmp_path / 'imports')!r}, 'a') as file: print(file=file)", "", "0"
+    )
+    for _ in range(2):
+        with zlb.Grid(1) as grid:
+            grid.submit(program.script.call, 0).result()
+    assert (tmp_path / "imports").read_text() == "\n" * 4  # here, afresh, and in two workers
+
+
+def test_a_module_that_only_one_run_imports_and_changes_counts(make_program, peers, tmp_path):
+    (peers.home / "lab_lazy.py").write_text("RATE = 1")
+    program = make_program("", "", "0", call="import lab_lazy; return lab_lazy.RATE")
+    with zlb.Grid(1) as grid:
+        first = list(grid.map(program.script.draw, [0], checkpoint=tmp_path / "run.db"))
+        program.run("import lab_lazy as lazy")
+        assert list(grid.map(program.script.draw, [0], checkpoint=tmp_path / "other.db"))
+        program.run("lazy.RATE = 2")
+        with pytest.raises(zlb.ZlbError, match="the variables of lab_lazy"):
+            grid.map(program.script.draw, [0], checkpoint=tmp_path / "run.db")
+    assert first[0][0] == "1"
+
+
+def test_a_large_value_is_compared_again_in_time(make_program):
+    program = make_program("TABLE = bytearray(1 << 20)", "", "config.TABLE[0]")
+    with zlb.Grid(1) as grid:
+        grid.submit(program.script.call, 0).result()
+        program.run("config.TABLE[0] = 1")
+        wait_until(lambda: grid.submit(program.script.call, 0).result() == 1)

@@ -1,0 +1,251 @@
+"""Summarises the variables of the program's own modules, so that two processes can compare them.
+
+The submitter, a fresh import on its machine (`fresh_import.py`) and remote workers all use this.
+
+A dict or object that a module's variable holds has that variable as its *home*; of several, the one in the module
+whose import finished first. Wherever else the object occurs it counts only as a reference to its home. So a change
+shows in one place, and equal summaries also mean that the same objects are shared.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from enum import EnumType
+from hashlib import sha256
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.module_variables import Variable, can_change_in_place, find_owner
+from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join
+
+FIELDS_MAX = 256
+"""A variable is compared field by field up to this many, so that only those that have changed need to travel."""
+_METHODS = (FunctionType, staticmethod, classmethod, property)
+
+Homes = dict[int, Variable]
+"""By the id of the object."""
+
+
+class Summary(NamedTuple):
+    digest: bytes
+    kind: str = ""
+    """The type, if the value can be changed in place."""
+    fields: dict[str, Summary] | None = None
+    home: Variable | None = None
+    """Set if the value counts as a reference."""
+
+
+ModuleSummary = dict[Variable, Summary]
+
+
+def read_variables(module: str) -> dict[str, Any]:
+    """A lazy module stays unloaded."""
+    return object.__getattribute__(sys.modules[module], "__dict__")  # type: ignore[no-any-return]
+
+
+def list_namespaces(module: str) -> list[tuple[str, Mapping[str, Any]]]:
+    """Return the module's variables, and the attributes of its classes and functions under their dotted names."""
+    found: list[tuple[str, Mapping[str, Any]]] = [("", read_variables(module))]
+    for owner, members in found:  # which grows by each class, for the classes nested in it
+        for name, member in list(members.items()):
+            dotted, kind = f"{owner}.{name}".lstrip("."), type(member)
+            is_class = issubclass(kind, type) and not issubclass(kind, EnumType)
+            has_attributes = kind is FunctionType and vars(member).keys() - {"__wrapped__"}
+            is_defined_here = (is_class or has_attributes) and member.__module__ == module
+            if is_defined_here and (not owner or member.__qualname__ == dotted):
+                found.append((dotted, vars(member)))
+    return found
+
+
+def is_variable(variable: Variable, value: object) -> bool:
+    """Python, imports and the metaclasses of libraries add the other entries, in every process."""
+    module, owner, name = variable
+    kind = type(value)
+    if name == "_abc_impl" or (name.startswith("__") and name.endswith("__")) or not name.isidentifier():
+        return False
+    if issubclass(kind, ModuleType):
+        return sys.modules.get(f"{module}.{name}") is not value
+    return not owner or kind in _METHODS or not hasattr(kind, "__get__")
+
+
+def find_homes(modules: Iterable[str]) -> Homes:
+    homes: Homes = {}
+    for module in modules:
+        for name, value in list(read_variables(module).items()):
+            has_identity = can_change_in_place(type(value)) or type(value) is object  # a sentinel
+            if has_identity and is_variable((module, "", name), value):
+                homes.setdefault(id(value), (module, "", name))
+    return homes
+
+
+def list_fields(value: Any) -> Mapping[str, Any] | None:
+    """Return the items of a dict or the attributes of an object, if it consists of nothing else."""
+    kind: Any = type(value)
+    if kind is dict:
+        return value if len(value) <= FIELDS_MAX and all(type(key) is str for key in value) else None
+    if not can_change_in_place(kind) or issubclass(kind, dict | list | set):
+        return None
+    return vars(value) if kind.__getstate__ is object.__getstate__ else None
+
+
+def is_generator(value: object) -> bool:
+    kind = type(value)
+    is_of_numpy = str(kind.__module__).startswith("numpy.random") and kind.__name__ in (
+        "Generator",
+        "RandomState",
+    )
+    return is_of_numpy or issubclass(kind, random.Random)
+
+
+def find_place(value: Any) -> tuple[str, str] | None:
+    """Return the module and the name under which pickle would refer to a function or class, if it has them."""
+    if not callable(value) and type(value) not in _METHODS:
+        return None
+    with suppress(Exception):  # a proxy may raise anything
+        named: Any = value.fget if type(value) is property else value
+        owner, _, name = named.__qualname__.rpartition(".")
+        if vars(find_owner(named.__module__, owner))[name] is value:
+            return named.__module__, named.__qualname__
+    return None
+
+
+class VariableEncoder(ValueEncoder):
+    """Summarises one variable."""
+
+    def __init__(self, variable: Variable, homes: Homes) -> None:
+        super().__init__()
+        self.references: Homes = {}
+        """The homes that the summary depends on."""
+        self.has_generator = False
+        self._variable, self._homes = variable, homes
+        self._roots = _find_roots(variable[0])
+        self._fields_left = FIELDS_MAX
+        self._value: object = None
+
+    def summarize(self, value: object) -> Summary:
+        self._value = value
+        try:
+            return self._summarize(value, is_home=self._homes.get(id(value)) == self._variable)
+        except Exception:  # noqa: BLE001 - it is nested too deeply, or a proxy refuses to be read
+            self.opaque.append(type(value).__name__)
+            return Summary(b"unreadable")
+
+    def _summarize(self, value: Any, is_home: bool = False) -> Summary:
+        if not is_home and id(value) in self._homes:
+            return Summary(self.encode(value), home=self._homes[id(value)])
+        kind = type(value)
+        name = f"{kind.__module__}.{kind.__qualname__}" if can_change_in_place(kind) else ""
+        fields = list_fields(value)
+        if fields is None or len(fields) >= self._fields_left:
+            return Summary(self._encode_contents(value) if is_home else self.encode(value), name)
+        self._fields_left -= len(fields)
+        parts = {key: self._summarize(part) for key, part in list(fields.items())}
+        return Summary(join(name + ascii(list(parts)), (part.digest for part in parts.values())), name, parts)
+
+    def _encode_object(self, value: Any) -> bytes:
+        if home := self._homes.get(id(value)):
+            self.references[id(value)] = home
+            return join(ascii(home), ())
+        if value is not self._value and (place := find_place(value)):
+            return join(ascii(place), ())
+        return self._encode_contents(value)
+
+    def _encode_contents(self, value: Any) -> bytes:
+        self.has_generator |= is_generator(value)
+        if type(value) is dict:  # unlike between two runs, the order counts
+            return self._encode_all("dict", [list(value), list(value.values())])
+        return super()._encode_object(value)
+
+    def _see_text(self, text: str) -> str:
+        """A path into the program's code is the same wherever that has been put."""
+        for root in self._roots:
+            if text.startswith(root) and text[len(root) : len(root) + 1] in ("", os.sep):
+                return "\0" + text[len(root) :].replace(os.sep, "/")
+        return text
+
+    def _is_own(self, module: str) -> bool:
+        path = getattr(sys.modules.get(module), "__file__", None)
+        return module == "__main__" or not (path is None or is_installed(path))
+
+    def _encode_code(self, value: FunctionType | type | ModuleType | CodeType) -> bytes:
+        if isinstance(value, ModuleType):
+            return join(value.__name__, ())
+        if isinstance(value, CodeType):
+            constants = [constant for constant in value.co_consts if type(constant) in SCALARS]
+            return self._encode_all(value.co_qualname, (value.co_code, value.co_names, constants))
+        name = f"{value.__module__}.{value.__qualname__}"
+        if isinstance(value, type):
+            return join(name, ())
+        place = find_place(value)
+        if place and place[0] != self._variable[0]:  # it was imported, and its own module answers for it
+            return join(name, ())
+        cells = []
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # not assigned yet
+                cells.append(cell.cell_contents)
+        body = None if place else (value.__code__, vars(value))
+        return self._encode_all(name, (body, value.__defaults__, value.__kwdefaults__, cells))
+
+
+def _find_roots(module: str) -> tuple[str, ...]:
+    """Return the directory in which a module's top-level package is, with and without links resolved."""
+    variables = read_variables(module)
+    path = str(variables.get("__file__"))
+    if path not in _roots:
+        root = path
+        for _ in range(module.count(".") + 1 + ("__path__" in variables)):
+            root = os.path.dirname(root)
+        _roots[path] = tuple(
+            filter(None, (root, root and os.path.abspath(root), root and os.path.realpath(root)))
+        )
+    return _roots[path]
+
+
+_roots: dict[str, tuple[str, ...]] = {}
+
+
+def summarize_module(module: str, homes: Homes) -> ModuleSummary:
+    return {
+        variable: VariableEncoder(variable, homes).summarize(value)
+        for owner, members in list_namespaces(module)
+        for name, value in list(members.items())
+        if is_variable(variable := (module, owner, name), value)
+    }
+
+
+def name_entry(variable: Variable, keys: tuple[str, ...]) -> str:
+    """Return the short name under which a worker reports a variable, or one of its fields."""
+    return sha256(ascii((variable, keys)).encode()).hexdigest()[:10]
+
+
+def digest_entry(summary: Summary) -> str:
+    """Fields are entries of their own, so only their names count here."""
+    content = summary.digest if summary.fields is None else ascii(sorted(summary.fields)).encode()
+    return sha256(content).hexdigest()[:12]
+
+
+def list_entries(
+    variable: Variable, summary: Summary, keys: tuple[str, ...] = ()
+) -> Iterator[tuple[str, str]]:
+    yield name_entry(variable, keys), digest_entry(summary)
+    for key, field in (summary.fields or {}).items():
+        yield from list_entries(variable, field, (*keys, key))
+
+
+class ImportRecorder:
+    """Summarises each module when its import ends, before other code can change it."""
+
+    def __init__(self) -> None:
+        self._homes: Homes = {}
+        self._kept: list[object] = []
+        """The objects that have homes, so that their ids are not used again."""
+
+    def record(self, module: str) -> ModuleSummary:
+        self._homes = find_homes([module]) | self._homes
+        self._kept += (value for value in read_variables(module).values() if id(value) in self._homes)
+        return summarize_module(module, self._homes)
