@@ -127,6 +127,11 @@ def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
         ("cat *.txt", "x", "in.txt"),
         ("cat {in,other}.txt", "x", "in.txt"),
         ("cat $DATA", "x", "in.txt"),
+        ("f={}; cat ${f%.*}.txt", "x", "in.txt"),
+        ("sh -c 'cat *.txt'", "x", "in.txt"),
+        ("eval {}", "sort in.txt | wc", "in.txt"),
+        ("search", "x", "in.txt"),
+        ("for i in 1 2; do echo $i$j {}; done", "not in.txt", None),
         ("echo $PWD", "x", "."),
         ("true; ls -l", "x", "."),
         ("tool > {}.new", "x", "x.new"),
@@ -140,8 +145,9 @@ def test_the_paths_that_a_command_names_are_found(command, item, path, monkeypat
     Path("in.txt").touch()
     Path("out").mkdir()
     monkeypatch.setenv("DATA", "in.txt")
-    template = CommandPlan(CommandLine(command)).command
-    found = PathFinder(template, os.getcwd()).find((item,), template.read((item,), 1))
+    monkeypatch.setenv("BASH_FUNC_search%%", '() { grep "$1" in.txt; }')
+    plan = CommandPlan(CommandLine(command))
+    found = PathFinder(plan.command, os.getcwd(), plan.functions).find((item,), plan.command.read((item,), 1))
     assert set(found) == ({path} if path else set())
 
 

@@ -16,6 +16,7 @@ from queue import Empty, Queue
 from typing import NamedTuple
 
 from zlb.calls.commands.placeholders import Item
+from zlb.core import humanize
 from zlb.core.text_input import InputError, split_items
 from zlb.drivers.input_files import CHUNK_BYTES
 
@@ -156,7 +157,10 @@ def _check_rows(rows: Iterable[tuple[int, Item]], width: int, source: str, skips
                 has_warned = True
             yield ("",) * width or row
         elif width and (len(row) < width or any(row[width:])):
-            raise InputError(source, f"row {number} has {len(row)} columns, but the header has {width}")
+            columns = humanize.count(len(row), "column")
+            raise InputError(
+                source, f"row {number} has {columns}, but the header has {width}: check --colsep"
+            )
         else:
             yield row[:width] if width else row
 

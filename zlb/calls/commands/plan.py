@@ -65,7 +65,9 @@ class CommandPlan:
         self.transfers = Transfers(line.sends, line.returns, line.syntax)
         self.directory = _choose_directory(line.workdir, self.transfers.is_used)
         self._forced = _read_forced_variables(line.env)
-        self._variables = list_variables(" ".join([line.text, *self._list_forced_functions()]))
+        self._variables = list_variables(
+            " ".join([line.text, *(name for name in line.env if "=" not in name)])
+        )
         for name, value in self._variables.items():
             if value and not MACHINE_VARIABLE.fullmatch(name) and name not in self._forced:
                 self._forced |= (
@@ -80,8 +82,11 @@ class CommandPlan:
         }
         self._check()
 
-    def _list_forced_functions(self) -> list[str]:
-        return [value for name, value in self._forced.items() if name.startswith("BASH_FUNC_")]
+    @property
+    def functions(self) -> str:
+        """The code of the exported functions that the command may call."""
+        variables = self._variables
+        return "\n".join(code for name, code in variables.items() if code and name.startswith("BASH_FUNC_"))
 
     def _find_needed_width(self) -> int:
         texts = self.line.text, *self.transfers.own_sends, *self.transfers.returns

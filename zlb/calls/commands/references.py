@@ -10,7 +10,7 @@ import glob
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zlb.calls.commands.placeholders import Item
@@ -32,6 +32,8 @@ _ARITHMETIC = re.compile(r"\(\((?:[^()]|\([^()]*\))*\)\)")
 _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`]+""")
 _VALUE = re.compile(r"\0(\d+)\0")
 _VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(/?)")
+_EXPANSION = re.compile(r"\$?\{[^{}]*\}|\$\w+")
+_EVALUATOR = re.compile(r"eval|-c")
 _SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
 _INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
 _SCRIPT_NAME = re.compile(r".*\.(?:sh|bash|py|pl|rb|[Rr]|jl|awk|sed)")
@@ -54,8 +56,11 @@ class _Word(NamedTuple):
         return self.after in (">", ">>", "&>", "&>>", ">|")
 
 
-def _list_words(template: CommandTemplate) -> Iterator[_Word]:
-    line = template.join([f"\0{index}\0" for index in range(len(template.fields))])
+def _mark_values(template: CommandTemplate) -> str:
+    return template.join([f"\0{index}\0" for index in range(len(template.fields))])
+
+
+def _list_words(line: str) -> Iterator[_Word]:
     after = ""
     for token in _TOKEN.finditer(_ARITHMETIC.sub(" ", line).replace(" *)", " )")):
         if token[1]:
@@ -63,6 +68,20 @@ def _list_words(template: CommandTemplate) -> Iterator[_Word]:
             text = _QUOTED.sub(lambda quoted: "".join(quoted.groups("")), token[1])
             yield _Word(_expand(text), is_pattern, after)
         after = token[0]
+
+
+def _list_candidates(line: str) -> Iterator[_Word]:
+    """A path may also follow an option, as in `--in=a.txt` or `-Idir`, or be in the code for an interpreter."""
+    for word in _list_words(line):
+        if word.is_command and word.text in DIRECTORY_PROGRAMS:
+            yield _Word(".", False, " ")
+        for part in sorted({word.text, re.sub(r"^-\w", "", word.text), *_FRAGMENT.findall(word.text)}):
+            # `$name.txt` or a quoted `*.txt` may mean files, while `$name` or `'*'` alone would match anything.
+            is_specific = re.search(r"[*$]", part) and re.search(
+                r"\w", _EXPANSION.sub("", _VALUE.sub("", part))
+            )
+            after = word.after if part == word.text else " "
+            yield _Word(part, word.is_pattern or bool(is_specific), after)
 
 
 def _expand(word: str) -> str:
@@ -79,41 +98,39 @@ def _expand(word: str) -> str:
 
 
 class PathFinder:
-    """Finds the paths that a command names and that exist in `directory`, or whose own directory does."""
+    """Finds the paths that a command names and that exist in `directory`, or whose own directory does.
 
-    def __init__(self, template: CommandTemplate, directory: str) -> None:
+    `functions` is the code of the exported functions that it calls.
+    """
+
+    def __init__(self, template: CommandTemplate, directory: str, functions: str = "") -> None:
         self._directory = directory
-        self._fixed: list[str] = []
+        candidates = list(_list_candidates(f"{_mark_values(template)}\n{functions}"))
+        self._varying = [word for word in candidates if "\0" in word.text]
+        self._fixed = self._resolve_all([word for word in candidates if "\0" not in word.text], ())
         """What the command names whatever the item."""
-        self._varying: list[_Word] = []
-        for word in _list_words(template):
-            if word.is_command and word.text in DIRECTORY_PROGRAMS:
-                self._fixed.append(".")
-            # A path may follow an option, as in --in=a.txt or -Idir, or be in the code for an interpreter.
-            parts = {word.text, re.sub(r"^-\w", "", word.text), *_FRAGMENT.findall(word.text)}
-            for part in sorted(parts):
-                candidate = word if part == word.text else _Word(part, word.is_pattern, " ")
-                if "\0" in part:
-                    self._varying.append(candidate)
-                else:
-                    self._fixed += self._resolve(candidate, ())
+        self._runs_items = any(_EVALUATOR.fullmatch(word.after) for word in self._varying)
 
     def find(self, item: Item, values: Sequence[str]) -> list[str]:
-        found = [*self._fixed]
-        for word in self._varying:
-            found += self._resolve(word, values)
+        found = self._fixed + self._resolve_all(self._varying, values)
         for value in item:
-            found += self._find_nearest(value) if value not in values else ()
+            found += self._find_nearest(value)
+            if self._runs_items:
+                found += self._resolve_all(_list_candidates(value), ())
         return found
+
+    def _resolve_all(self, words: Iterable[_Word], values: Sequence[str]) -> list[str]:
+        return [path for word in words for path in self._resolve(word, values)]
 
     def _resolve(self, word: _Word, values: Sequence[str]) -> list[str]:
         path = _VALUE.sub(lambda found: values[int(found[1])], word.text)
         if found := self._find_nearest(path):
             return found
         if word.is_pattern:
-            pattern = _VALUE.sub(lambda found: glob.escape(values[int(found[1])]), word.text)
-            if match := next(glob.iglob(re.sub(r"\{[^{}]*\}", "*", pattern), root_dir=self._directory), ""):
-                return [match]
+            pattern = _EXPANSION.sub("*", word.text)
+            pattern = _VALUE.sub(lambda found: glob.escape(values[int(found[1])]), pattern)
+            if match := next(glob.iglob(pattern, root_dir=self._directory), ""):
+                return self._find_nearest(match)
         return [path] if word.is_written and path and not path.startswith(("/", "$")) else []
 
     def _find_nearest(self, path: str) -> list[str]:
@@ -129,7 +146,7 @@ class PathFinder:
 def list_redirections(template: CommandTemplate) -> Iterator[tuple[str, bool]]:
     """See `CommandCode.redirections`."""
     is_tee = appends = False
-    for word in _list_words(template):
+    for word in _list_words(_mark_values(template)):
         if word.is_command:
             is_tee, appends = word.text == "tee", False
         elif word.is_written:
@@ -143,7 +160,7 @@ def list_redirections(template: CommandTemplate) -> Iterator[tuple[str, bool]]:
 def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
     """Return the user's own programs that a command runs: the path of each, by the word that names it."""
     scripts = {}
-    for word in _list_words(template):
+    for word in _list_words(_mark_values(template)):
         if "\0" in word.text or word.is_written:
             continue
         path = os.path.join(directory, word.text)

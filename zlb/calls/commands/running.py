@@ -97,7 +97,8 @@ class CommandRows:
         for index, item in enumerate(self._items):
             self.pending[index] = item
             arguments = plan.make_arguments(item, index + 1)
-            directory: Any = self._choose_directory(item, arguments[0]) if is_placed else ""
+            will_run = not arguments[1]
+            directory: Any = self._choose_directory(item, arguments[0]) if is_placed and will_run else ""
             own = ItemSettings(directory, plan.find_own_code(item), make_tag(item) if has_tags else b"")
             yield arguments if own == NO_ITEM_SETTINGS else (*arguments, own)
 
@@ -109,7 +110,7 @@ class CommandRows:
         if self._needs_directory and self._proof is None:
             return plan.directory
         if len(item) not in self._finders:
-            self._finders[len(item)] = PathFinder(plan.find_template(item), plan.directory)
+            self._finders[len(item)] = PathFinder(plan.find_template(item), plan.directory, plan.functions)
         paths = self._finders[len(item)].find(item, values)
         if not self._needs_directory:
             if not (paths or plan.line.workdir):

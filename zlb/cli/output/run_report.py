@@ -6,7 +6,9 @@ import codecs
 import json
 import os
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
@@ -72,6 +74,8 @@ class RunReport:
         elif outcome.is_resumed or not self._options.is_live:
             self._write(1, item, stdout)
             self._write(2, item, stderr)
+        elif not is_stored:  # it was shown already, and reading it deletes its files
+            deque(chain(stdout, stderr), maxlen=0)
 
     def _count(self, item: Item, outcome: CallOutcome, ending: _Ending) -> None:
         if not ending.error:
