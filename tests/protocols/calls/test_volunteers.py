@@ -81,7 +81,7 @@ class Program:
         return [event.ended.outcome for event in self.events if isinstance(event, AttemptEnded)]
 
 
-def test_only_volunteers_are_asked_for_data_and_their_results_are_marked():
+def test_only_the_results_of_volunteers_are_marked_as_data():
     program = Program("ann!", "eve", "bob!")
     for number in (1, 2):
         program.submit(number)
