@@ -177,6 +177,8 @@ def test_what_an_initializer_does_to_a_shared_object_lasts(make_program, prepare
     )
     with zlb.Grid(1, initializer=program.script.prepare) as grid:
         assert list(grid.map(program.script.call, [0, 1])) == [({"table": 1},) * 2] * 2
+        program.run("cfg['lr'] = 2")
+        assert grid.submit(program.script.call, 0).result() == ({"table": 1, "lr": 2},) * 2
 
 
 @pytest.mark.parametrize(

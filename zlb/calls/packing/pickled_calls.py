@@ -300,8 +300,16 @@ def pack(
 def _find_shared(pickler: Any, places: Mapping[int, Place]) -> list[object]:
     """Return the objects with a place that a pickler has met, each before those that contain it."""
     memo = pickler.memo.copy()
-    found = sorted((memo[number] for number in places.keys() & memo.keys()), key=operator.itemgetter(0))
-    return [part for _, part in reversed(found)]
+    found = places.keys() & memo.keys()
+    paths = {(variable, places[number][1]) for number in found for variable in places[number][0]}
+
+    def is_field_of_another(number: int) -> bool:
+        """It then comes with that object's state, and marking each would take a copy of the memo."""
+        variables, keys = places[number]
+        return bool(keys) and (variables[0], keys[:-1]) in paths
+
+    entries = [memo[number] for number in found if not is_field_of_another(number)]
+    return [part for _, part in sorted(entries, key=operator.itemgetter(0), reverse=True)]
 
 
 def _dump_shared(pickler: Any, file: io.BytesIO, part: object, place: Place) -> None:

@@ -62,7 +62,7 @@ class ModuleWatcher:
         """Add the modules that a pickle can reach. Return whether there are any new ones."""
         count = len(self.modules)
         self._list_unwatched()
-        pending = [find_words(pickled)] if self.may_be_named(pickled) else []
+        pending = [find_words(pickled)] if self._may_name_new_module(pickled) else []
         with watched_modules.lock:
             while pending:
                 for name in _find_named(pending.pop(), self.modules):
@@ -73,6 +73,14 @@ class ModuleWatcher:
         if self.modules:
             self.doubts.note_pickle(pickled)
         return len(self.modules) > count
+
+    def _may_name_new_module(self, pickled: bytes) -> bool:
+        """Searching for a few names is much faster than finding all the words."""
+        groups = list_own_imported()
+        members = (
+            member for top in filter(pickled.__contains__, self._unwatched) for member in groups.get(top, ())
+        )
+        return any(name not in self.modules and last in pickled for last, name in members)
 
     def _list_unwatched(self) -> None:
         groups = list_own_imported().items()

@@ -21,9 +21,11 @@ from types import (
     GenericAlias,
     MappingProxyType,
     ModuleType,
+    SimpleNamespace,
     UnionType,
 )
 
+from zlb.calls.worker.library_values import is_stateless
 from zlb.calls.worker.snapshots import IMMUTABLE, is_written_in_python
 
 REFERENCES_MAX = 512
@@ -49,6 +51,7 @@ _CONTAINERS = {
     OrderedDict,
     deque,
     partial,
+    SimpleNamespace,
     BuiltinFunctionType,
 }
 _MARK = [object()]
@@ -75,7 +78,12 @@ class ObjectGraph:
         while pending:
             part = pending.pop()
             kind = type(part)
-            if kind in _CONSTANTS or issubclass(kind, type | ModuleType) or id(part) in found:
+            if (
+                kind in _CONSTANTS
+                or issubclass(kind, type | ModuleType)
+                or id(part) in found
+                or is_stateless(kind)
+            ):
                 continue
             if not all(map(_is_transparent, kind.__mro__)):
                 return False

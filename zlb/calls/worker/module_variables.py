@@ -131,8 +131,8 @@ class SharedObjects:
 
     def __init__(self) -> None:
         self._active: Bindings = []
-        self._initialized: dict[int, object] = {}
-        """The objects that the initializer has modified, by id. They belong to the process."""
+        self._initialized: dict[int, tuple[object, dict[Any, object]]] = {}
+        """The objects that the initializer has modified, by id, with the entries that it has assigned."""
 
     def use(self, bindings: Bindings) -> bool:
         """Switch to those of another function; `add` appends to them. Return False if it must be loaded again."""
@@ -167,10 +167,27 @@ class SharedObjects:
             path = getattr(module, "__dict__", {}).get("__file__")
             if isinstance(path, str) and not is_installed(path) and name.partition(".")[0] != "zlb":
                 values += (value for value in vars(module).values() if can_change_in_place(type(value)))
-        before = [(value, take_fingerprint(value)) for value in values if value is not vars(builtins)]
+        before = [
+            (value, take_fingerprint(value), dict(_list_entries(value)))
+            for value in values
+            if value is not vars(builtins)
+        ]
         yield
-        self._initialized = {id(value): value for value, known in before if take_fingerprint(value) != known}
+        for value, fingerprint, entries in before:
+            if take_fingerprint(value) != fingerprint:
+                now = _list_entries(value).items()
+                assigned = {key: part for key, part in now if entries.get(key, UNDEFINED) is not part}
+                self._initialized[id(value)] = value, assigned
         self._active = [binding for binding in self._active if id(binding.value) not in self._initialized]
+
+    def restore_initialized(self, value: object) -> None:
+        """Put back the entries that the initializer has assigned in an object which the submitter has changed."""
+        if id(value) in self._initialized:
+            _list_entries(value).update(self._initialized[id(value)][1])
+
+
+def _list_entries(value: object) -> dict[Any, object]:
+    return value if isinstance(value, dict) else getattr(value, "__dict__", {})
 
 
 shared_objects = SharedObjects()
@@ -203,6 +220,8 @@ class ModuleVariables:
                 continue
             self._applied[change] = binding
             binding.switch_on()
+            if change not in earlier:
+                shared_objects.restore_initialized(binding.value)
 
 
 def _load(variables: Sequence[Variable], packed: bytes) -> _Binding:

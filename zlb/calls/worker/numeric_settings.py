@@ -58,11 +58,22 @@ def _read_traps(decimal: Any) -> Values:
 
 @cache
 def _make_default_context(decimal: Any) -> Any:
-    return decimal.Context(traps=[getattr(decimal, name) for name, is_set in _TRAPS.items() if is_set])
+    return decimal.Context(
+        capitals=1, traps=[getattr(decimal, name) for name, is_set in _TRAPS.items() if is_set], **_DECIMAL
+    )
 
 
-def _has_default_traps(decimal: Any) -> bool:
-    return bool(decimal.getcontext().traps == _make_default_context(decimal).traps)
+def _has_default_python_settings() -> bool:
+    """A shortcut for the first three of `_LIBRARIES`, which nearly every program has imported."""
+    if sys.get_int_max_str_digits() != sys.int_info.default_max_str_digits:
+        return False
+    if "decimal" not in sys.modules:
+        return True
+    try:
+        context, default = sys.modules["decimal"].getcontext(), _make_default_context(sys.modules["decimal"])
+    except AttributeError:  # still being imported, or blocked
+        return False
+    return bool(_get_decimal(context) == _get_decimal(default) and context.traps == default.traps)
 
 
 def _write_traps(decimal: Any, values: Values) -> None:
@@ -81,6 +92,7 @@ def _write_jax(jax: Any, values: Values) -> None:
 
 
 _DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999_999, "Emax": 999_999, "clamp": 0}
+_get_decimal = attrgetter("capitals", *_DECIMAL)
 _TRAPS = dict.fromkeys(("Clamped", "FloatOperation", "Inexact", "Rounded", "Subnormal", "Underflow"), False)
 _TRAPS |= dict.fromkeys(("DivisionByZero", "InvalidOperation", "Overflow"), True)
 
@@ -89,10 +101,9 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda _: {"maxdigits": sys.get_int_max_str_digits()},
         lambda _, values: sys.set_int_max_str_digits(**values),
         lambda _: {"maxdigits": sys.int_info.default_max_str_digits},
-        lambda _: sys.get_int_max_str_digits() == sys.int_info.default_max_str_digits,
     ),
     ("decimal", "context"): _attributes(lambda decimal: decimal.getcontext(), capitals=1, **_DECIMAL),
-    ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS, _has_default_traps),
+    ("decimal", "traps"): _LibrarySettings(_read_traps, _write_traps, lambda _: _TRAPS),
     ("numpy", "errors"): _LibrarySettings(
         lambda numpy: numpy.geterr(),
         _write_numpy,
@@ -118,7 +129,9 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
     )._replace(write=_write_jax),
 }
 """By module and a label. Both are sent to peers, so they must not change."""
-_MODULES = [name for name, _ in _LIBRARIES]
+_ALL = list(_LIBRARIES.items()), [name for name, _ in _LIBRARIES]
+_THIRD_PARTY = _ALL[0][3:], _ALL[1][3:]
+"""Entries of `_LIBRARIES`, and the module of each."""
 
 _overwritten: dict[tuple[str, str], Values] = {}
 """In a worker: its own values of the settings that a submitter has changed."""
@@ -128,7 +141,8 @@ def capture_settings() -> bytes:
     """Return the calling thread's settings; empty if all have their default values."""
     changed = {}
     # This runs at every `submit`, and most of the libraries are not imported.
-    for key, library in compress(_LIBRARIES.items(), map(sys.modules.__contains__, _MODULES)):
+    entries, modules = _THIRD_PARTY if _has_default_python_settings() else _ALL
+    for key, library in compress(entries, map(sys.modules.__contains__, modules)):
         if (module := sys.modules.get(key[0])) is None:
             continue
         try:
