@@ -65,6 +65,15 @@ def test_a_self_test_that_cannot_run_names_the_path(tmp_path, monkeypatch):
         Sandbox()
 
 
+def test_a_python_that_is_installed_below_tmp_passes_the_self_test(monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/tmp") as prefix:
+        Path(prefix, "bin").mkdir()
+        Path(prefix, "lib").symlink_to(Path(sys.base_prefix, "lib"))
+        python = shutil.copy(sys.executable, Path(prefix, "bin/python"))
+        monkeypatch.setattr(sys, "executable", str(python))
+        assert run_inside(Sandbox(), ["echo", "confined"]) == "confined\n"
+
+
 def test_a_directory_in_var_tmp_can_be_allowed():
     with tempfile.TemporaryDirectory(dir="/var/tmp") as data:
         Path(data, "table").touch()

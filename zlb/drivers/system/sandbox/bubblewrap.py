@@ -57,7 +57,8 @@ SELF_TEST = """
 import os, sys
 canary, *namespaces = sys.argv[1:]
 assert not os.path.exists(canary), "it sees the temporary directory"
-assert not os.access("/", os.W_OK) and not os.access(sys.prefix, os.W_OK), "it can write outside its scratch"
+for path in "/", os.path.dirname(os.__file__):  # of sys.prefix only parts are mounted, and it may be in /tmp
+    assert not os.access(path, os.W_OK), "it can write outside its scratch"
 for name in namespaces:
     assert os.readlink("/proc/self/ns/" + name.partition(":")[0]) != name, "it shares the namespace " + name
 status = open("/proc/self/status").read()
