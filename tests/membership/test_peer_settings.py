@@ -97,6 +97,16 @@ def test_the_sandbox_is_off_until_chosen_then_remembered_and_fails_closed(
     assert not start("peer").options.sandbox
 
 
+@needs_sandbox
+def test_joining_with_the_line_for_a_lender_ends_the_trust_in_the_owner(offline, start):
+    line = offline.invite(is_own=True)
+    start("peer", "--join", line, "--trust-owner")
+    assert start("peer", "--join", line).options.trust_owner
+    assert start("peer", "--sandbox", "--save").options.trust_owner
+    lender = start("peer", "--join", offline.invite(GridRole.WORKER), "--sandbox")
+    assert not lender.options.trust_owner and not start("peer").options.trust_owner
+
+
 def test_create_takes_and_remembers_the_options_of_a_peer(start, tmp_path):
     assert start("grid", "create", "--policy", "best").exit_code == 2 and not find_grid(tmp_path / "lab")
     created = start("grid", "create", "--slots", "3", "--beacon", "--functions-from", KEY, "--idle-only")

@@ -47,6 +47,7 @@ def remember_settings(grid: GridMembership, settings: PeerSettings, replace: boo
     """Store the settings that are given. Raise `ZlbError` if that fails.
 
     With `replace`, forget the others. With `add`, given keys and paths join the saved ones instead of replacing them.
+    Otherwise they come from a join line, and one that asks for the sandbox promises that the owner's code is confined.
     """
 
     def change(record: GridRecord) -> None:
@@ -55,6 +56,8 @@ def remember_settings(grid: GridMembership, settings: PeerSettings, replace: boo
                 setattr(record, name, tuple(dict.fromkeys(getattr(record, name) + value)))
             elif value or replace:
                 setattr(record, name, value)
+        if settings.sandbox and not add:
+            record.trust_owner = settings.trust_owner
 
     grid.change(change, must_save=True)
 
