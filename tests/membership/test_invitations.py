@@ -110,3 +110,8 @@ def test_a_host_name_is_shown_as_inert_text(offline, owner, monkeypatch):
     monkeypatch.setattr("socket.gethostname", lambda: "desk\x1b[2J" + "x" * 99)
     offline.join("lab")
     assert owner("members").stdout.splitlines()[-1].split()[:2] == ["lab", r"desk\x1b[2J" + "x" * 56]
+
+
+def test_the_sandbox_is_not_suggested_for_a_role_whose_results_run_code(owner):
+    assert "--sandbox" not in owner("invite", "--role", "submitter").output
+    assert "--sandbox" in owner("invite", "--role", "worker").output

@@ -91,11 +91,11 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
 def _explain_role(grid: GridMembership, role: GridRole) -> None:
     if permits(role, Operation.RETURN_PICKLES):
         click.echo(f"the results of a {role.name.lower()} can run any code in your programs", err=True)
-    else:
+    else:  # only this role suits a lender, so only it comes with the sandbox
         click.echo("a worker gets calls only from Grid(volunteers=True) and zlb run --volunteers", err=True)
-    click.echo("on Linux, add this to run Python functions without access to its files: --sandbox", err=True)
+        click.echo("on Linux, add this to run functions without access to its files: --sandbox", err=True)
     key = own_key(grid.state_dir).fingerprint
-    click.echo(f"or this, to run yours with the full rights of its user: --functions-from {key}", err=True)
+    click.echo(f"add this to run your functions with its user's rights: --functions-from {key}", err=True)
 
 
 def _is_output_merged() -> bool:
