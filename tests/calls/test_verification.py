@@ -14,6 +14,7 @@ from zlb.calls.packing.volunteer_results import DataResults, decode_results
 from zlb.calls.worker.plain_data import encode_results
 from zlb.cli import main
 from zlb.drivers.state_dir import State
+from zlb.membership.bans import lift_ban
 from zlb.protocols.verification.trust import PROBATION, STRANGER
 from zlb.search.request import parse_call_verification
 
@@ -242,3 +243,8 @@ def test_verify_is_parsed():
 def test_an_invalid_verify_is_refused(text):
     with pytest.raises(ValueError, match="not"):
         parse_call_verification(text)
+
+
+def test_a_ban_names_the_complete_command_that_lifts_it(referee, tmp_path, caplog):
+    referee.ban("lab.key.p-1", "it differs")
+    assert lift_ban(tmp_path, caplog.messages[0].partition("zlb grid unban ")[2]).why == "it differs"

@@ -6,6 +6,7 @@ Answers arrive in the runner's thread and in the thread that handles large resul
 from __future__ import annotations
 
 import logging
+import shlex
 import threading
 import time
 from collections.abc import Callable
@@ -80,7 +81,8 @@ class Referee:
             if machine in self.banned or machine == self._machine:
                 return
             self.banned |= {machine}
-        log.warning("%s is banned: %s. To lift the ban: zlb grid unban", node, why)
+        remedy = f"If the result depends on the machine, lift the ban: zlb grid unban {shlex.quote(node)}"
+        log.warning("%s is banned: %s. %s", node, why, remedy)
         self._expel(machine)
         for watcher in self._watchers:
             if on_ban := watcher():
