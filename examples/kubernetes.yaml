@@ -1,9 +1,13 @@
 # Four peers on a Kubernetes cluster. Each ends when it has had nothing to do for a minute, and so does the job.
 #
-#   zlb grid create                                 # once, on a machine that the pods reach: it goes on as a peer
-#   zlb grid invite --uses 100 --expires 1d         # there, too: prints an invitation for a hundred pods
-#   kubectl create secret generic zlb --from-literal=invitation='zlb1:...'
-#   kubectl create -f kubernetes.yaml               # as often as there is work
+#   zlb grid create                                   # once, on a machine that the pods reach; it stays a peer
+#   zlb grid invite --own                             # there too
+#   zlb grid join --state-dir cluster 'zlb1:...'      # once: all pods together are one member of the grid
+#   kubectl create secret generic zlb --from-file cluster/grid.json,cluster/curve.key,cluster/key.pem
+#   kubectl create -f kubernetes.yaml                 # as often as there is work
+#
+# To lend GPUs, add nvidia.com/gpu to the limits. Since Kubernetes 1.28, running out of memory can end the whole pod
+# rather than one call, so declare what large calls need with memory= or --memory.
 #
 # The image zlb has these three lines, built in a clone and pushed to where your cluster finds it:
 #
@@ -28,19 +32,23 @@ spec:
       containers:
         - name: peer
           image: zlb
-          command: [zlb-peer, --join, $(INVITATION), --slots, $(SLOTS), --exit-when-idle, 60s]
+          command:
+            - sh
+            - -c
+            - >-
+              umask 077 && mkdir -p "$ZLB_STATE_DIR" && cp "$MEMBER"/* "$ZLB_STATE_DIR" &&
+              exec zlb-peer --trust-owner --slots "$SLOTS" --exit-when-idle 60s
           env:
-            - name: INVITATION
-              valueFrom:
-                secretKeyRef:
-                  name: zlb
-                  key: invitation
+            - name: MEMBER
+              value: /member
             - name: SLOTS
               valueFrom:
                 resourceFieldRef:
                   resource: limits.cpu
             - name: ZLB_STATE_DIR
-              value: /state
+              value: /scratch/state
+            - name: HOME
+              value: /scratch
           resources:
             requests:
               cpu: "2"
@@ -51,8 +59,14 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
           volumeMounts:
-            - name: state
-              mountPath: /state
+            - name: scratch
+              mountPath: /scratch
+            - name: member
+              mountPath: /member
+              readOnly: true
       volumes:
-        - name: state
+        - name: scratch
           emptyDir: {}
+        - name: member
+          secret:
+            secretName: zlb

@@ -1,22 +1,39 @@
 #!/bin/sh
-# Peers on the nodes of a Slurm job. Each ends when it has had nothing to do for a minute, and so does the job.
+# Runs a peer on each node of a Slurm job. Each ends when it has had nothing to do for a minute, and so does the job.
 #
-#   zlb grid create                                   # once, on a machine that the nodes reach: it goes on as a peer
-#   zlb grid invite --uses 100 --expires 1d           # there, too: prints an invitation for a hundred nodes
-#   sbatch --nodes 4 slurm.sh 'zlb1:...'              # as often as there is work
+#   zlb grid create                                      # once, on a machine that the nodes reach; it stays a peer
+#   zlb grid invite --own                                # there too
+#   zlb grid join --state-dir ~/zlb-cluster 'zlb1:...'   # once, where the nodes can read that directory
+#   sbatch --nodes 4 --time 8:00:00 slurm.sh             # as often as there is work
+#
+# The whole cluster is one member of the grid, so Slurm never sees an invitation. Arguments are passed to zlb-peer.
+# The nodes run the code of all the owner's machines. For one person's only, replace --trust-owner by --functions-from.
 #
 #SBATCH --job-name=zlb
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
+#SBATCH --signal=B:USR1@120
 
-: "${1:?sbatch slurm.sh INVITATION, see the comment in this file}"
+member=${ZLB_MEMBER:-$HOME/zlb-cluster}
+if [ ! -r "$member/grid.json" ]; then
+    echo "$member is not a member of a grid: run zlb grid join --state-dir $member 'zlb1:...'" >&2
+    exit 2
+fi
 
-# Home directories are shared, but each node is a machine of its own. At SIGTERM peers hand back what is half done.
+# Home directories are shared, so each node works on a private copy of the keys.
+export ZLB_STATE_DIR="${TMPDIR:-/tmp}/zlb-$SLURM_JOB_ID"
 srun sh -c '
+    mkdir -m 700 "$ZLB_STATE_DIR" || exit
+    trap "rm -r \"\$ZLB_STATE_DIR\"" EXIT
     trap : TERM
-    ZLB_STATE_DIR=$(mktemp -d) && export ZLB_STATE_DIR
-    zlb-peer --join "$1" --exit-when-idle "${ZLB_IDLE:-60s}"
-    status=$?
-    rm -r "$ZLB_STATE_DIR"
-    exit $status
-' peer "$1"
+    cp -p "$0/grid.json" "$0/curve.key" "$0/key.pem" "$ZLB_STATE_DIR" || exit
+    zlb-peer --trust-owner --exit-when-idle "${ZLB_IDLE:-60s}" "$@" &
+    echo $! >"$ZLB_STATE_DIR/pid"
+    wait $! || wait $!
+' "$member" "$@" &
+peers=$!
+
+# Two minutes before the time limit the peers stop taking calls. Only they get the signal, which would kill a call.
+drain() { srun --overlap sh -c 'kill -s USR1 "$(cat "$ZLB_STATE_DIR/pid")"'; }
+trap drain USR1
+wait $peers || wait $peers # a signal ends the first wait

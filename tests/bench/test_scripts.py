@@ -20,10 +20,11 @@ NO_BENCHMARKS = {
     "rivals",
     "scale_data",
     "sklearn_search",
+    "slurm",
     "storm",
     "storm_calls",
 }
-"""Run by tests of their own, by other benchmarks, and by bin/check; `sklearn_search` needs downloads."""
+"""Run by tests of their own, by other benchmarks, and by bin/check. `sklearn_search` needs downloads, `slurm` root."""
 NO_TIME = ("--seconds", "0")
 """A busy machine can miss a whole measurement window. This makes it happen in every run."""
 PARTS = {

@@ -1,20 +1,14 @@
 """The systemd unit in examples/: systemd takes it, and zlb-peer takes what it asks for."""
 
-import configparser
+import re
 import shlex
 import shutil
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
-from click.testing import Result
 
-from zlb.drivers.lending import LendingPolicy
-from zlb.peer import run_peer
-
-Call = Callable[..., Result]
+from zlb.cli.commands.peer import peer
 
 
 @pytest.fixture
@@ -22,24 +16,16 @@ def unit(root: Path) -> Path:
     return root / "examples" / "zlb-peer.service"
 
 
-def test_its_command_is_one_that_zlb_peer_takes(
-    unit: Path, call: Call, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    asked: list[run_peer.PeerOptions] = []
-    monkeypatch.setattr(run_peer, "run_peer", lambda options, *_: asked.append(options))
-    # systemd repeats Environment=, configparser keeps the last
-    settings = configparser.RawConfigParser(strict=False)
-    settings.optionxform = str  # type: ignore[assignment,method-assign]
-    settings.read(unit)
-    service: Any = settings["Service"]
-    program, *arguments = shlex.split(service["ExecStart"])
-    assert program.endswith("/bin/zlb-peer")
-    result = call("peer", *arguments)
-    assert (result.exit_code, result.output) == (0, "bye\n")
-    (options,) = asked
-    assert options.lending == LendingPolicy(0.75, 19, True)
-    assert service["Environment"] == "ZLB_STATE_DIR=%S/" + service["StateDirectory"]
-    assert (service["KillSignal"], service["RestartPreventExitStatus"]) == ("SIGTERM", "2")
+def test_it_is_the_unit_that_zlb_service_writes(unit: Path) -> None:
+    from zlb.drivers.system.services.systemd import define_unit
+
+    _, text = unit.read_text().split("\n\n", 1)
+    (command,) = re.findall("^ExecStart=(.*)", text, re.MULTILINE)
+    assert text == define_unit(command)
+    program, *arguments = shlex.split(command)
+    with peer.make_context(Path(program).name, arguments) as context:
+        assert context.info_name == "zlb-peer"
+        assert context.params["trust_owner"] and context.params["idle_only"]
 
 
 def test_systemd_has_nothing_to_say_against_it(unit: Path, tmp_path: Path) -> None:

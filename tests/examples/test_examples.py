@@ -8,9 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from zlb.cli.commands.peer import peer as peer_command
-from zlb.core.limits import SECOND
-
 pytestmark = pytest.mark.slow
 
 
@@ -71,38 +68,6 @@ def test_words_of_a_list(root: Path, environment: dict[str, str], tmp_path: Path
         assert run(root, environment, "search_words.py", str(words), wanted) == [word]
 
 
-def test_peers_of_a_slurm_job_have_a_state_directory_each_that_goes_with_them(
-    root: Path, environment: dict[str, str], tmp_path: Path
-) -> None:
-    """Slurm itself was tried by hand: `srun` only runs its command on each node."""
-    for name, script in {
-        "srun": '"$@" && "$@"',
-        "zlb-peer": 'test -d "$ZLB_STATE_DIR" && echo "$ZLB_STATE_DIR" "$@"',
-    }.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / name).chmod(0o755)
-    with_slurm = environment | {"PATH": f"{tmp_path}:{environment['PATH']}"}
-    first, second = (line.split(" ", 1) for line in run(root, with_slurm, "slurm.sh", "zlb1:abc"))
-    assert first[1] == second[1] == "--join zlb1:abc --exit-when-idle 60s"
-    assert first[0] != second[0] and not Path(first[0]).exists()
-    without = subprocess.run([root / "examples/slurm.sh"], capture_output=True, text=True, check=False)
-    assert without.returncode == 2 and "sbatch slurm.sh INVITATION" in without.stderr
-
-
-def test_the_kubernetes_manifest_fits_its_schema(root: Path) -> None:
-    kubernetes_validate = pytest.importorskip("kubernetes_validate")
-    import yaml
-
-    manifest = yaml.safe_load((root / "examples/kubernetes.yaml").read_text())
-    kubernetes_validate.validate(manifest, kubernetes_validate.latest_version(), strict=True)
-    (container,) = manifest["spec"]["template"]["spec"]["containers"]
-    command, *arguments = container["command"]
-    assert command == "zlb-peer"
-    filled = [argument.replace("$(SLOTS)", "2") for argument in arguments]
-    with peer_command.make_context("zlb-peer", filled) as context:
-        assert (context.params["slots"], context.params["exit_when_idle"]) == (2, 60 * SECOND)
-
-
 def test_every_example_is_tested(root: Path) -> None:
-    # ten above, hashcash.sh, the packages in test_example_*.py, the unit in tests/cli/test_service.py
+    # eight above, hashcash.sh, those of test_example_*.py and test_clusters.py, the unit in tests/cli/test_service.py
     assert len(list((root / "examples").iterdir())) == 14

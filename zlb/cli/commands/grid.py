@@ -17,6 +17,7 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.init_process import leave_process_one
 
 if TYPE_CHECKING:
     from zlb.membership.grid_membership import GridMembership
@@ -102,6 +103,7 @@ def create(**given: Any) -> None:
     from zlb.membership.grid_owner import create_grid, require_usable_endpoint
     from zlb.membership.peer_settings import remember_settings
 
+    leave_process_one()
     state_dir: Path = given["state_dir"]
     has_role = _check_role(given)
     options = peer.read_options(given)

@@ -28,6 +28,7 @@ from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, Neig
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 from zlb.drivers.state_dir import is_peer_id
+from zlb.drivers.system.init_process import leave_process_one
 
 if TYPE_CHECKING:
     from zlb.membership.grid_membership import GridMembership
@@ -182,6 +183,11 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
+    from zlb.drivers.system.this_process import hide_argument
+
+    if given["join"]:
+        hide_argument(given["join"])  # process 1 keeps its own copy of the arguments
+    leave_process_one()
     options = make_options(ctx, given)
     if ctx.get_parameter_source("listen") is ParameterSource.DEFAULT:
         run_at_free_port(options, lambda chosen: serve(chosen, given["state_dir"], given))

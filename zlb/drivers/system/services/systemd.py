@@ -16,6 +16,32 @@ _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 _systemctl = partial(run_manager, "systemctl", "--user")
 
 
+def define_unit(command: str) -> str:
+    """Return the unit that runs a peer with this `ExecStart`. examples/zlb-peer.service is made from it too."""
+    return f"""\
+[Unit]
+Description={DESCRIPTION}
+
+[Service]
+Type=exec
+ExecStart={command}
+Restart=on-failure
+RestartSec=10
+RestartPreventExitStatus={ExitCode.USAGE:d}
+TimeoutStopSec=10
+# Nice values count only within a unit.
+CPUWeight=10
+# A function that runs out of memory must not take the peer with it.
+OOMPolicy=continue
+# Lets the kernel enforce the limits of --sandbox.
+Delegate=yes
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=default.target
+"""
+
+
 class SystemdUnit(LoginService):
     kind = "systemd user unit"
     log = f"journalctl --user -u {NAME}"
@@ -45,29 +71,7 @@ class SystemdUnit(LoginService):
         # Variables are expanded in arguments, but not in the program's path.
         words = sys.executable, "-P", "-m", "zlb", "peer", *(word.replace("$", "$$") for word in arguments)
         command = " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
-        return f"""\
-# {MARKER}
-[Unit]
-Description={DESCRIPTION}
-
-[Service]
-Type=exec
-ExecStart={command}
-Restart=on-failure
-RestartSec=10
-RestartPreventExitStatus={ExitCode.USAGE:d}
-TimeoutStopSec=10
-# Nice values count only within a unit.
-CPUWeight=10
-# A function that runs out of memory must not take the peer with it.
-OOMPolicy=continue
-# Lets the kernel enforce the limits of --sandbox.
-Delegate=yes
-NoNewPrivileges=yes
-
-[Install]
-WantedBy=default.target
-"""
+        return f"# {MARKER}\n{define_unit(command)}"
 
     def _start(self) -> None:
         _systemctl("daemon-reload")
