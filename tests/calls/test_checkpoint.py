@@ -26,6 +26,7 @@ import pytest
 import zlb
 from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint import map_checkpoint, store
+from zlb.calls.map.checkpoint.code_versions import KeyForm
 from zlb.calls.program.digests import Cache, ValueWalk
 
 DEADLINE_S = 60
@@ -572,6 +573,15 @@ def test_a_moved_project_resumes_and_a_changed_environment_is_reported(monkeypat
     monkeypatch.setenv("LAB_RATE", "2")
     warning, results = run_script(source).splitlines()
     assert results == first and "the environment variable LAB_RATE" in warning
+
+
+def test_another_project_with_the_same_checkpoint_is_not_taken_for_a_move(tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    first.mkdir()
+    earlier, today = (KeyForm("code", str(folder), str(tmp_path / "sweep.db")) for folder in (first, second))
+    assert earlier.find_move(today) is None
+    first.rename(second)
+    assert earlier.find_move(today) == (str(second), str(first))
 
 
 def count_committed():
