@@ -115,3 +115,13 @@ def test_a_host_name_is_shown_as_inert_text(offline, owner, monkeypatch):
 def test_the_sandbox_is_not_suggested_for_a_role_whose_results_run_code(owner):
     assert "--sandbox" not in owner("invite", "--role", "submitter").output
     assert "--sandbox" in owner("invite", "--role", "worker").output
+
+
+def test_revoking_the_former_name_of_a_machine_that_is_back_says_that_it_stays(offline, owner):
+    offline.join("lab")
+    offline.join("neighbour")
+    assert "still a member" not in owner("revoke", "lab").output
+    assert owner("revoke", "lab").stdout.splitlines()[:2] == [
+        "lab was already removed from the grid",
+        "neighbour has the same host name, and is still a member",
+    ]

@@ -245,8 +245,13 @@ def revoke(**given: Any) -> None:
     found, name = _find(given), given["name"]
     before = {one.name for one in grid_owner.list_members(found) if one.is_revoked}
     told = grid_owner.revoke(found, name)
-    click.echo(f"{name} is removed from the grid")
+    click.echo(f"{name} {'was already' if name in before else 'is'} removed from the grid")
     authority = read_members(found.state_dir)
+    if name in before:  # a machine that is invited again gets another name
+        hosts = {one.host for one in authority.members if one.name == name and one.host}
+        for one in authority.members:
+            if one.host in hosts and not one.is_revoked and one.name != found.record.name:
+                click.echo(f"{one.name} has the same host name, and is still a member")
     keys = {one.signing for one in authority.members if one.name == name}
     for one in authority.members:
         if one.is_revoked and one.signing in keys and one.name not in (name, *before):
