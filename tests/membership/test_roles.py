@@ -261,7 +261,7 @@ def test_the_tries_cover_the_table() -> None:
     assert {caller.role for caller in CALLERS.values()} == set(ALLOWED)
     tried = {op for _, needed in list_messages() for op in needed} | {ask[2] for ask in list_asks("n")}
     # The previous test has the first. The second takes the grid's key; tests/web/test_closed_grid.py has its browsers.
-    assert set(Operation) - tried == {Operation.RETURN_PICKLES, Operation.ADMIT}
+    assert set(Operation) - tried == {Operation.RETURN_PICKLES, Operation.ADMIT, Operation.CONTROL_ALL_JOBS}
     calls = {*get_args(commands.Commands), *admin.AdminRequest.__subclasses__()}
     assert {call.__name__ for call in calls} == set(permissions.TRACKER_CALLS)
 

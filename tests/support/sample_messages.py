@@ -11,6 +11,7 @@ from zlb.core.files import (
     RemoveName,
     WriteFile,
 )
+from zlb.core.job_summary import Attempt, JobSummary
 from zlb.core.limits import LOAD_NS_MAX, LOG_NUMBER_MAX
 from zlb.core.message import Message
 from zlb.core.replica import Entry, EntryKind
@@ -20,6 +21,7 @@ from zlb.wire import feed_messages as feed
 from zlb.wire import file_messages as f
 from zlb.wire import function_messages as calls
 from zlb.wire import gateway_messages as gateway
+from zlb.wire import job_messages as j
 from zlb.wire import membership_messages as g
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as raft
@@ -40,6 +42,7 @@ MAP = CallProgress(
     "f", "running", 9, 5, 1, 2, 0.5, 7, 1, "KeyError", "p1", 3, 8, 6, (TimelineRow("p1", (3,), (1,)),)
 )
 PROGRESS = ProgramProgress(4, "a.py", (MAP,))
+GRANT = j.JobGrant("r-222222", b"s" * 32, b"k" * 32, 1 << 60, b"x" * 64)
 SAMPLES: list[Message] = [
     status.StatusRequest(True, False),
     status.NodeStatus(7, "on battery", ("c1",), (status.CallsStatus("c2", 1, 2, 3, "KeyError"),),
@@ -227,4 +230,12 @@ SAMPLES: list[Message] = [
     transport.CircuitOpen(9, "p3"),
     transport.CircuitData(9, 64, b"data"),
     transport.CircuitAck(9, 68),
+    c.RunOpen(b"s" * 16, b"k" * 32, "3.11", b"x" * 64, grant=GRANT),
+    j.JobRequest(1, j.ListRuns()),
+    j.JobRequest(2, j.ReadAttempts("r-222222", 7, "failed")),
+    j.JobRequest(3, j.ControlRun("r-222222", "retry", GRANT)),
+    j.JobRequest(4, j.AskToKeep(b"k" * 32, "3.11")),
+    j.JobReply(1, jobs=(JobSummary("r-222222", "commands", CallProgress("xz", "running", 9, 2, 1, 0, 0.5, 4, 1)),)),
+    j.JobReply(2, attempts=(Attempt(0, "a.log", "raised", True, "exit code 3", "p1", 1, 2, 3, 3, "out", "err"),)),
+    j.JobReply(4, offer=j.KeeperOffer("lab", b"k" * 32, "", True, 1 << 30, "/state")),
 ]  # fmt: skip

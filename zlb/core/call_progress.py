@@ -54,6 +54,8 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     began_wall_ns: Count = 0
     column_ns: Count = SECOND
     timeline: Annotated[tuple[TimelineRow, ...], Meta(max_length=TIMELINE_PEERS_MAX + 1)] = ()
+    job: Annotated[str, Meta(max_length=16, pattern=r"^[\w-]*\Z")] = ""
+    """Its id, if it keeps a journal."""
 
     @property
     def eta_s(self) -> float | None:

@@ -648,6 +648,35 @@ assert (
 
 MAP_CELLS = 480
 """Cells in a job's range map: about 1 KB, and whole rows at several page widths."""
+JOURNAL_TEXT_BYTES_MAX = 4_096
+"""The end of an attempt's output, and of its traceback or stderr, that a journal keeps: about a screenful."""
+JOURNAL_ARGUMENTS_BYTES_MAX = 16 * 1024
+"""Larger arguments are recorded only by their description, so that a checkpoint does not copy the input."""
+JOURNAL_BYTES_MAX = 256 << 20
+"""The journal of one attached run without a checkpoint: about two million short items."""
+JOB_RECORDS_MAX = 200
+JOB_RECORDS_BYTES_MAX = 1 << 30
+"""The records of ended jobs in a state directory, and their size."""
+JOURNAL_PAGE_BYTES_MAX = 256 * 1024
+ATTEMPTS_PER_PAGE_MAX = 2_000
+"""A page of a journal is one message, which takes two seconds at 1 Mbit/s."""
+JOBS_LISTED_MAX = 64
+"""The jobs that a peer lists in one message. Each takes up to 10 KiB."""
+RUNNING_ITEMS_MAX = 32
+FAILURE_GROUPS_MAX = 16
+"""What the summary of a job names. It is written twice a second."""
+JOB_PIECE_BYTES = 4 << 20
+"""What one call carries to or from a keeper's disk. An interrupted transfer repeats a few of these."""
+KEEPER_BYTES_MAX = 50 << 30
+KEEPER_FREE_BYTES_MIN = 256 << 20
+"""What a keeper stores for all jobs by default, and how much of its disk it always leaves free."""
+KEEPER_CALL_DEPTH = 16
+"""The nesting depth whose slots the calls to a keeper's disk use. No program nests that deeply."""
+RUNNER_CRASHES_MAX = 5
+"""How often a job's runner is started without any progress, before the job fails."""
+GRANT_NS = 30 * 24 * 3600 * SECOND
+"""How long a keeper may act for a submitter. A laptop that stays closed over the holidays is no reason to stop."""
+
 STATUS_ROWS_MAX = 64
 """Jobs, submitters, programs or accounts that a node reports to a dashboard each second."""
 STATUS_PROGRAMS_MAX = 5

@@ -15,6 +15,7 @@ from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
+from zlb.wire.job_messages import JobGrant
 
 TOO_MANY_RUNS = "it is serving too many programs"
 FETCHING_PYTHON = "it is still fetching this version of Python"
@@ -259,6 +260,13 @@ class RunOpen(Message, frozen=True):
     """Asks the peer to keep large results until `ReleaseResult`."""
     moves_frozen: bool = False
     """Whether the submitter moves batches that stay frozen. If not, a pause interrupts them."""
+    grant: JobGrant | None = None
+    """From a keeper, which runs a job in its submitter's place."""
+
+    @property
+    def submitter_key(self) -> bytes:
+        """The key whose rights the run asks for."""
+        return self.grant.submitter if self.grant else self.key
 
 
 class RunOpened(Message, frozen=True):

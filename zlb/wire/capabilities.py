@@ -27,6 +27,7 @@ class Capability(StrEnum):
     BULK_LANE = "bulk-lane"
     CALLS = "calls"
     EVICT_BY_END = "evict-by-end"
+    JOBS = "jobs"
     KEEP_ALIVE = "keep-alive"
     MEMBER_LIST = "member-list"
     PROGRESS = "progress"

@@ -35,6 +35,7 @@ from zlb.wire import tracker_messages as trackers
 from zlb.wire import transport_messages as transport
 from zlb.wire.file_messages import FileReply, FileRequest
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
+from zlb.wire.job_messages import JobReply, JobRequest
 from zlb.wire.mining_messages import PayoutClaim
 from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
 from zlb.wire.tracker_messages import Ask, AskKind
@@ -91,6 +92,9 @@ class Operation(Enum):
     CALL_FUNCTIONS = "send Python calls"
     RUN_FUNCTIONS = "answer calls with data"
     RETURN_PICKLES = "return pickled results"
+    KEEP_JOBS = "keep detached jobs"
+    CONTROL_JOBS = "list maps and commands, and read and control its own"
+    CONTROL_ALL_JOBS = "read and control the maps and commands of others"
     REPLICATE = "act as a tracker"
     ADMINISTER = "administer trackers"
     ADMIT = "invite and revoke members, and admit browsers to a closed grid"
@@ -120,6 +124,9 @@ LEAST_ROLE: dict[Operation, GridRole] = {
     _Op.CALL_FUNCTIONS: GridRole.SUBMITTER,  # the peer also requires a signature that it knows
     _Op.RUN_FUNCTIONS: GridRole.GUEST,  # as a volunteer, and only for programs that ask for those
     _Op.RETURN_PICKLES: GridRole.SUBMITTER,  # a pickle runs any code where it is loaded
+    _Op.KEEP_JOBS: GridRole.SUBMITTER,  # the results that it holds are pickles
+    _Op.CONTROL_JOBS: GridRole.SUBMITTER,
+    _Op.CONTROL_ALL_JOBS: GridRole.OWNER,
     _Op.REPLICATE: GridRole.TRACKER,
     _Op.ADMINISTER: GridRole.TRACKER,
     _Op.ADMIT: GridRole.OWNER,
@@ -128,7 +135,8 @@ LEAST_ROLE: dict[Operation, GridRole] = {
 ALLOWED: dict[Role, frozenset[Operation]] = {
     **{role: frozenset(op for op, least in LEAST_ROLE.items() if role >= least) for role in GridRole},
     LocalRole.SELF: frozenset(Operation),
-    LocalRole.OTHER_ACCOUNT: frozenset(Operation) - {_Op.RETURN_PICKLES, _Op.RELAY, _Op.ADMIT},
+    LocalRole.OTHER_ACCOUNT: frozenset(Operation)
+    - {_Op.RETURN_PICKLES, _Op.RELAY, _Op.ADMIT, _Op.KEEP_JOBS, _Op.CONTROL_ALL_JOBS},
     # Searches, and the trackers that keep them.
     LocalRole.INSECURE: frozenset(
         (
@@ -210,6 +218,8 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
         *(calls.RunOpened, calls.RunClosed, functions.FunctionsAnswer),
         *(calls.CallFrame, calls.BlobPiece, calls.RunAck),  # Both ends of an open run send these.
     ),
+    _Op.CONTROL_JOBS: (JobRequest,),  # The peer checks whose job it is: see `protocols.jobs.access`.
+    _Op.KEEP_JOBS: (JobReply,),
     _Op.REPLICATE: (
         *(trackers.TrackerReply, trackers.HeartbeatAck, trackers.Heartbeats, trackers.Roster),
         *(raft.RequestVote, raft.RequestVoteReply, raft.AppendEntries, raft.AppendEntriesReply),

@@ -1,0 +1,92 @@
+"""How a map or a `zlb run` is described: as a whole, and attempt by attempt.
+
+These types are stored in job folders and journals, and travel in `wire.job_messages`. Fields are only appended.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from zlb.core.call_progress import CallProgress
+from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX, RUNNING_ITEMS_MAX
+from zlb.core.message import Count, Name, NodeOrNone, Text
+
+JobKind = Literal["map", "commands"]
+JobState = Literal["running", "paused", "complete", "failed", "cancelled"]
+"""The values of a search's status that apply. A job is complete only if all its items have succeeded."""
+OPEN_STATES = "running", "paused"
+JobAction = Literal["pause", "resume", "cancel", "retry", "forget"]
+Tail = Annotated[str, Meta(max_length=JOURNAL_TEXT_BYTES_MAX)]
+
+
+class Attempt(Struct, array_like=True, frozen=True, gc=False):
+    """One attempt at one item, as the journal has it."""
+
+    number: Count
+    """The item's position in the input, from 0."""
+    item: Text
+    outcome: Text
+    """A value of `protocols.calls.attempts.Outcome`, or "not run"."""
+    is_last: bool
+    """False if the item was tried again automatically."""
+    cause: Text = ""
+    """What failures of one kind have in common, such as "exit code 3". It is empty if the attempt has succeeded."""
+    peer: NodeOrNone = ""
+    started_wall_ns: Count = 0
+    duration_ns: Count = 0
+    peak_bytes: Count = 0
+    """0 if it is unknown."""
+    exit_code: int | None = None
+    output: Tail = ""
+    """The end of what it has printed."""
+    error: Tail = ""
+    """The end of its traceback, or of a command's stderr."""
+    message: Text = ""
+    """Its failure in one line."""
+    devices: Text = ""
+    """The GPUs that it was given."""
+    position: Count = 0
+    """Its place in the journal, from 1. It is 0 until it has been read from there."""
+
+
+class RunningItem(Struct, array_like=True, frozen=True, gc=False):
+    number: Count
+    item: Text
+    started_wall_ns: Count
+
+
+class FailureGroup(Struct, array_like=True, frozen=True, gc=False):
+    """The failed items with one cause, and the first of them."""
+
+    cause: Text
+    count: Count
+    item: Text
+    message: Text
+
+
+class JobSummary(Struct, array_like=True, frozen=True, gc=False):
+    job: Name
+    kind: JobKind
+    progress: CallProgress
+    state: JobState = "running"
+    detail: Text = ""
+    script: Text = ""
+    submitter: Text = ""
+    """The host name of the machine that has submitted it."""
+    keeper: Text = ""
+    """The host name of the machine that runs it in the submitter's place. It is empty if the job is attached."""
+    running: Annotated[tuple[RunningItem, ...], Meta(max_length=RUNNING_ITEMS_MAX)] = ()
+    failures: Annotated[tuple[FailureGroup, ...], Meta(max_length=FAILURE_GROUPS_MAX)] = ()
+    retries: Count = 0
+    """How many times `zlb retry` has been served."""
+    attempts: Count = 0
+    """The position of its latest attempt in the journal."""
+    repeated: Count = 0
+    lost_ns: Count = 0
+    """How many attempts were followed by another one automatically, and how long they ran."""
+
+    @property
+    def is_open(self) -> bool:
+        return self.state in OPEN_STATES

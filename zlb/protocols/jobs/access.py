@@ -1,0 +1,41 @@
+"""Who may see, read and control a job, given the role of its link. `membership.permissions` has the roles."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from msgspec.structs import replace
+
+from zlb.core.ids import NodeId, find_machine
+from zlb.core.job_summary import JobSummary
+from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation, Role, permits
+
+NOT_YOURS = "only the job's submitter and the grid's owner may read its items or control it"
+
+
+class Access(IntEnum):
+    NONE = 0
+    """It is not told that the job exists."""
+    WATCH = 1
+    """It sees whose job it is and how far it has come."""
+    CONTROL = 2
+    """It also reads the items and their output, and controls the job."""
+
+
+def find_access(role: Role, asker: NodeId, submitter: str, is_on_grid: bool) -> Access:
+    """`submitter` is the fingerprint in the node ids of the machine that has submitted the job.
+
+    A job that has not used the grid concerns only the account that has run it.
+    """
+    if role is LocalRole.SELF:
+        return Access.CONTROL
+    if not (is_on_grid and permits(role, Operation.CONTROL_JOBS)):
+        return Access.NONE
+    # Only a link with keys has proved the fingerprint in its node id.
+    is_submitter = isinstance(role, GridRole) and find_machine(asker) == submitter
+    return Access.CONTROL if is_submitter or permits(role, Operation.CONTROL_ALL_JOBS) else Access.WATCH
+
+
+def hide_items(summary: JobSummary) -> JobSummary:
+    """Return what `Access.WATCH` may see."""
+    return replace(summary, running=(), failures=(), progress=replace(summary.progress, last_error=""))

@@ -1,0 +1,139 @@
+"""A peer's care for the detached jobs on its disk: each open one has a runner, until it ends or may not go on.
+
+The runner is a process that runs the map in the submitter's place. It records the job's progress and its end in the
+job's folder, so the folder is the only state, and a keeper that has rebooted is like one that has just been given the
+job. This core only looks at the folders, and reacts:
+
+```
+ the peer's start, a request, or every few seconds while a job is open
+        │
+        ▼
+    ScanJobs ──► on_scanned ──┬─ open, and no runner ───────────► StartRunner, after a back-off if the last one crashed
+                              ├─ open, and may not go on ───────► FailJob
+                              └─ ended, or its runner is alive ─► nothing
+```
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from zlb.core.effects import Effect
+from zlb.core.events import CallEvent
+from zlb.core.ids import NodeId
+from zlb.core.limits import RUNNER_CRASHES_MAX, SECOND
+from zlb.core.node import Core
+from zlb.core.timers import NEVER
+from zlb.protocols.membership.permissions import Role
+from zlb.wire.job_messages import JobRequest
+from zlb.wire.status_messages import ProgramStatus
+
+SCAN_NS = 2 * SECOND
+RESTART_NS = SECOND
+"""The wait before a runner is started again. It doubles with each start that has brought no progress."""
+
+
+class KeptJob(NamedTuple):
+    """What a scan has found in the folder of a detached job."""
+
+    job: str
+    is_open: bool
+    has_runner: bool
+    done: int
+    """How many items have ended."""
+    obstacle: str = ""
+    """Why it may not go on: its grant has expired, or its submitter was revoked."""
+
+
+class KeeperEvent(CallEvent, frozen=True):
+    """Base of the instructions for the driver, which follows them in order."""
+
+
+class ScanJobs(KeeperEvent, frozen=True):
+    """Call `on_scanned` once."""
+
+
+class StartRunner(KeeperEvent, frozen=True):
+    job: str
+
+
+class FailJob(KeeperEvent, frozen=True):
+    """End the job as failed, and stop its runner. Its results stay, and it can be retried."""
+
+    job: str
+    why: str
+
+
+class AnswerRequest(KeeperEvent, frozen=True):
+    """Send a `JobReply`. `access.py` says what the asker may see and do."""
+
+    asker: NodeId
+    role: Role
+    request: JobRequest
+    programs: tuple[ProgramStatus, ...]
+
+
+@dataclass
+class _Starts:
+    """The runners of one job since it last made progress."""
+
+    done: int
+    count: int = 0
+    next_at: int = 0
+
+
+class Keeper(Core):
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_open_jobs = False
+        self._starts: dict[str, _Starts] = {}
+        self._scan_at = NEVER
+        self._is_scanning = False
+        """Only one scan is under way at a time, so that none is older than the last `StartRunner`."""
+
+    def deadline(self) -> int:
+        return NEVER if self._is_scanning else self._scan_at
+
+    def on_changed(self, now: int) -> list[Effect]:
+        """Look at the folders: the peer has started, or a job has been stored or controlled."""
+        self._scan_at = now
+        return self.on_tick(now)
+
+    def on_tick(self, now: int) -> list[Effect]:
+        if now >= self.deadline():
+            self._is_scanning = True
+            self._scan_at = NEVER
+            self._emit(ScanJobs())
+        return self.flush()
+
+    def on_scanned(self, now: int, jobs: Iterable[KeptJob]) -> list[Effect]:
+        self._is_scanning = False
+        open_jobs = [job for job in jobs if job.is_open]
+        self._starts = {job.job: self._starts.get(job.job, _Starts(job.done)) for job in open_jobs}
+        for job in open_jobs:
+            self._supervise(now, job)
+        self.has_open_jobs = bool(open_jobs)
+        if open_jobs:
+            self._scan_at = min(self._scan_at, now + SCAN_NS)
+        return self.on_tick(now)
+
+    def _supervise(self, now: int, job: KeptJob) -> None:
+        starts = self._starts[job.job]
+        if job.done != starts.done:
+            starts = self._starts[job.job] = _Starts(job.done)
+        if job.obstacle:
+            self._fail(job.job, job.obstacle)
+        elif job.has_runner or now < starts.next_at:
+            return
+        elif starts.count >= RUNNER_CRASHES_MAX:
+            self._fail(job.job, f"its runner has crashed {starts.count} times without progress")
+        else:
+            starts.next_at = now + (RESTART_NS << starts.count)
+            starts.count += 1
+            self._emit(StartRunner(job.job))
+
+    def _fail(self, job: str, why: str) -> None:
+        del self._starts[job]  # a retry begins with a clean record
+        self._emit(FailJob(job, why))

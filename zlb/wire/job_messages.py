@@ -1,0 +1,98 @@
+"""Questions and orders about maps and `zlb run`, sent only to peers with `Capability.JOBS`.
+
+A job's function, files and results do not travel in these. They are the arguments and results of ordinary calls.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from zlb.core import limits
+from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.core.message import Count, Message, Name, Text
+from zlb.wire.function_messages import PublicKey
+from zlb.wire.status_messages import ProgramStatus
+
+NO_SUCH_JOB = "there is no such job"
+AttemptFilter = Literal["all", "failed", "succeeded"]
+
+
+class JobGrant(Struct, array_like=True, frozen=True, gc=False):
+    """Lets the key `keeper` open runs with the rights of the key `submitter`, which has signed this."""
+
+    job: Name
+    submitter: PublicKey
+    keeper: PublicKey
+    expires_wall_ns: Count
+    signature: Annotated[bytes, Meta(max_length=64)] = b""
+
+    @property
+    def signed(self) -> bytes:
+        fields = self.job, self.submitter, self.keeper, self.expires_wall_ns
+        return b"zlb JobGrant\0" + msgspec.msgpack.encode(fields)
+
+
+class JobAsk(Struct, array_like=True, frozen=True, gc=False):
+    """Base of what a `JobRequest` asks. Each is an array that begins with its tag."""
+
+
+class ListRuns(JobAsk, frozen=True, tag=1):
+    """List the jobs, or only this one."""
+
+    job: Text = ""
+
+
+class ReadAttempts(JobAsk, frozen=True, tag=2):
+    """Return a page of a job's journal, after this position."""
+
+    job: Name
+    after: Count = 0
+    only: AttemptFilter = "all"
+
+
+class ControlRun(JobAsk, frozen=True, tag=3):
+    """A `grant` from the submitter replaces the stored one, which may have expired."""
+
+    job: Name
+    action: JobAction
+    grant: JobGrant | None = None
+
+
+class AskToKeep(JobAsk, frozen=True, tag=4):
+    """Ask whether the peer would keep jobs that are signed with this key."""
+
+    key: PublicKey
+    python: Annotated[str, Meta(max_length=16)]
+
+
+class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
+    host: Text
+    key: PublicKey
+    refusal: Text
+    stays_on: bool
+    """False if it runs on a battery, rests for its owner or exits when it is idle."""
+    free_bytes: Count
+    state_dir: Annotated[str, Meta(max_length=4096)]
+    """For the calls that store a job there. It is empty with a `refusal`."""
+
+
+class JobRequest(Message, frozen=True):
+    """It is repeated until the reply with its `number` arrives."""
+
+    number: Count
+    ask: ListRuns | ReadAttempts | ControlRun | AskToKeep
+
+
+class JobReply(Message, frozen=True):
+    """With a `refusal` the other fields are empty. Otherwise those are set that answer the request."""
+
+    number: Count
+    refusal: Text = ""
+    jobs: Annotated[tuple[JobSummary, ...], Meta(max_length=limits.JOBS_LISTED_MAX)] = ()
+    programs: Annotated[tuple[ProgramStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)] = ()
+    """What programs have reported to this peer."""
+    attempts: Annotated[tuple[Attempt, ...], Meta(max_length=limits.ATTEMPTS_PER_PAGE_MAX)] = ()
+    offer: KeeperOffer | None = None
