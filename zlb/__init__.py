@@ -17,10 +17,13 @@ if TYPE_CHECKING:
     from zlb.core.errors import ZlbError
     from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
     from zlb.core.work import Hit
+    from zlb.jobs.checkpoint_reader import read_checkpoint
+    from zlb.jobs.detached_job import DetachedJob
     from zlb.kernels.function_kernel import kernel
     from zlb.search.job import Job
 
 __all__ = [
+    "DetachedJob",
     "File",
     "Future",
     "Grid",
@@ -33,10 +36,12 @@ __all__ = [
     "WorkerLost",
     "ZlbError",
     "kernel",
+    "read_checkpoint",
     "task",
 ]
 
 _HOMES = {
+    "DetachedJob": "zlb.jobs.detached_job",
     "File": "zlb.calls.input_files",
     "Future": "zlb.calls.future",
     "Grid": "zlb.api.grid",
@@ -49,6 +54,7 @@ _HOMES = {
     "WorkerLost": "zlb.core.grid_errors",
     "ZlbError": "zlb.core.errors",
     "kernel": "zlb.kernels.function_kernel",
+    "read_checkpoint": "zlb.jobs.checkpoint_reader",
     "task": "zlb.calls.named_tasks",
 }
 

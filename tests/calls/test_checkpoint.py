@@ -26,7 +26,6 @@ import pytest
 import zlb
 from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint import map_checkpoint, store
-from zlb.calls.map.checkpoint.code_versions import KeyForm
 from zlb.calls.program.digests import Cache, ValueWalk
 
 DEADLINE_S = 60
@@ -248,7 +247,7 @@ def test_a_reordered_dict_among_the_arguments_is_reported(grid, caplog):
 def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, monkeypatch, caplog):
     events, commit = [], store.ResultStore.commit
     monkeypatch.setattr(map_checkpoint, "sync_outputs", lambda _, names: events.extend(names))
-    monkeypatch.setattr(store.ResultStore, "commit", lambda self: (events.append("commit"), commit(self)))
+    monkeypatch.setattr(store.ResultStore, "commit", lambda *given: (events.append("commit"), commit(*given)))
     grid, paths = grid.options(outputs="*.txt"), [Path("a.txt"), Path("b.txt")]
     run(grid, Path.touch, paths)
     assert (events[1], events[-1], "b.txt" in events) == ("a.txt", "commit", True)
@@ -573,15 +572,6 @@ def test_a_moved_project_resumes_and_a_changed_environment_is_reported(monkeypat
     monkeypatch.setenv("LAB_RATE", "2")
     warning, results = run_script(source).splitlines()
     assert results == first and "the environment variable LAB_RATE" in warning
-
-
-def test_another_project_with_the_same_checkpoint_is_not_taken_for_a_move(tmp_path):
-    first, second = tmp_path / "first", tmp_path / "second"
-    first.mkdir()
-    earlier, today = (KeyForm("code", str(folder), str(tmp_path / "sweep.db")) for folder in (first, second))
-    assert earlier.find_move(today) is None
-    first.rename(second)
-    assert earlier.find_move(today) == (str(second), str(first))
 
 
 def count_committed():

@@ -15,7 +15,8 @@ import zlb
 from zlb.calls.client.call_queue import CallQueue, Options
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.map import map_buffer
-from zlb.calls.map.map_calls import MapCalls
+from zlb.calls.map.input_reader import MapInput
+from zlb.calls.map.map_calls import MapCalls, pack_map
 from zlb.calls.packing.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.limits import CALL_DEPARTURES_MAX, SECOND
@@ -59,7 +60,8 @@ class ManualRunner:
         return SingleCall(self.queue, Options(**options), abs, arguments, {}).future
 
     def map(self, items, chunksize=1, **options):
-        return MapCalls(self.queue, Options(**options), abs, (items,), None, True).start(
+        spec = pack_map(self.queue, Options(**options), abs)
+        return MapCalls(self.queue, spec, MapInput((items,), spec.name, None), None, True).start(
             None, chunksize, None
         )
 

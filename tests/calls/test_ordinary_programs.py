@@ -227,20 +227,3 @@ def test_a_large_value_is_compared_again_in_time(make_program):
         grid.submit(program.script.call, 0).result()
         program.run("config.TABLE[0] = 1")
         wait_until(lambda: grid.submit(program.script.call, 0).result() == 1)
-
-
-def test_a_value_that_a_later_import_changes_and_the_script_resets_is_sent(make_program):
-    program = make_program("RATE = 1", "config.RATE = 1", "config.RATE", "config.RATE = 5")
-    with zlb.Grid(1) as grid:
-        assert grid.submit(program.script.call, 0).result() == 1
-
-
-def test_a_trial_does_not_hide_a_later_change_from_other_functions(make_program):
-    program = make_program(
-        "cfg = {'lr': 1}", "from config import cfg", "dict(config.cfg)", call="cfg[x] = 1; model.read()"
-    )
-    read = vars(program.script)[program.rename("model")].read
-    with zlb.Grid(1) as grid:
-        grid.submit(program.script.call, "a").result()
-        program.run("cfg['lr'] = 2")
-        assert grid.submit(read).result() == {"lr": 2}

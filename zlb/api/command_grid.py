@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import pickle
 from collections.abc import Generator, Iterator
 from concurrent.futures import CancelledError
 from contextlib import closing, contextmanager
@@ -9,11 +11,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from zlb.api.grid import Grid
+from zlb.api.map_arguments import MapArguments
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.call_queue import Runner
+from zlb.calls.commands.endings import read_command_ending
 from zlb.calls.commands.halting import HaltingCalls
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.running import CommandRows, CommandRun
+from zlb.calls.map.journal import ItemNote, Journal, clip
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
@@ -21,11 +26,13 @@ from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_target import GridTarget, find_target
 
 if TYPE_CHECKING:
     from zlb.calls.commands.placement import DirectoryRunner
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.jobs.submission import Submission
 
 
 class CommandGrid(Grid):
@@ -48,6 +55,8 @@ class CommandGrid(Grid):
         self._rows = CommandRows(run, None)
         self._placement: DirectoryRunner | None = None
         self._map: MapCalls | None = None
+        self.job_id = ""
+        """Its id, once the run has begun."""
         self.spool = Spool(options.checkpoint and f"{options.checkpoint}.output")
         """Has the output that is too large for an outcome."""
         self._options = self._options.change(
@@ -89,9 +98,33 @@ class CommandGrid(Grid):
                 if not self.has_halted:
                     raise
 
+    def detach(self, keeper: str | None, prints_json: bool) -> Submission:
+        """Hand the run to a keeper. Raise `ZlbError`."""
+        from zlb.jobs.submission import Submission
+
+        options = self._run.options
+        with Submission(self._find_target(), keeper, "commands") as submission:
+            self._rows = CommandRows(
+                self._run, None if submission.is_local_only else submission.require_directory
+            )
+            given = MapArguments(
+                (self._rows.open(),), checkpoint=options.checkpoint, if_changed=options.if_changed
+            )
+            detached = self._describe_detached(self._rows.make_function(), given)
+            submission.submit(
+                detached._replace(
+                    rules=detached.rules._replace(halt=options.halt and tuple(options.halt)),
+                    note_item=lambda number, _: _note_item(number, self._rows.pending.pop(number)),
+                    report=pickle.dumps((self._run._replace(items=()), prints_json), 5),
+                )
+            )
+        return submission
+
     def list_unfinished(self) -> Iterator[tuple[int, Item]]:
         """Yield the number, from 1, and the item of each command that the checkpoint lacks. It is not changed."""
-        checkpoint = self._load_checkpoint(is_read_only=True)
+        options = self._run.options
+        assert options.checkpoint is not None
+        checkpoint = self._load_checkpoint(options.checkpoint, options.if_changed, is_read_only=True)
         try:
             for number, arguments in enumerate(self._rows.open()):
                 (stored,) = checkpoint.find(number, [(arguments,)])
@@ -101,26 +134,37 @@ class CommandGrid(Grid):
         finally:
             checkpoint.discard()
 
-    def _load_checkpoint(self, is_read_only: bool) -> MapCheckpoint:
+    def _load_checkpoint(
+        self, path: str | os.PathLike[str], if_changed: str, is_read_only: bool
+    ) -> MapCheckpoint:
         from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
 
-        options = self._run.options
-        assert options.checkpoint is not None
         function, parts = self._run.plan.list_code()
         code = list_code(function, self._options, self._calls.program) | parts
-        return MapCheckpoint(options.checkpoint, options.if_changed, code, self._rows.list_keys, is_read_only)
+        return MapCheckpoint(path, if_changed, code, self._rows.list_keys, is_read_only)
 
     # -- what differs from a grid of functions
 
     @contextmanager
-    def _open_checkpoint(self, path: object, *_: object) -> Iterator[MapCheckpoint | None]:
-        checkpoint = None if path is None else self._load_checkpoint(is_read_only=False)
+    def _open_checkpoint(
+        self, path: str | os.PathLike[str] | None, if_changed: str, *_: object
+    ) -> Iterator[MapCheckpoint | None]:
+        checkpoint = None if path is None else self._load_checkpoint(path, if_changed, is_read_only=False)
         try:
             yield checkpoint
         except BaseException:
             if checkpoint:
                 checkpoint.discard()
             raise
+
+    def _open_journal(self, name: str) -> Journal:
+        summary = describe_new_job("commands", name)
+        self.job_id = summary.job
+        return Journal(
+            summary,
+            lambda number, _: _note_item(number, self._rows.pending[number]),
+            partial(read_command_ending, self.spool.read_tail),
+        )
 
     def _make_map(self, *arguments: Any) -> MapCalls:
         rule = self._run.options.halt
@@ -161,3 +205,7 @@ class CommandGrid(Grid):
         except OSError as error:  # such as a closed pipe, which ends the run
             if self._map is not None:
                 self._map.abort(error)
+
+
+def _note_item(number: int, item: Item) -> ItemNote:
+    return ItemNote(number, clip(" ".join(item)), pickle.dumps(item, 5))

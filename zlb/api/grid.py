@@ -14,15 +14,16 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
+from zlb.api.map_arguments import IfChanged, MapArguments
 from zlb.calls.client.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.engines.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
 from zlb.calls.input_files import CommonFiles, read_patterns
-from zlb.calls.map.input_reader import order_by_cost
-from zlb.calls.map.map_calls import MapCalls
+from zlb.calls.map.input_reader import MapInput
+from zlb.calls.map.map_calls import MapCalls, pack_map
 from zlb.calls.map.result_iterator import Results
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.pickled_calls import name_of, warn_once
@@ -32,6 +33,7 @@ from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
 from zlb.core.ids import JobId
+from zlb.drivers.random_names import RUN_PREFIX
 from zlb.drivers.state_dir import default_state_dir
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
 from zlb.tasks.named_calls import find_name, start_task
@@ -39,14 +41,17 @@ from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.journal import Journal
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
+    from zlb.jobs.detached_job import DetachedJob
+    from zlb.jobs.submission import DetachedMap
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
     from zlb.tasks.task_queue import NamedCallQueue
 
-IfChanged = Literal["error", "restart", "reuse"]
+SPOT_WITHOUT_VOLUNTEERS = "verify=spot has no effect: it checks volunteers, and this grid uses none"
 P = ParamSpec("P")
 T = TypeVar("T")
 log = logging.getLogger("zlb")
@@ -184,7 +189,22 @@ class Grid(Executor):
         if_changed: IfChanged = "error",
         progress: bool | str = False,
         version: str | None = None,
+        detach: Literal[False] = False,
     ) -> Results[T]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[..., Any],
+        *iterables: Iterable[Any],
+        chunksize: int = 1,
+        costs: Sequence[float] | None = None,
+        return_exceptions: bool = False,
+        checkpoint: str | os.PathLike[str] | None = None,
+        if_changed: IfChanged = "error",
+        version: str | None = None,
+        detach: Literal[True],
+        keeper: str | None = None,
+    ) -> DetachedJob: ...
     def map(
         self,
         fn: Any,
@@ -199,7 +219,9 @@ class Grid(Executor):
         if_changed: IfChanged = "error",
         progress: bool | str = False,
         version: str | None = None,
-    ) -> Results[Any] | TaskJob:
+        detach: bool = False,
+        keeper: str | None = None,
+    ) -> Results[Any] | TaskJob | DetachedJob:
         """Call `fn` for each item, as `map` does, in other processes.
 
         The input is read as results are taken, `buffersize` calls ahead, by default a few thousand. The result has a
@@ -213,38 +235,88 @@ class Grid(Executor):
         `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
         With a `version`, you vouch for the code: only that text and the arguments are compared.
 
+        With `detach`, all of the input goes to a `keeper`, which runs the map in this program's place: by default
+        another machine that stays on, or without a grid a background process. `map` then returns a `DetachedJob`.
+
         Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
         """
         self._check_process()
-        if not isinstance(progress, bool | str):
-            raise TypeError(f"progress must be True, False or a label, not {progress!r}")
-        if not isinstance(version, str | None):
-            raise TypeError(f"version must be a string, not {version!r:.40}")
-        if version is not None and checkpoint is None:
-            raise ValueError("version needs a checkpoint")
+        shape = chunksize, buffersize, costs, ordered, return_exceptions
+        given = MapArguments(
+            iterables, timeout, *shape, checkpoint, if_changed, progress, version, detach, keeper
+        )
+        given.check()
         if (task := find_name(fn)) is not None:
-            if checkpoint is not None or return_exceptions:
-                raise ValueError(
-                    f"checkpoint and return_exceptions need a function, not the named task {task}: "
-                    "to keep its results, submit it to a tracker"
-                )
-            if (chunksize, buffersize, ordered) != (1, None, True) or costs is not None:
-                log.warning(
-                    "chunksize, buffersize, costs and ordered have no effect on the named task %s", task
-                )
+            given.check_for_task(task)
             return self._map_task(task, iterables, timeout, progress)
+        return self._map_detached(fn, given) if detach else self._map_attached(fn, given)
+
+    def _map_attached(self, fn: Callable[..., Any], given: MapArguments) -> Results[Any]:
         options = self._options if self._options.verify is None else self._add_check()
-        _check_map_options(chunksize, buffersize, checkpoint, if_changed)
-        chunksize = math.ceil(min(chunksize, sys.maxsize))  # it may be a float, such as `len(items) / 8`
-        order = None
-        if costs is not None:
-            if ordered and buffersize is not None:
-                log.warning("buffersize has no effect with costs, unless ordered=False")
-                buffersize = None
-            iterables, order = order_by_cost(iterables, costs)
-        with self._open_checkpoint(checkpoint, if_changed, fn, version) as store:
-            calls = self._make_map(self._calls, options, fn, iterables, buffersize, ordered, store)
-        return calls.start(timeout, chunksize, order if ordered else None, return_exceptions, progress)
+        given, order = given.prepare()
+        if given.checkpoint is not None and options.wait is None:  # it is meant to last, and peers may reboot
+            options = options._replace(wait=math.inf)
+        with self._open_checkpoint(given.checkpoint, given.if_changed, fn, given.version) as store:
+            has_journal = store is not None or self._runs_commands
+            spec = pack_map(self._calls, options._replace(measures_memory=has_journal), fn)
+            source = MapInput(given.iterables, spec.name, store.find if store else None)
+            journal = self._open_journal(spec.name) if has_journal else None
+            calls = self._make_map(self._calls, spec, source, given.buffersize, given.ordered, store, journal)
+        if journal:
+            from zlb.jobs.recorder import record_attached
+
+            checkpoint = None if given.checkpoint is None else Path(given.checkpoint).absolute()
+            record_attached(
+                self._find_target().state_dir, journal, calls, checkpoint, self._calls.find_grid_name()
+            )
+        order = order if given.ordered else None
+        return calls.start(given.timeout, given.chunksize, order, given.return_exceptions, given.progress)
+
+    def _map_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedJob:
+        from zlb.jobs.detached_job import DetachedJob
+        from zlb.jobs.submission import Submission
+
+        self._calls.check_open()
+        given, order = given.prepare()
+        numbers = sorted(range(len(order)), key=order.__getitem__) if order else None
+        with Submission(self._find_target(), given.keeper, "map") as submission:
+            submission.submit(self._describe_detached(fn, given)._replace(numbers=numbers))
+        if given.keeper is None and submission.keeper.node:
+            log.warning("%s is kept by %s", submission.folder.job, submission.keeper.host)
+        return DetachedJob(submission.folder)
+
+    def _describe_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedMap:
+        from zlb.jobs.stored_map import RunRules
+        from zlb.jobs.submission import DetachedMap
+        from zlb.search.request import parse_call_verification
+
+        copies, share = parse_call_verification(self._options.verify) if self._options.verify else (1, 0.0)
+        if share and not self._uses_volunteers:
+            warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
+        rules = RunRules(
+            workers_max=self._worker_limit,
+            uses_volunteers=self._uses_volunteers,
+            copies=copies,
+            spot_share=share if self._uses_volunteers else 0.0,
+            chunksize=given.chunksize,
+        )
+        return DetachedMap(
+            fn,
+            given.iterables,
+            self._options._replace(measures_memory=True),
+            self._calls.program,
+            rules,
+            None if given.checkpoint is None else Path(given.checkpoint),
+            given.if_changed,
+            lambda path, if_changed: self._open_checkpoint(path, if_changed, fn, given.version),
+            return_exceptions=given.return_exceptions,
+        )
+
+    def _open_journal(self, name: str) -> Journal:
+        from zlb.calls.map.journal import Journal
+        from zlb.jobs.recorder import describe_new_job
+
+        return Journal(describe_new_job("map", name))
 
     def _make_map(self, *arguments: Any) -> MapCalls:
         """`CommandGrid` has its own kind."""
@@ -382,11 +454,15 @@ class Grid(Executor):
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)
 
-    def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere
-        """Return a job at the trackers of this grid, from any submitter.
+    def job(self, id: str) -> Any:  # noqa: A002 - as it is called everywhere
+        """Return the `DetachedJob` that this machine has submitted, or the `Job` at the trackers, with that id.
 
-        Raise `zlb.JobFailed` if there is none of that id.
+        Raise `zlb.JobFailed` if there is none.
         """
+        if id.startswith(RUN_PREFIX):
+            from zlb.jobs.detached_job import DetachedJob
+
+            return DetachedJob.find(Path(self._state_dir or default_state_dir()), id)
         from zlb.search.grid_search import find_job
 
         return find_job(self._find_target(), JobId(id))
@@ -500,7 +576,7 @@ class Grid(Executor):
             )
         if referee is None or not (copies > 1 or (share and self._uses_volunteers)):
             if share:
-                warn_once("spot", "verify=spot has no effect: it checks volunteers, and this grid uses none")
+                warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
             return self._options
         self._calls.open_output_writer()
         return self._options._replace(check=Check(referee, copies, share))
@@ -520,25 +596,6 @@ class Grid(Executor):
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
-
-
-def _check_size(name: str, size: float, rule: str) -> None:
-    try:
-        is_valid = size >= 1
-    except TypeError:
-        raise TypeError(f"{name} must be an integer, not {size!r:.40}") from None
-    if not is_valid:
-        raise ValueError(f"{name} must be {rule}, not {size}")
-
-
-def _check_map_options(chunksize: int, buffersize: int | None, checkpoint: object, if_changed: str) -> None:
-    _check_size("chunksize", chunksize, ">= 1")
-    if buffersize is not None:
-        _check_size("buffersize", buffersize, "None or > 0")
-    if if_changed not in get_args(IfChanged):
-        raise ValueError(f'if_changed must be "error", "restart" or "reuse", not {if_changed!r}')
-    if checkpoint is None and if_changed != "error":
-        raise ValueError("if_changed needs a checkpoint")
 
 
 def _track_program(

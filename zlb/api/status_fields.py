@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import asdict
 
 from zlb.core import humanize
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
+    from zlb.core.job_summary import Attempt, JobSummary
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.queries import JobLine, PeerLine
@@ -97,10 +101,64 @@ def program_fields(job: ProgramJob) -> dict[str, Any]:
     return job_fields(line) | {"speed": progress.per_s, "eta_s": eta_s, "calls": calls}
 
 
+def summary_fields(summary: JobSummary) -> dict[str, Any]:
+    """A map or `zlb run`: the fields of a program's job, and what its journal adds."""
+    from zlb.nodes.program_board import ProgramJob
+
+    first_number = int(summary.kind == "commands")
+    return program_fields(ProgramJob.from_summary(summary)) | {
+        "kind": summary.kind,
+        "submitter": summary.submitter or None,
+        "keeper": summary.keeper or None,
+        "repeated": summary.repeated,
+        "lost_s": summary.lost_ns / SECOND,
+        "running": [
+            {
+                "number": item.number + first_number,
+                "item": item.item,
+                "started": format_time(item.started_wall_ns),
+            }
+            for item in summary.running
+        ],
+        "failures": [asdict(group) for group in summary.failures],
+    }
+
+
+def attempt_fields(attempt: Attempt, first_number: int, earlier: Sequence[Attempt] = ()) -> dict[str, Any]:
+    """An item, by its latest attempt. Commands are numbered from 1, and calls from 0."""
+    item = {"event": "item", "number": attempt.number + first_number, "item": attempt.item}
+    state = "succeeded" if not attempt.cause else "failed" if attempt.is_last else "retrying"
+    return (
+        item
+        | {"status": state}
+        | _describe_attempt(attempt)
+        | {"earlier": list(map(_describe_attempt, earlier))}
+    )
+
+
+def _describe_attempt(attempt: Attempt) -> dict[str, Any]:
+    return {
+        "outcome": attempt.outcome,
+        "error": attempt.message or attempt.cause or None,
+        "exit_code": attempt.exit_code,
+        "peer": attempt.peer or None,
+        "started": format_time(attempt.started_wall_ns),
+        "duration_s": round(attempt.duration_ns / SECOND, 6),
+        "peak_bytes": attempt.peak_bytes or None,
+        "devices": attempt.devices or None,
+        "stdout": attempt.output,
+        "stderr": attempt.error,
+    }
+
+
 def format_submitted(line: JobLine) -> str:
-    """The time comes from the submitter's clock, so it may be out of range."""
+    return format_time(line.submitted_wall_ns)
+
+
+def format_time(wall_ns: int) -> str:
+    """The time comes from another machine's clock, so it may be out of range."""
     try:
-        when = datetime.fromtimestamp(line.submitted_wall_ns // SECOND, UTC)
+        when = datetime.fromtimestamp(wall_ns // SECOND, UTC)
     except (OverflowError, ValueError, OSError):
         return "at some time"
     return when.strftime("%Y-%m-%dT%H:%M:%SZ")

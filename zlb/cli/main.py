@@ -10,49 +10,52 @@ import click
 from zlb.cli.options import command as shared
 
 SECTIONS = {
-    "Search": {
-        "demo": ("demo", "Watch a search survive three crashes."),
-        "submit": ("submit", "Search for a hash, locally or on a grid."),
+    "Run commands and searches": {
         "run": ("run", "Run a command for each item, locally or on a grid."),
+        "submit": ("submit", "Search for a hash, locally or on a grid."),
+        "demo": ("demo", "Watch a search survive three crashes."),
         "mine": ("mine", "Mine Bitcoin for a node or a pool, and pay volunteers."),
         "bench": ("bench", "Measure this machine's hash rate."),
         "tasks": ("tasks", "Run a file of short tasks, balanced across peers."),
         "kernels": ("kernels", "List the installed search kernels."),
     },
-    "Machines": {
-        "peer": ("peer", "Run a worker on this machine."),
-        "service": ("service", "Start a peer at login."),
-        "top": ("top", "Watch the load of all peers."),
-        "web": ("web", "Serve a dashboard, and let browsers join as workers."),
-        "grid": ("grid", "Connect machines: create, invite, join, revoke."),
-        "doctor": ("doctor", "Diagnose keys, membership and connectivity."),
-    },
-    "Detached jobs": {
-        "tracker": ("tracker", "Run or administer the replicated job registry."),
-        "jobs": ("jobs", "List the jobs."),
+    "Follow and control jobs": {
+        "jobs": ("jobs", "List searches, maps and commands."),
         "status": ("jobs", "Show one job."),
-        "wait": ("jobs", "Follow a job to its end."),
-        "result": ("jobs", "Print a job's hits so far."),
+        "logs": ("runs", "Show each item's outcome and output."),
+        "wait": ("jobs", "Follow a job to its end, and collect it."),
+        "result": ("jobs", "Print a job's results so far."),
+        "retry": ("runs", "Run a detached job's failed items again."),
         "pause": ("jobs", "Pause a job."),
         "resume": ("jobs", "Resume a paused job."),
         "cancel": ("jobs", "Cancel a job."),
-        "priority": ("jobs", "Change a job's priority."),
-        "peers": ("jobs", "List registered peers with their speed and load."),
+        "priority": ("jobs", "Change a search's priority."),
+        "forget": ("runs", "Delete an ended job and its results."),
     },
-    "Data": {
+    "Add and watch machines": {
+        "grid": ("grid", "Connect machines: create, invite, join, revoke."),
+        "peer": ("peer", "Run a worker on this machine."),
+        "peers": ("jobs", "List the peers with their speed and load."),
+        "service": ("service", "Start a peer at login."),
+        "top": ("top", "Watch the load of all peers."),
+        "web": ("web", "Serve a dashboard, and let browsers join as workers."),
+        "tracker": ("tracker", "Run or administer the replicated registry of searches."),
+        "doctor": ("doctor", "Diagnose keys, membership and connectivity."),
+    },
+    "Share data": {
         "files": ("files", "Serve a directory, or access a file server."),
         "feed": ("feed", "Publish and subscribe without a broker."),
     },
-    "HTTP load balancing": {
+    "Balance HTTP load": {
         "gateway": ("gateway", "Run an HTTP load balancer."),
         "agent": ("agent", "Report a backend's load to gateways."),
     },
-    "Verification": {
+    "Check work": {
         "verify": ("verify", "Verify a coverage certificate."),
         "keys": ("keys", "Show this machine's public key and fingerprint."),
         "credit": ("jobs", "Show each peer's contribution."),
     },
-    "Simulation": {"sim": ("sim", "Simulate a thousand peers, with crashes and bad networks.")},
+    "Simulate": {"sim": ("sim", "Simulate a thousand peers, with crashes and bad networks.")},
 }
 """Heading: command: its module in `zlb.cli.commands`, which has a click command of that name, and a line of help."""
 
@@ -132,7 +135,7 @@ class Sections(shared.CliGroup):
     "zlb", cls=Sections, epilog="Run 'zlb help' for all commands, or 'zlb help COMMAND' for its options."
 )
 def zlb(**_: Any) -> None:
-    """Run hash searches and Python functions on a peer-to-peer grid."""
+    """Run commands, Python functions and hash searches on a peer-to-peer grid."""
 
 
 def main() -> None:

@@ -19,6 +19,8 @@ ANIMALS = """
 """
 ALPHABET = "23456789ABCDEFGHJKMNPQRSTVWXYZ"
 """Without 0 O 1 I L U: job ids are read out and typed."""
+RUN_PREFIX = "r-"
+"""Of the ids of maps and `zlb run`."""
 
 
 def draw_machine_name() -> str:
@@ -26,9 +28,9 @@ def draw_machine_name() -> str:
     return f"{secrets.choice(ADJECTIVES.split())}-{secrets.choice(ANIMALS.split())}"
 
 
-def draw_job_id() -> JobId:
+def draw_job_id(prefix: str = "j-") -> JobId:
     """Return the id of a new job."""
-    return JobId("j-" + "".join(secrets.choice(ALPHABET) for _ in range(6)))
+    return JobId(prefix + "".join(secrets.choice(ALPHABET) for _ in range(6)))
 
 
 def draw_node_id(kind: str) -> NodeId:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -14,9 +13,9 @@ from msgspec import Struct
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import HOST_NAME_MAX
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
 from zlb.protocols.membership.permissions import GridRole, Operation, permits, read_role
 
@@ -182,11 +181,6 @@ def merge_revocation(record: GridRecord, *lists: SignedByGrid | None) -> None:
         record.addresses = tuple(
             address for address in record.addresses if endpoints.parse(address).key not in revoked.curves
         )
-
-
-def read_host_name() -> str:
-    """Return the name of this host, which other members show beside its name in the grid."""
-    return socket.gethostname().encode(errors="replace").decode()[:HOST_NAME_MAX]
 
 
 def find_grid(state_dir: Path | None = None) -> GridMembership | None:

@@ -18,10 +18,11 @@ from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_machine_name
+from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.addresses import list_all_endpoints
 from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record
-from zlb.membership.grid_membership import GridMembership, find_grid, read_host_name
+from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key

@@ -68,6 +68,9 @@ class CallSubmitter(LinkedNode):
         self._feed = feed
         self._offered: dict[int, bytes] = {}
         self.uses_volunteers = False
+        self.only_machine = ""
+        """If set, the peers of all other machines are ignored."""
+        self.has_grant = False
         self.banned: frozenset[str] = frozenset()
         """Machines that have failed a check in an earlier program."""
 
@@ -167,7 +170,8 @@ class CallSubmitter(LinkedNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if not self.neighbours.cluster_of(node):
-                self._on_peer(now, node)
+                if self.only_machine in ("", find_machine(node)):
+                    self._on_peer(now, node)
             case NeighbourLost(node, reason):
                 if reason in ENDED_FOR_GOOD:
                     self.calls.on_gone(now, node)
@@ -181,6 +185,8 @@ class CallSubmitter(LinkedNode):
     def _on_peer(self, now: int, node: NodeId) -> None:
         is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
         why = self._explain_unused(node) if is_volunteer else ""
+        if self.has_grant and not self.neighbours.supports(node, Capability.JOBS):
+            why = "a detached job needs zlb 0.4.0 or newer there"
         if find_machine(node) in self.banned:
             why = "it has failed a check earlier, and is banned (see zlb grid bans)"
         self.calls.set_volunteer(now, node, is_volunteer)

@@ -55,6 +55,7 @@ from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.calls.peer import CallHost, Report
+from zlb.protocols.jobs.keeper import AnswerRequest, Keeper, KeptJob
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
@@ -88,6 +89,7 @@ from zlb.wire.function_messages import (
     FunctionsAnswer,
     FunctionsAsk,
 )
+from zlb.wire.job_messages import JobReply, JobRequest
 from zlb.wire.messages import (
     ErrorReply,
     Hello,
@@ -125,6 +127,8 @@ class Peer(MonitoredNode):
 
     rest_reason = ""
     """Why the peer rests; empty if it does not."""
+    keeps_jobs = False
+    """Whether a driver follows the events of `keeper`."""
     _is_draining = False
     _others_due_at: int | None = None
     """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
@@ -178,7 +182,8 @@ class Peer(MonitoredNode):
         self.coordinators = AssignedJobs(
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
-        working = self.worker, self.tasks, self.data, self.calls
+        self.keeper = Keeper()
+        working = self.worker, self.tasks, self.data, self.calls, self.keeper
         self.parts = *working, self.coordinators, self.registration, self.tracker_client
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
         self._refuse_functions = refuse_functions
@@ -274,9 +279,8 @@ class Peer(MonitoredNode):
         if now >= self.gossip.deadline():
             load = self._measure_load(now)
             self._absorb(now, self.gossip.on_tick(now, load))
-            self._stop_if_idle(
-                now, load.queue > 0 or bool(self.coordinators.jobs) or self.calls.check_activity()
-            )
+            has_jobs = bool(self.coordinators.jobs) or self.keeper.has_open_jobs
+            self._stop_if_idle(now, load.queue > 0 or has_jobs or self.calls.check_activity())
         if self._is_draining and self.calls.drained and self._stop_at == NEVER and not self._stopped:
             effects = self.on_stop(now)  # with all that was in `_out`
             self._out += effects
@@ -345,6 +349,14 @@ class Peer(MonitoredNode):
         if not self.worker.resting:
             self._absorb(now, self.tasks.on_rest(now))
             self._absorb(now, self.worker.on_rest(now))
+
+    def on_jobs_changed(self, now: int) -> list[Effect]:
+        self._absorb(now, self.keeper.on_changed(now))
+        return self.flush()
+
+    def on_jobs_scanned(self, now: int, jobs: Iterable[KeptJob]) -> list[Effect]:
+        self._absorb(now, self.keeper.on_scanned(now, jobs))
+        return self.flush()
 
     def on_mentioned(self, now: int, endpoint: Endpoint) -> list[Effect]:
         """Link with a peer that may listen there, if more links are needed."""
@@ -417,6 +429,11 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
+            case JobRequest() if self.keeps_jobs:
+                role = self.neighbours.role_of(src)
+                self._emit(AnswerRequest(src, role, message, self.calls.list_programs(now)))
+            case JobRequest(number):
+                self._send(src, JobReply(number, "it keeps no jobs", programs=self.calls.list_programs(now)))
             case TaskRequest() | TaskReport():
                 effects = self.coordinators.on_message(now, src, message)
                 if effects is None:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, ProgramProgress
+from zlb.core.job_summary import JobKind, JobState, JobSummary
 from zlb.core.limits import PRIORITY_DEFAULT, PROGRAMS_SHOWN_MAX, SECOND
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.queries import JobLine
@@ -32,6 +33,21 @@ class ProgramJob(NamedTuple):
     line: JobLine
     script: str
     progress: CallProgress
+
+    @classmethod
+    def from_summary(cls, summary: JobSummary) -> ProgramJob:
+        """The coordinator is the machine that runs its map."""
+        status, coordinator = Status(summary.state), summary.keeper or summary.submitter
+        line = _make_line(summary.job, summary.script, summary.progress, status, summary.detail, coordinator)
+        return cls(line, summary.script, summary.progress)
+
+    def summarize(self) -> JobSummary:
+        line, script, progress = self
+        kind: JobKind = "commands" if script == "zlb" else "map"
+        submitter = humanize.shorten(line.coordinator)
+        return JobSummary(
+            line.job, kind, progress, cast("JobState", line.status.value), line.detail, script, submitter
+        )
 
 
 class _Program(NamedTuple):
@@ -82,14 +98,21 @@ def _describe(
         elif age_ns > STALLED_NS and age_ns * progress.per_s > STALLED_CALLS * SECOND:
             progress = replace(progress, per_s=0.0)
             detail = f"no call has ended for {humanize.seconds(age_ns / SECOND)}"
-    line = JobLine(
-        job=f"py-{zlib.crc32(submitter.encode()):08x}-{progress.number}",
+    job = progress.job or f"py-{zlib.crc32(submitter.encode()):08x}-{progress.number}"
+    return ProgramJob(_make_line(job, script, progress, status, detail, submitter), script, progress)
+
+
+def _make_line(
+    job: str, script: str, progress: CallProgress, status: Status, detail: str, coordinator: str
+) -> JobLine:
+    return JobLine(
+        job=job,
         name=f"{script}: {progress.name}",
         kernel=KERNEL,
         status=status,
         detail=detail,
         priority=PRIORITY_DEFAULT,
-        coordinator=submitter,
+        coordinator=coordinator,
         epoch=0,
         size=progress.total or 0,
         done=progress.done,
@@ -99,4 +122,3 @@ def _describe(
         elapsed_ns=progress.elapsed_ns,
         submitted_wall_ns=progress.began_wall_ns,
     )
-    return ProgramJob(line, script, progress)

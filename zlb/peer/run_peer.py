@@ -29,9 +29,9 @@ from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
+from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here
 from zlb.membership.connections import open_bus
-from zlb.membership.grid_membership import read_host_name
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
@@ -192,6 +192,7 @@ def _run_as(
             reactor.stop()
         on_event(event)
 
+    owners = _name_owners(options, state, sandbox, bus)
     reactor = make_peer_reactor(
         me.incarnation,
         bus,
@@ -202,16 +203,28 @@ def _run_as(
         lending=options.lending,
         hints=hints,
         advertise=_advertise_in(options, bus.listen),
-        owners=_name_owners(options, state, sandbox, bus),
+        owners=owners,
     )
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     _announce_functions(reactor.node, options, sandbox, on_event)
-    _serve(reactor, bus, options, on_event, stop, drain)
+    with _keep_jobs(reactor, options, state, owners):
+        _serve(reactor, bus, options, on_event, stop, drain)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
+
+
+def _keep_jobs(
+    reactor: Reactor, options: PeerOptions, state: State, owners: FunctionOwners
+) -> AbstractContextManager[None]:
+    """Meanwhile the peer runs the detached jobs in its state directory, and answers for all jobs there."""
+    from zlb.jobs.keeper_service import KeeperService
+
+    assert isinstance(reactor.node, Peer)
+    stays_on = not (options.lending.idle_only or options.lending.quiet) and options.idle_ns_max is None
+    return KeeperService(reactor.node, reactor, state.path, owners, stays_on)
 
 
 def _announce_functions(

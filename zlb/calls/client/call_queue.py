@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.printed_output import show_output
 from zlb.calls.client.tally import ProgramTallies
-from zlb.calls.packing.blobs import RecentBlobs
+from zlb.calls.packing.blobs import Blob, RecentBlobs
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput, Program
-from zlb.calls.packing.output_files import OutputWriter
+from zlb.calls.packing.output_files import OutputWriter, Written
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.program.function_cache import FunctionCache
 from zlb.calls.program.program_tracker import ProgramTracker
@@ -79,6 +79,10 @@ class Options(NamedTuple):
     """For `zlb run`: a call that raises or times out delivers its files too, but replaces none."""
     spool: Spool | None = None
     """For `zlb run`: where large output goes."""
+    measures_memory: bool = False
+    """Whether attempts report `AttemptRecord.peak_bytes`, which costs tens of microseconds per batch."""
+    hold_files: Callable[[Blob, bool], tuple[Blob, Written]] | None = None
+    """For a keeper: takes results with files, and whether the call has failed, in place of `write_outputs`."""
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -201,6 +205,10 @@ class CallQueue:
         """Return None unless calls run on peers."""
         referee: Referee | None = getattr(self._runner or self._start_runner(), "referee", None)
         return referee
+
+    def find_grid_name(self) -> str:
+        """Return this machine's fingerprint if calls run on the peers of its grid; otherwise an empty text."""
+        return str(getattr(self._runner, "grid_name", ""))
 
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None

@@ -168,7 +168,7 @@ class Call(ABC):
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
     ) -> None:
         self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
-        self._takes_files = bool(spec.options.spool)
+        self._takes_files = bool(spec.options.spool or spec.options.hold_files)
         if spec.options.check:
             self._poll = spec.options.check.open_poll()
 
@@ -202,6 +202,9 @@ class Call(ABC):
     @abstractmethod
     def _describe(self) -> str:
         """Name the call in an error."""
+
+    def _note_attempt(self, batch: Batch, attempt: AttemptRecord, is_repeated: bool) -> None:  # noqa: B027
+        """For a journal. Called only with `Options.measures_memory`."""
 
     def _separate(self) -> None:
         """Queue each of the calls on its own, with the `history` so far. Called only if `count` exceeds 1."""
@@ -320,6 +323,10 @@ class Call(ABC):
     def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
         """Return the results without the files."""
         options = self._spec.options
+        if options.hold_files:
+            whole = Blob(container) if isinstance(container, bytes) else container
+            results, self.outputs = options.hold_files(whole, has_failed)
+            return results
         patterns = self._patterns if options.keeps_failed_outputs or not has_failed else ()
         directory, is_verified = self._directory or os.getcwd(), self._poll is not None
         results, self.outputs = write_outputs(
@@ -362,6 +369,8 @@ class Call(ABC):
         is_repeated = not (has_returned or error) and self._should_repeat(batch, end, attempt)
         if attempt is not None:
             self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
+            if self._spec.options.measures_memory:
+                self._note_attempt(batch, attempt, is_repeated)
             if is_repeated:
                 self.history += (attempt,)
         if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.pickled_calls import unpack_results
+from zlb.protocols.calls.attempts import AttemptRecord
 
 
 class Unpacked(NamedTuple):
@@ -31,6 +32,9 @@ class MapDelivery(NamedTuple):
     """These two repeat what is in packed results, for the tally."""
     unchecked_rows: Sequence[Any] = ()
     """Their arguments, if the calls must be redone in case a spot check catches the peer."""
+    attempt: AttemptRecord | None = None
+    printed: bytes = b""
+    """These two are for a journal. There is no attempt if the calls have not started."""
 
     @property
     def size(self) -> int:

@@ -83,6 +83,7 @@ class CallTally:
     ) -> None:
         self.name, self.total, self.number, self._clock = name, total, number, clock
         self.state: CallsState = "running"
+        self.job = ""
         self.on_finished: Callable[[], None] | None = None
         self._lock = threading.RLock()
         self._done = self._failed = self._resumed = 0
@@ -99,6 +100,14 @@ class CallTally:
     def version(self) -> object:
         """Changes whenever there is news."""
         return self.number, self.name, self.state, self.total, self._done
+
+    def resume(self, earlier: CallProgress) -> None:
+        """Go on from what a job had done before this process, before any call has ended."""
+        self.job, self._began_wall_ns = earlier.job, earlier.began_wall_ns
+        self.total = self.total if earlier.total is None else earlier.total
+        self._done, self._failed, self._resumed = earlier.done, earlier.failed, earlier.resumed
+        self._began_at -= earlier.elapsed_ns
+        self._samples = deque([(self._clock(), self._done - self._resumed)])
 
     def expect(self, calls: int) -> None:
         """Add submitted calls to the total, or subtract cancelled ones."""
@@ -165,6 +174,7 @@ class CallTally:
                 self._began_wall_ns,
                 self._timeline.column_ns,
                 timeline,
+                self.job,
             )
 
     def _measure_rate(self, now: int, computed: int) -> float:
@@ -187,6 +197,8 @@ class ProgramTallies:
     def __init__(self) -> None:
         self._tallies: dict[str | int, CallTally] = {}
         """Those of `submit` by the function's name, and those of maps by their number."""
+        self.script = ""
+        """Set by a keeper, which reports the submitter's."""
         self._numbers = itertools.count(1)
         self._lock = threading.RLock()
         self._versions: list[object] = []
@@ -219,11 +231,11 @@ class ProgramTallies:
             sequence = self._report.sequence + 1 if self._report else 1
             jobs = tuple(tally.read() for tally in shown)
             self._versions = versions
-            self._report = ProgramProgress(sequence, _fit(_name_script(), TEXT_BYTES_MAX), jobs)
+            self._report = ProgramProgress(sequence, _fit(self.script or name_script(), TEXT_BYTES_MAX), jobs)
         return self._report
 
 
-def _name_script() -> str:
+def name_script() -> str:
     if "ipykernel" in sys.modules:
         return "notebook"
     directory, name = os.path.split(sys.argv[0] if sys.argv else "")

@@ -11,6 +11,7 @@ from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import Batch
 
+HALTED = "stopped by --halt"
 _SHORT_FORMS = {"0": "never", "1": "soon,fail=1", "2": "now,fail=1"}
 
 
@@ -67,6 +68,9 @@ class HaltingCalls(MapCalls):
             halts = self._left <= 0 and not self.has_halted
             self.has_halted |= halts
         if halts:
+            if self.journal:
+                self.journal.detail = HALTED
+                self.journal.is_goal_reached = not self._rule.counts_failures
             self.mapping.withdraw()
         super().deliver(first, delivery, *files)
         if halts:

@@ -72,21 +72,21 @@ def check_proof(*fields: object) -> str:
 class DirectoryToken:
     """The submitter's side. Call `remove` when no peer needs the `proof` any more."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, outlives_us: bool = False) -> None:
         directory = os.path.realpath(directory)
         name = f"{TOKEN_PREFIX}{os.urandom(16).hex()}"
-        self._path = os.path.join(directory, name)
+        self.path = os.path.join(directory, name)
         self._cleaner: subprocess.Popen[bytes] | None = None
-        if sys.platform != "win32":  # its pipe closes even if this process is killed
+        if sys.platform != "win32" and not outlives_us:  # its pipe closes even if this process is killed
             self._cleaner = subprocess.Popen(
-                ["/bin/sh", "-c", 'read line; command -p rmdir "$0"', self._path],
+                ["/bin/sh", "-c", 'read line; command -p rmdir "$0"', self.path],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 start_new_session=True,
             )
         try:
-            os.mkdir(self._path)
+            os.mkdir(self.path)
         except OSError:
             name = ""
         status = os.stat(directory)
@@ -95,7 +95,7 @@ class DirectoryToken:
 
     def remove(self) -> None:
         with suppress(OSError):  # it was never created, or a command has removed it
-            os.rmdir(self._path)
+            os.rmdir(self.path)
         if self._cleaner is not None:
             self._cleaner.communicate()
             self._cleaner = None

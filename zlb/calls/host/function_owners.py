@@ -12,6 +12,7 @@ from zlb.calls.pool.other_pythons import OtherPythons
 from zlb.drivers.link_guard import Rules
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
+from zlb.wire.job_messages import JobGrant
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 """Pickled functions run on the same minor version only."""
@@ -59,15 +60,30 @@ class FunctionOwners:
 
     def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
         """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
-        may_be_confined = self.confinement is not None and not (
-            self._refusal or self._is_revoked(request.key)
-        )
-        if not may_be_confined and (why := self.explain_refusal(request.key)):
+        key, grant = request.submitter_key, request.grant
+        if grant and grant.keeper != request.key:
+            return "the job's grant is for another keeper"
+        if grant and (why := self.explain_void_grant(grant, time.time_ns())):
+            return why
+        may_be_confined = self.confinement is not None and not (self._refusal or self._is_revoked(key))
+        if not may_be_confined and (why := self.explain_refusal(key)):
             return why
         if not is_signed(request.key, request.signature, signed):
             return "the signature is wrong"
         mismatch = _explain_mismatch(request.python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
+
+    def explain_void_grant(self, grant: JobGrant, wall_ns: int) -> str:
+        """Return why a grant no longer lets its keeper act for its submitter; empty if it does."""
+        if not is_signed(grant.submitter, grant.signature, grant.signed):
+            return "the signature of the job's grant is wrong"
+        if wall_ns >= grant.expires_wall_ns:
+            return (
+                "the job's grant has expired: zlb retry on the machine that has submitted it signs a new one"
+            )
+        if self._is_revoked(grant.submitter):
+            return "the machine that has submitted the job was revoked"
+        return "the job's keeper was revoked" if self._is_revoked(grant.keeper) else ""
 
     def _is_revoked(self, key: bytes) -> bool:
         """A removed machine can still use its own peer."""

@@ -51,11 +51,22 @@ class PackedRow:
             (self.arguments, self.inputs), self.files = collect_files(pack_calls, [row], {}, name)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
             self.arguments, self.error = PackedArguments((), b"", ()), error
+        self._measure()
+
+    def _measure(self) -> None:
         head, tail, buffers = self.arguments[:3]
         own = [blob.size for blob in head + buffers if not blob.is_lent]
         self.size = max(1, len(tail) + sum(own) + (self.files.size if self.files else 0))
         self.is_alone = bool(own or self.inputs or self.files or self.error)
         """Whether it needs a batch of its own: it has large data, futures, files or an error."""
+
+    @classmethod
+    def restore(cls, arguments: PackedArguments, files: CallFiles | None) -> PackedRow:
+        """Return a row that another process has pickled."""
+        row = cls.__new__(cls)
+        row.arguments, row.files, row.error, row.inputs = arguments, files, None, {}
+        row._measure()
+        return row
 
     def __iter__(self) -> Iterator[PackedRow]:
         """To `pack_calls` it is a row, and not one of scalars."""
@@ -97,6 +108,9 @@ class BlockingInput:
 class MapInput:
     """The rows of `zip(*iterables)`. One thread at a time may read."""
 
+    note_row: Callable[[int, PlainRow], None] | None = None
+    """For a journal: is told the number and the arguments of each call that has to run, as soon as it is read."""
+
     def __init__(
         self, iterables: tuple[Iterable[Any], ...], name: str, find_stored: FindStored | None
     ) -> None:
@@ -110,7 +124,7 @@ class MapInput:
         """Whether that holds for all rows so far."""
         self._rows, self._name = zip(*iterables, strict=False), name
         self._chunk: deque[PlainRow] = deque()
-        self._find_stored, self._looked_up = find_stored, 0
+        self._find_stored, self._count = find_stored, 0
         self._step = 1 if find_stored else sys.maxsize
 
     def read(self, count_max: int) -> tuple[list[Row], int]:
@@ -124,6 +138,11 @@ class MapInput:
             is_plain = self._has_only_ranges or SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
             if self._find_stored:
                 chunk = self._replace_stored(self._find_stored, chunk)
+            if self.note_row:
+                for number, row in enumerate(chunk, self._count):
+                    if type(row) is not StoredResult:
+                        self.note_row(number, row)
+            self._count += len(chunk)
             if is_plain:
                 return chunk, 0
             self.has_only_scalars = False
@@ -141,11 +160,32 @@ class MapInput:
     def _replace_stored(self, find: FindStored, rows: list[PlainRow]) -> list[PlainRow]:
         """A lookup may hash a large file or load a large result, so steps grow only while they are cheap."""
         began = time.monotonic()
-        found = find(self._looked_up, rows)
-        self._looked_up += len(rows)
+        found = find(self._count, rows)
         is_cheap = time.monotonic() - began < LOOKUP_S and sum(hit.size for hit in found if hit) < CHUNK_BYTES
         self._step = max(1, min(2 * len(rows), CHUNK_ROWS) if is_cheap else len(rows) // 2)
         return [hit or row for hit, row in zip(found, rows, strict=True)]
+
+
+class PackedInput(MapInput):
+    """`size` rows that are ready to be sent, as a keeper has them."""
+
+    def __init__(self, rows: Iterator[Row], size: int) -> None:
+        super().__init__((), "", None)
+        self._packed, self.size = rows, size
+        self.is_collection = self.has_only_scalars = False
+
+    def read(self, count_max: int) -> tuple[list[Row], int]:
+        rows: list[Row] = []
+        size = 0
+        for row in islice(self._packed, min(count_max, CHUNK_ROWS)):
+            if self.note_row:
+                self.note_row(self._count, ())
+            self._count += 1
+            rows.append(row)
+            size += row.size if isinstance(row, PackedRow) else 0
+            if size >= CHUNK_BYTES:
+                break
+        return rows, size
 
 
 def pack_rows(

@@ -109,6 +109,11 @@ class MapBuffer:
         return self._is_read and not (self._waiting or self._out)
 
     @property
+    def is_complete(self) -> bool:
+        """Whether all of the input has been run."""
+        return self.is_over and not (self._end_error or self._save_error)
+
+    @property
     def backlog(self) -> int:
         """About how many calls have not been taken, including those not read yet."""
         unread = 0 if self._is_read else MAP_READ_AHEAD if self.size is None else self.size - self._read
@@ -368,7 +373,7 @@ class MapBuffer:
 
     def finish_tally(self) -> None:
         """Also called by the consumer, so that a bar is complete before the program goes on."""
-        self.tally.finish(self.is_over and not (self._end_error or self._save_error))
+        self.tally.finish(self.is_complete)
 
     def end_saving(self, error: BaseException | None) -> None:
         """Note that the checkpoint is closed."""

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import logging
-import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.client.call_queue import CallQueue, Options
-from zlb.calls.client.lifecycle import Call, DiskFull, may_prefetch, pack_spec
+from zlb.calls.client.lifecycle import Call, CallSpec, DiskFull, may_prefetch, pack_spec
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
 from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
@@ -24,43 +23,47 @@ from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP
 from zlb.drivers.system.this_process import DirectoryReader
-from zlb.protocols.calls.attempts import History
+from zlb.protocols.calls.attempts import AttemptRecord, History
 
 if TYPE_CHECKING:
     from zlb.calls.client.answer_comparison import PeerAnswer
-    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.journal import Journal
+    from zlb.calls.map.result_writer import ResultWriter
     from zlb.calls.packing.blobs import Blob
 
 NO_OUTPUTS = Written()
 
 
+def pack_map(queue: CallQueue, options: Options, function: Callable[..., Any]) -> CallSpec:
+    spec = pack_spec(queue, options, function)
+    return spec._replace(function=spec.function._replace(key=spec.function.key | IS_MAP))
+
+
 class MapCalls:
-    """See `BatchSource`."""
+    """See `BatchSource`. A `checkpoint` stores the results, and gives their attempts to the `journal`."""
 
     def __init__(
         self,
         queue: CallQueue,
-        options: Options,
-        function: Callable[..., Any],
-        iterables: tuple[Iterable[Any], ...],
+        spec: CallSpec,
+        source: MapInput,
         read_ahead: int | None,
         ordered: bool,
-        checkpoint: MapCheckpoint | None = None,
+        checkpoint: ResultWriter | None = None,
+        journal: Journal | None = None,
     ) -> None:
-        if checkpoint and options.wait is None:  # it is meant to last, and its peers may reboot
-            options = options._replace(wait=math.inf)
-        self.options, self.queue = options, queue
-        self.spec, self._checkpoint = pack_spec(queue, options, function), checkpoint
-        packed = self.spec.function
-        self.spec = self.spec._replace(function=packed._replace(key=packed.key | IS_MAP))
+        self.queue, self.spec, self.source = queue, spec, source
+        options = self.options = spec.options
+        self._checkpoint, self.journal = checkpoint, journal
+        self.on_over: Callable[[], None] = self.leave_queue
+        """Called when all has ended and is stored. Whoever replaces it must call `leave_queue` later."""
         self.directory = DirectoryReader().read()
         self._expected = ExpectedOutputs(options.outputs, self.directory, self.spec.name, is_map=True)
         if options.spool:
             queue.open_output_writer()
-        source = self.source = MapInput(iterables, self.spec.name, checkpoint.find if checkpoint else None)
         tally = queue.tallies.add_map(self.spec.name, source.size)
         self.mapping = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
-        self._is_queued = False
+        self._is_queued = self._is_paused = False
         self._calls: dict[_MapCall, None] = {}
         """Those that have left the mapping and have not ended."""
         self._ready: deque[_MapCall] = deque()
@@ -77,6 +80,11 @@ class MapCalls:
         )
         if options.check and not checkpoint:  # what a checkpoint has stored counts as delivered
             options.check.referee.watch(self._redo_results)
+        if journal:
+            source.note_row = journal.note_row
+            journal.follow(tally, self._list_running)
+        if checkpoint:
+            checkpoint.journal, checkpoint.on_written = journal, self._end_journal
 
     @property
     def is_cancelled(self) -> bool:
@@ -122,7 +130,7 @@ class MapCalls:
 
     def take(self) -> Batch | None:
         self._is_queued = False
-        while True:
+        while not self._is_paused:
             if self._ready:
                 call = self._ready.popleft()
                 if batch := call.make_batch(self.mapping.call_ns * call.count):
@@ -137,7 +145,17 @@ class MapCalls:
                 self._is_queued = False
             elif not self._ready:  # else a future among some arguments has just finished
                 self._end_if_over()
-                return None
+                break
+        return None
+
+    def set_paused(self, is_paused: bool) -> None:
+        """No calls start during a pause."""
+        self._is_paused = is_paused
+        if self.mapping.backlog or self._calls:  # else it may not have begun
+            self._kick()
+
+    def _list_running(self) -> Iterator[int]:
+        return (call.first for call in list(self._calls) if call.is_running)
 
     def finish_input(self, wait: bool) -> None:
         self.mapping.read_rest(wait)
@@ -177,8 +195,13 @@ class MapCalls:
             self._expected.add(outputs.names)
         if self._checkpoint:
             self._checkpoint.add(first, delivery, [*outputs.names, *outputs.spooled], shared)
-        else:
-            self.mapping.deliver(first, delivery)
+            return
+        if self.journal:
+            unpacked = delivery.unpack()
+            self.journal.add_delivery(first, delivery, unpacked)
+            if not isinstance(delivery.results, BaseException):
+                delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
+        self.mapping.deliver(first, delivery)
 
     def _find_shared(self, outputs: Written) -> Sequence[str]:
         """Return the outputs of a call that other calls write too."""
@@ -221,7 +244,15 @@ class MapCalls:
             self._checkpoint.finish()
         else:
             self.mapping.finish_tally()
-            self.queue.end(self)
+            self._end_journal()
+            self.on_over()
+
+    def _end_journal(self) -> None:
+        if self.journal:
+            self.journal.end(self.mapping.is_complete, self._failure)
+
+    def leave_queue(self) -> None:
+        self.queue.end(self)
 
     # -- for the checkpoint's thread
 
@@ -232,12 +263,17 @@ class MapCalls:
     def _on_saved(self, error: BaseException | None) -> None:
         self.mapping.end_saving(error or self._failure)
         if error:  # further results would be lost
+            if self.journal:
+                self.journal.fail(error)
             self.cancel(running=True)
         self._end_if_over()
 
 
 class _MapCall(Call):
     """One call of a map, or several short ones."""
+
+    _last_attempt: tuple[AttemptRecord, bytes] | None = None
+    """With what it has printed. Only kept for a journal."""
 
     def __init__(self, owner: MapCalls, rows: CallRows, history: History) -> None:
         arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
@@ -252,11 +288,34 @@ class _MapCall(Call):
         if files := owner.spec.files.merge(files) if owner.spec.files else files:
             self.add_files(files, owner.directory)
 
+    @property
+    def first(self) -> int:
+        return self._rows.first
+
+    @property
+    def is_running(self) -> bool:
+        batch = self._batch
+        return batch is not None and batch.started
+
+    def _note_attempt(self, batch: Batch, attempt: AttemptRecord, is_repeated: bool) -> None:
+        if not self._owner.journal:
+            return
+        if is_repeated:
+            self._owner.journal.add_repeated(self._rows.first, self.count, attempt, batch.output)
+        self._last_attempt = None if is_repeated else (attempt, batch.output)
+
+    def _deliver_to_map(self, delivery: MapDelivery, outputs: Written = NO_OUTPUTS) -> None:
+        if self._last_attempt:
+            delivery = delivery._replace(attempt=self._last_attempt[0], printed=self._last_attempt[1])
+        self._owner.deliver(self._rows.first, delivery, outputs)
+        self._owner.remove(self)
+
     def _enqueue(self, is_retry: bool) -> None:
         self._owner.enqueue(self)
 
     def _describe(self) -> str:
-        return f"call {self._rows.first} of {self._spec.name}"
+        journal, number = self._owner.journal, self._rows.first
+        return f"call {journal.find_number(number) if journal else number} of {self._spec.name}"
 
     def _separate(self) -> None:
         for number, row in enumerate(self._rows.rows, self._rows.first):
@@ -264,7 +323,7 @@ class _MapCall(Call):
         self._owner.remove(self)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        mapping, first = self._owner.mapping, self._rows.first
+        mapping = self._owner.mapping
         count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
         self._account(count, returned.busy_ns)
         delivery = MapDelivery(
@@ -273,12 +332,11 @@ class _MapCall(Call):
         if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
-        if _tells_of_discarded(returned.results):
+        if _tells_of_discarded(returned.results) and not self._spec.options.hold_files:
             delivery = delivery._replace(
                 results=delivery.unpack()
             )  # which warns, also if nobody takes the results
-        self._owner.deliver(first, delivery, self.outputs)
-        self._owner.remove(self)
+        self._deliver_to_map(delivery, self.outputs)
 
     def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
         count, errors = len(answer.values), answer.errors
@@ -291,8 +349,7 @@ class _MapCall(Call):
             last_error=format_error(errors[max(errors)]) if errors else "",
             unchecked_rows=self._rows.rows[:count] if is_unchecked else (),
         )
-        self._owner.deliver(self._rows.first, delivery, self.outputs)
-        self._owner.remove(self)
+        self._deliver_to_map(delivery, self.outputs)
 
     def _account(self, count: int, busy_ns: int) -> None:
         """Note how long the first `count` calls took, and put back the others."""
@@ -307,8 +364,7 @@ class _MapCall(Call):
             self._owner.abort(error)
             self._on_cancelled()
             return
-        self._owner.deliver(self._rows.first, MapDelivery(self.count, error, self.where))
-        self._owner.remove(self)
+        self._deliver_to_map(MapDelivery(self.count, error, self.where))
 
     def _on_cancelled(self) -> None:
         if self._owner.is_cancelled:

@@ -83,11 +83,13 @@ def write_outputs(
     has_failed: bool = False,
     spool: Spool | None = None,
     is_verified: bool = False,
+    protect: Callable[[Path], str] | None = None,
 ) -> tuple[Blob, Written]:
     """Return the results without the files, and the names of these. Raise `OSError` or `ValueError`.
 
     All files are written under temporary names first, and then put in place if they are still wanted. Those of a
     call that `is_verified` get the present time and the default permissions, because theirs were not compared.
+    `protect` is asked about each file that would be replaced, and may return a suffix to store the new one beside it.
     """
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
@@ -119,6 +121,9 @@ def write_outputs(
                 _append(draft, target, row)
             elif has_failed:
                 name += _put_failed(draft, target)
+            elif protect and os.path.lexists(target) and (suffix := protect(target)):
+                move_into_place(draft, target.with_name(target.name + suffix))
+                name += suffix
             else:
                 _replace(draft, target, row)
             names.append(name)
@@ -187,6 +192,12 @@ def _put_failed(draft: Path, target: Path) -> str:
     move_into_place(draft, target)
     remember((FAILED_SUFFIX, sign_file(target.lstat())))
     return suffix
+
+
+def split_outputs(container: Blob) -> tuple[Blob, dict[str, slice]]:
+    """Return the results without the files, and where each of these is in the container. Raise `ValueError`."""
+    parts, outputs = _read_container(container)
+    return _join(container, parts), {output.row.name: output.content for output in outputs}
 
 
 def digest_outputs(container: bytes | Blob) -> tuple[Blob, dict[str, bytes]]:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from zlb.calls.packing.scratch import scratch_directory
 from zlb.calls.worker.call_files import SPOOL
+from zlb.core.limits import JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.system.durable_files import move_into_place
 from zlb.drivers.system.raw_files import COPIED_BYTES
 
@@ -26,7 +27,8 @@ SPOOLED_NAME = re.compile(rf"{re.escape(SPOOL)}/([0-9a-f]{{64}})")
 class Spool:
     """`directory` is created when it is needed. Without one, the data goes to TMPDIR. Any thread may use it."""
 
-    def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
+    def __init__(self, directory: str | os.PathLike[str] | None = None, keeps_all: bool = False) -> None:
+        self._keeps_all = keeps_all
         self._given = None if directory is None else os.path.abspath(directory)
         self._users: Counter[Path] = Counter()
         """How many results need each file."""
@@ -49,6 +51,15 @@ class Spool:
             self._users[path] += 1
             move_into_place(draft, path)
 
+    def read_tail(self, name: str) -> bytes:
+        """Return somewhat more of its end than a journal keeps."""
+        try:
+            with self.locate(name).open("rb") as file:
+                file.seek(max(0, file.seek(0, os.SEEK_END) - JOURNAL_TEXT_BYTES_MAX - 1))
+                return file.read()
+        except (OSError, ValueError):  # the run reports that it has not arrived
+            return b""
+
     def read(self, value: bytes | str, keep: bool) -> Iterator[bytes]:
         """Yield the data that a result stands for. Raise `OSError` or `ValueError`.
 
@@ -62,7 +73,7 @@ class Spool:
             while piece := file.read(COPIED_BYTES):
                 yield piece
         with self._lock:
-            if not keep and path in self._users:
+            if not (keep or self._keeps_all) and path in self._users:
                 self._users[path] -= 1
                 if not self._users[path]:
                     del self._users[path]

@@ -80,6 +80,7 @@ from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.call_messages import PEER_LEFT, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
+from zlb.wire.job_messages import JobGrant
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
@@ -108,6 +109,13 @@ class _Dropped(NamedTuple):
     disk_error: OSError | None
 
 
+class Delegation(NamedTuple):
+    """What a keeper has from the submitter whose job it runs."""
+
+    read_grant: Callable[[], JobGrant | None]
+    banned: frozenset[str]
+
+
 class PeerRunner:
     """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
 
@@ -126,6 +134,8 @@ class PeerRunner:
         batches_max: int | None = None,
         read_progress: Callable[[], ProgramProgress | None] = lambda: None,
         uses_volunteers: bool = False,
+        only_machine: str = "",
+        delegation: Delegation | None = None,
     ) -> None:
         self._prepare(feed, on_output)
         self._key, self._state_dir = own_key(state_dir), state_dir
@@ -142,13 +152,18 @@ class PeerRunner:
         self._context = zmq.Context()
         bus = self._open_bus(name, endpoints)
         self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
+        if delegation:
+            signer = signer._replace(read_grant=delegation.read_grant)
+            banned |= delegation.banned
+        self.grid_name = find_machine(bus.me) if bus.keys and find_machine(bus.me) != bus.me else ""
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
         )
         self._calls, self._node.progress.read = self._node.calls, read_progress
         self._calls.batches_max = batches_max or NEVER
         self._node.uses_volunteers = uses_volunteers
-        self._node.banned = self.referee.banned if uses_volunteers else banned
+        self._node.banned = banned | self.referee.banned if uses_volunteers else banned
+        self._node.only_machine, self._node.has_grant = only_machine, signer.read_grant() is not None
         self._reactor = Reactor(self._node, bus, self._on_event)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)

@@ -1,7 +1,11 @@
-"""`zlb jobs`, `zlb wait JOB` and the like: jobs at the trackers, and who works there."""
+"""`zlb jobs`, `zlb wait JOB` and the like: the commands for every kind of job.
+
+Searches are at the trackers. For maps and `zlb run`, see `runs.py`.
+"""
 
 from __future__ import annotations
 
+import heapq
 import shutil
 import sys
 from collections.abc import Callable
@@ -10,7 +14,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zlb.cli.commands.tracker_connection import open_trackers
+from zlb.cli.commands import runs
+from zlb.cli.commands.tracker_connection import find_running_trackers, open_trackers
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import OutputOptions, option
@@ -20,35 +25,54 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import PRIORITY_MAX
 
 if TYPE_CHECKING:
+    from zlb.core.job_summary import JobAction
     from zlb.protocols.tracker.commands import Command
     from zlb.protocols.tracker.queries import JobLine
     from zlb.tracker.tracker_client import Trackers
 
 Endpoints = tuple[Endpoint, ...]
 AT, OUTPUT = "Trackers", "Output"
+RUN_ACTIONS: dict[str, JobAction] = {"cancelled": "cancel", "paused": "pause", "running": "resume"}
 AS_SUBMIT = "The same JSON lines as zlb-submit."
 
 
-def _job_argument(open_only: bool, required: bool = True) -> Callable[[shared.Function], shared.Function]:
-    return click.argument(
-        "job", type=JobType(open_only), metavar="JOB" if required else "[JOB]", required=required
-    )
+def _job_argument(
+    open_only: bool, required: bool = True, takes_files: bool = False
+) -> Callable[[shared.Function], shared.Function]:
+    name = "JOB|CHECKPOINT" if takes_files else "JOB"
+    kind = JobType(open_only, takes_files)
+    return click.argument("job", type=kind, metavar=name if required else f"[{name}]", required=required)
 
 
 @shared.command("jobs")
 @option("--open", heading="Which", is_flag=True, help="List only running and paused jobs.")
 @shared.tracker_question_options(AT, "One JSON object per job.")
 def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - the names of the options
-    """List the jobs at the trackers, newest last."""
+    """List searches at the trackers, and the maps and commands of this machine and its grid, newest last."""
     from zlb.cli.output import tables
+    from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.commands import OPEN
 
-    with open_trackers(tracker) as trackers:
-        shown = [line for line in trackers.list_jobs() if not open or line.status in OPEN]
+    running_trackers = find_running_trackers()
+    lines = _list_tracked(tracker) if running_trackers else []
+    with runs.open_finder(running_trackers) as finder:
+        summaries = {summary.job: summary for summary in finder.list_jobs()}
+        if not (running_trackers or summaries or finder.has_answers):
+            lines = _list_tracked(tracker)  # which says whom it has tried
+    others = [ProgramJob.from_summary(summary).line for summary in summaries.values()]
+    merged = heapq.merge(lines, others, key=lambda line: line.submitted_wall_ns)
+    shown = [line for line in merged if not open or line.status in OPEN]
     if json:
-        _echo([tables.job_json(line) for line in shown])
+        _echo(
+            [
+                runs.describe_json(summaries[line.job]) if line.job in summaries else tables.job_json(line)
+                for line in shown
+            ]
+        )
     elif shown:
-        _print_table(tables.jobs_lines(shown))
+        _print_table(
+            tables.jobs_lines(shown, {job: summary.progress.failed for job, summary in summaries.items()})
+        )
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
 
@@ -73,13 +97,16 @@ def peers(tracker: Endpoints, json: bool) -> None:
 
 
 @shared.command("status")
-@_job_argument(open_only=False, required=False)
+@_job_argument(open_only=False, required=False, takes_files=True)
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
     """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
     from zlb.cli.output import tables
     from zlb.search.tracked_search import fetch_request
 
+    if runs.is_run(job := job or _find_run(tracker)):
+        runs.show_status(job, json)
+        return
     with open_trackers(tracker) as trackers:
         job = job or _find_job(trackers)
         request = fetch_request(trackers, job)
@@ -115,13 +142,15 @@ def wait(
     quiet: bool,
     verbose: bool,
 ) -> None:
-    """Follow a job to its end, and print all its hits.
+    """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
     JOB defaults to the only open job, or the newest if none is open. Ctrl-C leaves the job running.
     """
     from zlb.cli.commands import tracked_job
     from zlb.search.tracked_search import TrackedSearch, fetch_request
 
+    if runs.is_run(job := job or _find_run(tracker)):
+        ctx.exit(runs.collect(ctx, job, True, timeout))
     output = OutputOptions(json, progress, quiet, verbose)
     with open_trackers(tracker) as trackers:
         request = fetch_request(trackers, job or _find_job(trackers))._replace(timeout_ns=timeout)
@@ -149,13 +178,17 @@ def result(
     quiet: bool,
     verbose: bool,
 ) -> None:
-    """Print a job's hits so far, and its outcome. The exit code is 4 if it is still open.
+    """Print a job's hits or collect its output so far, and give its outcome. The exit code is 4 if it is still open.
 
     JOB defaults to the only open job, or the newest if none is open.
     """
     from zlb.cli.commands import tracked_job
     from zlb.search.tracked_search import TrackedSearch, fetch_request
 
+    if runs.is_run(job := job or _find_run(tracker)):
+        if certificate is not None:
+            raise click.UsageError("only a search has a certificate")
+        ctx.exit(runs.collect(ctx, job, False, None))
     output = OutputOptions(json, "none", quiet, verbose)
     with open_trackers(tracker) as trackers:
         request = fetch_request(trackers, job or _find_job(trackers))._replace(certificate=certificate)
@@ -167,7 +200,7 @@ def result(
 @_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def cancel(job: JobId | None, tracker: Endpoints, json: bool) -> None:
-    """Cancel a job, by default the only open one. zlb result still prints its hits."""
+    """Cancel a job, by default the only open one. zlb result still prints what it has produced."""
     _steer(job, "cancelled", tracker, json)
 
 
@@ -195,6 +228,9 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
     """Change a job's priority, from 0 to 9. Higher priorities run first."""
     from zlb.protocols.tracker import commands
 
+    if runs.is_run(job):
+        why = "peers share their slots equally among maps and commands. To let others go first, use zlb pause"
+        raise click.UsageError(f"{job} has no priority, because {why}")
     _change(job, commands.Prioritise(job, priority), f"{job} has priority {priority}", tracker, json)
 
 
@@ -262,6 +298,9 @@ ALL = (jobs, wait, status, result, cancel, pause, resume, priority, peers, credi
 def _steer(job: JobId | None, status: str, tracker: Endpoints, json: bool) -> None:
     from zlb.protocols.tracker import commands
 
+    if runs.is_run(job := job or _find_run(tracker, open_only=True)):
+        runs.control(job, RUN_ACTIONS[status], json)
+        return
     if job is None:
         with open_trackers(tracker) as trackers:
             job = _find_job(trackers, open_only=True)
@@ -281,6 +320,24 @@ def _change(job: JobId, command: Command | None, words: str, tracker: Endpoints,
         if json:
             words = tables.job_json(_look_at(trackers, job))
     click.echo(words)
+
+
+def _list_tracked(tracker: Endpoints) -> list[JobLine]:
+    with open_trackers(tracker) as trackers:
+        return trackers.list_jobs()
+
+
+def _find_run(tracker: Endpoints, open_only: bool = False) -> JobId | None:
+    """Return the default job if that is a map or `zlb run` of this machine. Trackers that have any job come first."""
+    from zlb.core.job_summary import OPEN_STATES
+
+    if not (shared.chosen_state_dir() / "jobs").exists():
+        return None
+    if find_running_trackers() and any(
+        not open_only or line.status in OPEN_STATES for line in _list_tracked(tracker)
+    ):
+        return None
+    return runs.find_default(open_only)
 
 
 def _find_job(trackers: Trackers, open_only: bool = False) -> JobId:

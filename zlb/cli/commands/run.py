@@ -168,6 +168,18 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     default="error",
     help="What to do if the checkpoint was written for another command, script or variable.",
 )
+@shared.option(
+    "--detach",
+    heading=WHERE,
+    is_flag=True,
+    help="Hand the run to a keeper, print its id, and exit. zlb wait collects the output and the files.",
+)
+@shared.option(
+    "--keeper",
+    heading=WHERE,
+    metavar="NAME",
+    help="The machine that keeps a detached run. By default another one that stays on.",
+)
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
 @shared.peer_option(WHERE, "A peer to run on; the others are discovered. Repeatable.")
 @shared.tracker_option(WHERE, "A tracker whose peers to run on; repeatable.")
@@ -221,6 +233,8 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
     with _explain_change(flags["checkpoint"]):
         if flags["dry_run"]:
             _show_commands(request, report)
+        elif flags["detach"]:
+            _detach(ctx, _choose_target(ctx), request)
         else:
             ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report))
 
@@ -233,6 +247,19 @@ def _show_commands(request: CommandRun, report: RunReport) -> None:
         return
     with _open_grid(GridTarget(shared.chosen_state_dir(), 1, is_named=True), request) as grid:
         report.show_commands(grid.list_unfinished())
+
+
+def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None:
+    flags = ctx.params
+    with _interrupt_on_signals(), _open_grid(target, request) as grid:
+        submission = grid.detach(flags["keeper"], flags["json"])
+    job, keeper = submission.folder.job, submission.keeper
+    click.echo(
+        shared.as_json({"event": "submitted", "job": job, "keeper": keeper.host}) if flags["json"] else job
+    )
+    if not flags["quiet"]:
+        where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
+        shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")
 
 
 def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:
@@ -253,12 +280,13 @@ def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, repo
                     break
                 report.add(item, outcome, grid.spool)
     except KeyboardInterrupt:
-        report.finish(grid.attempts, is_interrupted=True)
+        report.job = grid.job_id
+        report.finish(grid.attempts.repeated, grid.attempts.lost_ns, is_interrupted=True)
         raise
-    except JobFailed as error:  # this machine's disk is full
+    except JobFailed as error:  # this machine's disk is full, or the run was cancelled
         report.failure = error
-    report.has_halted = grid.has_halted
-    return report.finish(grid.attempts, is_interrupted=False)
+    report.has_halted, report.job = grid.has_halted, grid.job_id
+    return report.finish(grid.attempts.repeated, grid.attempts.lost_ns, is_interrupted=False)
 
 
 def _open_grid(target: GridTarget, request: CommandRun) -> CommandGrid:

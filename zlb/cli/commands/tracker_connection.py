@@ -32,6 +32,18 @@ def open_trackers(endpoints: tuple[Endpoint, ...]) -> Trackers:
     return trackers
 
 
+def find_running_trackers() -> tuple[Endpoint, ...]:
+    """Return the trackers of the command line. If none is named, return the default ones only if they listen."""
+    from zlb.membership.open_ports import find_listening
+
+    ctx = click.get_current_context()
+    endpoints: tuple[Endpoint, ...] = ctx.params["tracker"]
+    if ctx.get_parameter_source("tracker") is not ParameterSource.DEFAULT:
+        return endpoints
+    endpoints = _find_default(endpoints, chosen_state_dir())
+    return endpoints if find_listening(endpoints, KNOCK_S) else ()
+
+
 def _find_default(local: tuple[Endpoint, ...], state_dir: Path) -> tuple[Endpoint, ...]:
     """Return the trackers that this member's peer has registered with, unless one runs at the `local` endpoint."""
     from zlb.drivers.state_dir import State

@@ -54,6 +54,8 @@ CONFLICTS = {
     ("line_buffer", "volunteers"): "what they print as they go is limited",
     ("line_buffer", "engine"): "a cluster returns output only at the end",
     ("local", "volunteers"): "",
+    ("detach", "line_buffer"): "zlb logs -f shows each item as it ends",
+    ("detach", "engine"): "a cluster has no keeper",
 }
 
 
@@ -131,6 +133,8 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
 
     if flags["if_changed"] != "error" and flags["checkpoint"] is None:
         raise ValueError("--if-changed needs --checkpoint")
+    if flags["keeper"] is not None and not flags["detach"]:
+        raise ValueError("--keeper needs --detach")
     for pair, why in CONFLICTS.items():
         if all(flags[name] for name in pair):
             names = " and ".join(f"--{name.replace('_', '-')}" for name in pair)

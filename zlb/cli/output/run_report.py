@@ -9,11 +9,12 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import click
 
-from zlb.calls.commands.execution import CommandFailed
+from zlb.calls.commands.endings import CommandEnding, read_ending
+from zlb.calls.commands.halting import HALTED
 from zlb.calls.commands.running import CommandRun, make_tag
 from zlb.cli.options import command as shared
 from zlb.core import humanize
@@ -21,23 +22,10 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
-    from zlb.calls.client.attempt_log import AttemptLog
     from zlb.calls.commands.capture import Output
     from zlb.calls.commands.placeholders import Item
     from zlb.calls.map.result_iterator import CallOutcome
     from zlb.calls.packing.spool import Spool
-
-OLD_PEER = "it needs zlb 0.4.0 or newer there"
-
-
-class _Ending(NamedTuple):
-    """How a command has ended. `error` is empty after a success."""
-
-    error: str
-    exit_code: int | None
-    stdout: Output = b""
-    stderr: Output = b""
-    duration_s: float | None = None
 
 
 class RunReport:
@@ -49,6 +37,8 @@ class RunReport:
         self.failure: ZlbError | None = None
         """Why the run has ended before all items were tried."""
         self.has_halted = False
+        self.job = self.keeper = ""
+        """The keeper's name is empty if the run is attached."""
 
     def show_commands(self, items: Iterable[tuple[int, Item]]) -> None:
         for number, item in items:
@@ -58,12 +48,12 @@ class RunReport:
                 self._write(1, item, [os.fsencode(self._plan.show(item, number)) + b"\n"])
 
     def add(self, item: Item, outcome: CallOutcome, spool: Spool) -> None:
-        number, ending = outcome.number + 1, _read_ending(outcome)
+        number, ending = outcome.number + 1, read_ending(outcome.value, outcome.error)
         is_stored = self._options.checkpoint is not None and not ending.error
         try:
             stdout, stderr = (_open(spool, output, is_stored) for output in (ending.stdout, ending.stderr))
         except ValueError as error:
-            ending, stdout, stderr = _Ending(str(error), None), (), ()
+            ending, stdout, stderr = CommandEnding(str(error), None), (), ()
         self._count(item, outcome, ending)
         if self._as_json:
             fields = {"event": "item"} | self._describe(item, number)
@@ -77,19 +67,21 @@ class RunReport:
         elif not is_stored:  # it was shown already, and reading it deletes its files
             deque(chain(stdout, stderr), maxlen=0)
 
-    def _count(self, item: Item, outcome: CallOutcome, ending: _Ending) -> None:
+    def _count(self, item: Item, outcome: CallOutcome, ending: CommandEnding) -> None:
         if not ending.error:
             self._done += 1
             self._resumed += outcome.is_resumed
             return
-        here = "" if ending.exit_code is None else ", on this machine"  # else it may have run nowhere
+        here = (
+            "" if ending.exit_code is None else f", on {self.keeper or 'this machine'}"
+        )  # else it may have run nowhere
         where = f", on {outcome.where}" if outcome.where else here
         # The line names the command already, and calls are numbered from 0 but items from 1.
         error = ending.error.replace(f"call {outcome.number} of {self._plan.command.text}", "the command")
         number = outcome.number + 1
         self._failures.append((number, f"{self._plan.show(item, number)}: {error}{where}"))
 
-    def finish(self, attempts: AttemptLog, is_interrupted: bool) -> ExitCode:
+    def finish(self, repeated: int, lost_ns: int, is_interrupted: bool) -> ExitCode:
         failed, checkpoint, rule = len(self._failures), self._options.checkpoint, self._options.halt
         has_found = self.has_halted and rule is not None and not rule.counts_failures
         code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
@@ -101,17 +93,23 @@ class RunReport:
         if self._as_json:
             status = "cancelled" if is_interrupted else "failed" if code else "complete"
             counts = {"succeeded": self._done, "failed": failed, "resumed": self._resumed}
-            losses = {"repeated": attempts.repeated, "lost_s": attempts.lost_ns / SECOND}
-            self._write_json("done", {"status": status, **counts, **losses, "halted": self.has_halted})
+            losses = {"repeated": repeated, "lost_s": lost_ns / SECOND}
+            self._write_json(
+                "done",
+                {"status": status, **counts, **losses, "halted": self.has_halted, "job": self.job or None},
+            )
         if failed:
             shared.complain(self._ctx, f"{failed:,} of {humanize.count(failed + self._done, 'item')} failed:")
             for _, line in sorted(self._failures):
                 click.echo(f"  {humanize.escape_controls(line)}", err=True)
         if self.has_halted:
-            shared.complain(self._ctx, "stopped by --halt")
+            shared.complain(self._ctx, HALTED)
         if self._resumed and not self._quiet:
-            shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {checkpoint}")
-        if code and checkpoint and not self._quiet:
+            source = checkpoint or "an earlier job"
+            shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")
+        if code and self.keeper and not self._quiet:
+            shared.complain(self._ctx, f"zlb retry {self.job} runs only the items that have not succeeded")
+        elif code and checkpoint and not self._quiet:
             shared.complain(
                 self._ctx, "run the same command again to do only the items that have not succeeded"
             )
@@ -168,22 +166,3 @@ def _write_pieces(stream: int, pieces: Iterable[bytes]) -> None:
     file = (sys.stdout if stream == 1 else sys.stderr).buffer
     file.writelines(pieces)
     file.flush()
-
-
-def _read_ending(outcome: CallOutcome) -> _Ending:
-    error = outcome.error
-    if error is None:
-        match outcome.value:
-            case bytes() | str() as stdout, bytes() | str() as stderr:
-                return _Ending("", 0, stdout, stderr)
-            case bytes() | str() as stdout, bytes() | str() as stderr, float(seconds) if 0 <= seconds < 1e9:
-                return _Ending("", 0, stdout, stderr, seconds)
-        return _Ending("its result is not the output of a command", None)
-    if isinstance(error, CommandFailed):
-        return _Ending(*error.args)
-    if isinstance(error, TimeoutError):
-        output = error.__cause__.args[2:] if isinstance(error.__cause__, CommandFailed) else ()
-        return _Ending("killed by --timeout", None, *output)
-    if isinstance(error, ModuleNotFoundError | AttributeError) and "zlb.calls" in str(error):
-        return _Ending(OLD_PEER, None)
-    return _Ending(str(error).partition("\n")[0] or type(error).__name__, None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from types import MappingProxyType
 
 from zlb.api.status_fields import format_submitted, job_fields, roster_fields
 from zlb.cli.options.command import as_json
@@ -23,22 +24,29 @@ CREDIT_HEAD = ("PEER", "INTEGERS", "REWARD")
 NOTHING = "-"
 
 
-def jobs_lines(lines: list[JobLine]) -> list[str]:
+def jobs_lines(lines: list[JobLine], failed: Mapping[str, int] = MappingProxyType({})) -> list[str]:
+    """`failed` has the count of failed items of each map or `zlb run`, which have no hits and no priority."""
     now_ns = time.time_ns()
     rows = [
         (
             line.job,
-            line.status.value,
-            humanize.share(line.done, line.size),
-            humanize.number(line.hits),
-            str(line.priority),
-            humanize.shorten(line.coordinator) or NOTHING,
+            _describe_status(line, failed.get(line.job, 0)),
+            humanize.share(line.done, line.size) if line.size else humanize.number(line.done),
+            NOTHING if line.job in failed else humanize.number(line.hits),
+            NOTHING if line.job in failed else str(line.priority),
+            humanize.text(humanize.shorten(line.coordinator)) or NOTHING,
             humanize.seconds(_age_ns(line, now_ns) / SECOND),
             humanize.text(line.name),
         )
         for line in lines
     ]
     return humanize.table(JOB_HEAD, rows)
+
+
+def _describe_status(line: JobLine, failed: int) -> str:
+    if not failed:
+        return line.status.value
+    return f"{failed:,} failed" if line.status == "failed" else f"{line.status.value}, {failed:,} failed"
 
 
 def peers_lines(lines: list[PeerLine], seen: Mapping[NodeId, PeerSeen]) -> list[str]:

@@ -364,18 +364,20 @@ class CallHost(Core):
                 CallChannel(derive_token(token)),
                 RunAdmission(self._capacity),
                 request.python,
-                request.key,
-                request.keeps_results and not self.is_confined(request.key),
+                request.submitter_key,
+                request.keeps_results and not self.is_confined(request.submitter_key),
                 request.moves_frozen,
             )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run
         nonce = bytes(TOKEN_BYTES) if run is None or refusal else run.nonce
-        machine = b"" if self.is_confined(request.key) else self.machine
+        machine = b"" if self.is_confined(request.submitter_key) else self.machine
         reply = derive_token(request.secret), nonce, self._describe(""), refusal, machine
         keeps_results = run is not None and run.keeps_results
         # What a confined run leaves in the cache would escape its quota.
-        self._send(src, RunOpened(*reply, keeps_results, caches_files=not self.is_confined(request.key)))
+        self._send(
+            src, RunOpened(*reply, keeps_results, caches_files=not self.is_confined(request.submitter_key))
+        )
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory

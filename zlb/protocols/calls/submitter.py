@@ -69,6 +69,7 @@ from zlb.wire.call_messages import (
     derive_token,
     describe_opening,
 )
+from zlb.wire.job_messages import JobGrant
 
 TICK_NS = 500 * MS
 PROBE_NS = 5 * SECOND
@@ -93,6 +94,8 @@ class RunSigner(NamedTuple):
     key: bytes
     sign: Callable[[bytes], bytes]
     python: str
+    read_grant: Callable[[], JobGrant | None] = lambda: None
+    """For a keeper. Its submitter may renew the grant during the run."""
 
 
 class CallScheduler(Core):
@@ -202,8 +205,9 @@ class CallScheduler(Core):
             secret = self._rng.randbytes(TOKEN_BYTES)
             signature = self._signer.sign(describe_opening(secret, self._me, node))
             is_trusted = node not in self.volunteers
+            key, _, python, read_grant = self._signer
             request = RunOpen(
-                secret, self._signer.key, self._signer.python, signature, is_trusted, moves_frozen=True
+                secret, key, python, signature, is_trusted, moves_frozen=True, grant=read_grant()
             )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return

@@ -1,8 +1,7 @@
 """Stores the results of a `map` as they arrive, and finds them again in a later run.
 
-The thread that reads the input looks each row up. A thread of the checkpoint's own does the writing, because the
-runner's thread must never wait for a disk. Results pass through it on their way to the consumer, so they are stored as
-the call returned them, whatever the program does to them afterwards. It commits at most every `COMMIT_S`.
+The thread that reads the input looks each row up. `result_writer.py` has the thread that stores results, and the
+journal is committed with them.
 """
 
 from __future__ import annotations
@@ -11,20 +10,16 @@ import io
 import logging
 import os
 import pickle
-import threading
-import time
-from collections.abc import Callable, Collection, Sequence
-from queue import Empty, SimpleQueue
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
 
 from zlb.calls.client.call_queue import Options
-from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.input_files import File
 from zlb.calls.map.checkpoint.code_versions import CodeChanged, CurrentCode, RowKeys
 from zlb.calls.map.checkpoint.store import NewRow, ResultStore, StoredRow
 from zlb.calls.map.checkpoint.stored_outputs import check_output, describe_output
 from zlb.calls.map.checkpoint.watched_inputs import WatchedInputs, describe_files, find_changed_file
 from zlb.calls.map.input_reader import StoredResult
+from zlb.calls.map.result_writer import Arrival, ResultWriter
 from zlb.calls.packing.output_files import sync_outputs
 from zlb.calls.program.digests import FUNCTION, RowDigest
 from zlb.calls.program.program_tracker import ProgramTracker
@@ -35,20 +30,11 @@ from zlb.drivers.system.this_process import DirectoryReader
 
 __all__ = ["CodeChanged", "MapCheckpoint", "list_code"]
 
-COMMIT_S = 0.5
-
 Row = Sequence[object]
 ListKeys = Callable[[int, Row], Sequence[Row]]
 """Given a call's number and arguments, returns the rows to look for instead. A new result is stored under the first."""
 
 log = logging.getLogger("zlb")
-
-
-class _Arrival(NamedTuple):
-    first: int
-    delivery: MapDelivery
-    outputs: Sequence[str]
-    shared: Collection[str]
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
@@ -64,12 +50,15 @@ def list_code(function: object, options: Options, program: ProgramTracker) -> di
     }
 
 
-class MapCheckpoint:
+class MapCheckpoint(ResultWriter):
     """`code` is from `list_code`. Raise `ZlbError`.
 
     With `program`, changes to its libraries, files and environment cause warnings. A read-only checkpoint serves only
     `find` and `discard`.
     """
+
+    is_quiet = False
+    """Whether it only makes keys, so that its warnings would not concern the user."""
 
     def __init__(
         self,
@@ -90,22 +79,21 @@ class MapCheckpoint:
         self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
         self._looked_up = self._matched = 0
-        self._arrivals: SimpleQueue[_Arrival | None] = SimpleQueue()
-        self._lock = threading.RLock()
-        self._is_finishing = self._is_handed_over = False
+        self._is_handed_over = False
         self._warned: set[str] = set()
         self._inputs = WatchedInputs(walk, program.reports, path) if program and version is None else None
         store = self._store = ResultStore(path, is_read_only)
+        super().__init__(store.name)
         try:
-            self._version = current.choose_version(store.versions, store.counts, if_changed, store.name)
-            self._keys = RowKeys(self._version, current)
-            self._shared_outputs = set(self._version.shared_outputs)
-            self._expects_matches = self._version.number in store.counts and not current.has_other_files
-            store.use_version(self._version.number)
+            self.version = current.choose_version(store.versions, store.counts, if_changed, store.name)
+            self._keys = RowKeys(self.version, current)
+            self._shared_outputs = set(self.version.shared_outputs)
+            self._expects_matches = self.version.number in store.counts and not current.has_other_files
+            store.use_version(self.version.number)
             if self._inputs:
-                self._inputs.compare(self._version.inputs, self._accepts_changes, store.name)
+                self._inputs.compare(self.version.inputs, self._accepts_changes, store.name)
             if not is_read_only:
-                store.write_version(self._version)
+                store.write_version(self.version)
                 store.commit()
                 self._check_outside_inputs([File(path).name])
         except BaseException:
@@ -125,15 +113,7 @@ class MapCheckpoint:
                     "this run will not resume, because it writes among the files that all calls get", name
                 )
 
-    def start(
-        self, deliver: Callable[[int, MapDelivery], None], on_closed: Callable[[ZlbError | None], None]
-    ) -> None:
-        """Both callbacks run in the writing thread. An error ends the writing, and is passed to `on_closed` at once."""
-        self._deliver, self._on_closed = deliver, on_closed
-        threading.Thread(target=self._write, name="zlb-checkpoint", daemon=True).start()
-
     def discard(self) -> None:
-        """Close the file instead of calling `start`."""
         self._store.close()
 
     # -- reading
@@ -146,7 +126,7 @@ class MapCheckpoint:
         choices = [list_keys(number, row) if list_keys else (row,) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
-        has_other_keys = self._version.number in self._store.counts and (list_keys or self._keys.has_others)
+        has_other_keys = self.version.number in self._store.counts and (list_keys or self._keys.has_others)
         found: list[StoredResult | None] = []
         for index, digest in enumerate(digests):
             stored, matched = taken[index], digest
@@ -160,6 +140,10 @@ class MapCheckpoint:
                 self._check_match(first + index, stored, matched, digest.texts)
         self._looked_up += len(rows)
         return found
+
+    def take_digest(self, number: int) -> RowDigest | None:
+        """Return the digest of a call that `find` had no result for; None if its arguments cannot be compared."""
+        return self._digests.pop(number, None)
 
     def _digest(self, number: int, row: Row) -> RowDigest | None:
         try:
@@ -198,7 +182,7 @@ class MapCheckpoint:
 
     def _report_no_match(self) -> None:
         if self._expects_matches and self._looked_up and not self._matched:
-            count = self._store.counts[self._version.number]
+            count = self._store.counts[self.version.number]
             self._warn(
                 "no stored result matches the arguments of this map, so all calls run", f"it has {count:,}"
             )
@@ -220,74 +204,33 @@ class MapCheckpoint:
         return StoredResult(value, len(data))
 
     def _warn(self, text: str, example: str) -> None:
-        if text not in self._warned:
+        if text not in self._warned and not self.is_quiet:
             self._warned.add(text)
             log.warning("%s: %s (%s)", self._store.name, text, escape_controls(example))
 
     # -- writing
 
-    def add(self, first: int, delivery: MapDelivery, outputs: Sequence[str], shared: Collection[str]) -> None:
-        """Store the results that are no failures, and then deliver all. Other calls have written `shared` too."""
-        with self._lock:
-            if not self._is_finishing:
-                self._arrivals.put(_Arrival(first, delivery, outputs, shared))
-                return
-        self._deliver(first, delivery)
-
-    def finish(self) -> None:
-        """Commit what was added, and close the file. This does not wait."""
-        with self._lock:
-            self._is_finishing = True
-            self._arrivals.put(None)
-
-    def _write(self) -> None:
-        failure = None
-        try:
-            self._write_arrivals()
+    def _commit(self, outputs: Sequence[str], has_results: bool, is_last: bool) -> None:
+        sync_outputs(self._directory, outputs)
+        if self._inputs and has_results and self._inputs.update(self.version.inputs):
+            self._store.write_version(self.version)
+        has_news = self.journal is not None and self.journal.has_news
+        if self.journal and has_news:
+            with self._store.writing() as db:
+                self.journal.write(db)
+        if has_results or has_news or is_last or self._store.has_changes:
+            self._store.commit(is_last)
+        if is_last:
             self._report_no_match()
-            if self._is_handed_over:
-                raise ZlbError(
-                    f"a newer map of this program has taken over {self._store.name}", ExitCode.USAGE
-                )
-        except ZlbError as error:
-            failure = error
-        except BaseException as error:  # noqa: BLE001 - the map must end in any case
-            failure = ZlbError(f"{self._store.name} cannot be written: {error!r}", ExitCode.FAILED)
-        self.finish()
-        self._store.close()
-        self._on_closed(failure)
-        while not self._arrivals.empty():
-            if arrival := self._arrivals.get():
-                self._deliver(arrival.first, arrival.delivery)
+        if is_last and self._is_handed_over:
+            raise ZlbError(f"a newer map of this program has taken over {self.name}", ExitCode.USAGE)
 
-    def _write_arrivals(self) -> None:
-        commit_at: float | None = None
-        unsynced: list[str] = []
-        is_open = True
-        while is_open:
-            try:
-                arrival = self._arrivals.get(timeout=commit_at and max(0, commit_at - time.monotonic()))
-            except Empty:
-                pass
-            else:
-                is_open = arrival is not None
-                if arrival:
-                    commit_at = commit_at or time.monotonic() + COMMIT_S
-                    unsynced += arrival.outputs
-                    self._store_arrival(arrival)
-            if not is_open or (commit_at and time.monotonic() >= commit_at):
-                sync_outputs(self._directory, unsynced)
-                if self._inputs and commit_at and self._inputs.update(self._version.inputs):
-                    self._store.write_version(self._version)
-                self._store.commit()
-                commit_at, unsynced = None, []
-
-    def _store_arrival(self, arrival: _Arrival) -> None:
+    def _store_arrival(self, arrival: Arrival) -> None:
         first, delivery, outputs, shared = arrival
         unpacked = delivery.unpack()
         try:
             self._check_outside_inputs(outputs)
-            digests = [self._digests.pop(first + index, None) for index in range(delivery.calls)]
+            digests = [self.take_digest(first + index) for index in range(delivery.calls)]
             results = [
                 NewRow(
                     first + index,
@@ -301,9 +244,11 @@ class MapCheckpoint:
             self._store.add(
                 results, [describe_output(self._directory, name, name in shared) for name in outputs]
             )
-            if added := set(shared).difference(self._version.shared_outputs):
-                self._version.shared_outputs += added
-                self._store.write_version(self._version)
+            if self.journal:
+                self.journal.add_delivery(first, delivery, unpacked, {row.number: row.key for row in results})
+            if added := set(shared).difference(self.version.shared_outputs):
+                self.version.shared_outputs += added
+                self._store.write_version(self.version)
         finally:
             self._deliver(first, delivery._replace(results=unpacked))
 

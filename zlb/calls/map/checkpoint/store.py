@@ -1,4 +1,4 @@
-"""The file of a map's checkpoint: an SQLite database, which one process at a time has open.
+"""The file of a map's checkpoint: an SQLite database, which one process at a time writes.
 
 It has a rollback journal instead of a write-ahead log, so that it works on network file systems, and is complete
 without a second file when it is copied after a crash.
@@ -6,6 +6,9 @@ without a second file when it is copied after a crash.
 Each result belongs to a version of the code, and only those of one version are in use. Results are only appended. Keys
 are random, so an index in the file would make each commit rewrite a page or two for every result. The index is built
 when a version is chosen instead, and takes 20 bytes of memory for each stored result.
+
+A run begins its next transaction right after each commit, so it always holds the write lock and keeps a second writer
+out. Others can read meanwhile: see `journal_tables.py`.
 
 Format 1 had a single version, in the tables `code` and `shared_outputs`. The first commit migrates it.
 """
@@ -27,13 +30,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.calls.map.checkpoint.code_versions import CodeVersion
+from zlb.calls.map.checkpoint.journal_tables import (
+    APPLICATION_ID,
+    FORMAT,
+    JOURNAL_SCHEMA,
+    RELOCK_S,
+    has_open_job,
+)
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.formats import StoredFormat
 from zlb.drivers.system.private_files import create_file, is_own_temporary
 
-FORMAT = StoredFormat("map checkpoint", 2)
-APPLICATION_ID = int.from_bytes(b"zlbm")
 HEADER = struct.Struct(">16s44xI4xI")
 """SQLite's mark, `user_version` and `application_id`."""
 PIECE_BYTES = 64 << 20
@@ -42,6 +49,8 @@ ROWS_PER_QUERY = 512
 """A query for each row would take a third of the time of resuming. SQLite before 3.32 allows 999 parameters."""
 BUSY_S = 2.0
 """How long to wait for a writer that may be about to close the file."""
+LAST_COMMIT_S = 60.0
+"""How long the last commit waits for readers."""
 HAND_OVER_S = 60.0
 """How long an earlier map of this process may take to write its last results."""
 FORMAT_1_SCHEMA = (
@@ -60,6 +69,7 @@ MIGRATION = (
     "ALTER TABLE results ADD COLUMN version INTEGER DEFAULT 1",
     "ALTER TABLE results ADD COLUMN inputs TEXT",  # see `NewRow.inputs`
     "CREATE TABLE versions (id INTEGER PRIMARY KEY, record TEXT NOT NULL)",  # a `CodeVersion` as JSON
+    *JOURNAL_SCHEMA,
     "DROP TABLE code",
     "DROP TABLE shared_outputs",
 )
@@ -106,6 +116,9 @@ class ResultStore:
         """Those that have results, the most recently used one first."""
         self.counts: dict[int, int] = {}
         """The number of results of each."""
+        self.has_changes = False
+        """Since the latest commit."""
+        self._has_warned_of_reader = False
         self._version = 0
         self._lock = threading.RLock()
         self._tags, self._rows = array("q"), array("q")
@@ -151,9 +164,12 @@ class ResultStore:
     def _connect(self) -> None:
         self._db = sqlite3.connect(self.path, BUSY_S, check_same_thread=False)
         if not self.is_read_only:
-            self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
             self._db.execute("PRAGMA fullfsync = ON")
-            self._db.execute("BEGIN EXCLUSIVE")
+            self._db.execute("BEGIN IMMEDIATE")
+            if has_open_job(self._db):  # if that is alive, we have slipped in between two of its transactions
+                self._db.rollback()
+                time.sleep(RELOCK_S)
+                self._db.execute("BEGIN IMMEDIATE")
             self._status = self.path.stat()
 
     def _open(self) -> None:
@@ -175,6 +191,7 @@ class ResultStore:
         else:
             shared = [os.fsdecode(name) for (name,) in db.execute("SELECT name FROM shared_outputs")]
             versions = [CodeVersion.from_format_1(dict(db.execute("SELECT part, digest FROM code")), shared)]
+            self.has_changes = True
             for statement in [FORMAT_1_VIEW] if self.is_read_only else MIGRATION:
                 db.execute(statement)
             if not self.is_read_only:
@@ -196,7 +213,7 @@ class ResultStore:
         self._taken = array("I", [0]) * len(self._tags)
 
     def write_version(self, version: CodeVersion) -> None:
-        with self._writing():
+        with self.writing():
             self._db.execute(
                 "INSERT OR REPLACE INTO versions VALUES (?, ?)", (version.number, version.encode())
             )
@@ -249,7 +266,7 @@ class ResultStore:
         return StoredRow(row, data, files, whole_key[len(key) :], json.loads(inputs) if inputs else ())
 
     def remove(self, row: int) -> None:
-        with self._using("written"):
+        with self.writing():
             if self._tags:
                 query = (
                     "DELETE FROM results WHERE id >= ? AND id < ? + (SELECT pieces FROM results WHERE id = ?)"
@@ -257,7 +274,7 @@ class ResultStore:
                 self._db.execute(query, (row, row, row))
 
     def replace_inputs(self, row: int, inputs: Sequence[Sequence[str]]) -> None:
-        with self._using("written"):
+        with self.writing():
             if self._tags:
                 self._db.execute("UPDATE results SET inputs = ? WHERE id = ?", (json.dumps(inputs), row))
 
@@ -272,23 +289,39 @@ class ResultStore:
             )
             pieces = (memoryview(data)[start : start + PIECE_BYTES] for start in starts[1:])
             rows += ((*[None] * 5, piece, self._version, None) for piece in pieces)
-        with self._writing():
+        with self.writing():
             self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
 
-    def commit(self) -> None:
+    def commit(self, is_last: bool = True) -> None:
+        """A reader that holds the file for long only postpones a commit that is not the last."""
         with self._using("written"):
-            self._db.commit()
-            if self._status is None:
+            self._db.execute(f"PRAGMA busy_timeout = {int((LAST_COMMIT_S if is_last else BUSY_S) * 1000)}")
+            try:
+                self._db.commit()
+            except sqlite3.OperationalError as error:
+                if is_last or error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                    raise
+                if not self._has_warned_of_reader:
+                    self._has_warned_of_reader = True
+                    log.warning("new results are not saved while another program keeps %s locked", self.name)
                 return
-            if self.path.exists() and os.path.samestat(self.path.stat(), self._status):
-                self._status = self.path.stat()
-            elif self.path.parent.is_dir():
-                self._write_again()
-            else:
-                self._status = None
-                log.warning(
-                    "the folder of %s was moved or removed: later runs will not find it there", self.name
-                )
+            self.has_changes = False
+            self._check_in_place()
+            if not self._db.in_transaction:
+                self._db.execute("BEGIN IMMEDIATE")
+
+    def _check_in_place(self) -> None:
+        if self._status is None:
+            return
+        if self.path.exists() and os.path.samestat(self.path.stat(), self._status):
+            self._status = self.path.stat()
+        elif self.path.parent.is_dir():
+            self._write_again()
+        else:
+            self._status = None
+            self._db.rollback()
+            self._db.execute("PRAGMA journal_mode = MEMORY")  # SQLite would refuse to create its journal
+            log.warning("the folder of %s was moved or removed: later runs will not find it there", self.name)
 
     def _write_again(self) -> None:
         """Put the open database back under its name. What has taken its place is kept beside it."""
@@ -297,12 +330,12 @@ class ResultStore:
             os.rename(self.path, kept := self.path.with_name(f"{self.path.name}.replaced-{time.time_ns()}"))
             what = f"was replaced during this run by what is now {kept.name}"
         os.close(create_file(self.path, 0o600))
+        self._db.rollback()  # it has no changes, and a source that is being written cannot be copied
         with closing(sqlite3.connect(self.path)) as copy:
             copy.execute("PRAGMA journal_mode = MEMORY")  # the journal's name still belongs to the old file
             self._db.backup(copy)
         self._db.close()
         self._connect()
-        self._db.commit()
         log.warning("%s %s, and has been written again with all results", self.name, what)
 
     def close(self) -> None:
@@ -319,11 +352,14 @@ class ResultStore:
             _closed.notify_all()
 
     @contextmanager
-    def _writing(self) -> Iterator[None]:
+    def writing(self) -> Iterator[sqlite3.Connection]:
+        """Yield the connection, for changes that the next commit makes durable."""
         with self._using("written"):
-            if self._status and not self._db.in_transaction:
+            if self._status and not self.has_changes:
                 self._check_untouched(self._status)
-            yield
+                self._check_in_place()
+            self.has_changes = True
+            yield self._db
 
     def _check_untouched(self, known: os.stat_result) -> None:
         """Notice a copy that was written over the file, for which SQLite's lock is no obstacle."""

@@ -22,7 +22,7 @@ def describe_output(directory: str, name: str, is_shared: bool = False) -> Store
     """One that several calls write, such as a growing log, is not read."""
     path = Path(directory, name)
     try:
-        return StoredOutput(name, _sign(path.stat()), "" if is_shared else _digest(path))
+        return StoredOutput(name, sign_output(path.stat()), "" if is_shared else _digest(path))
     except FileNotFoundError:  # the program has moved it already
         return StoredOutput(name, "", "")
 
@@ -30,11 +30,11 @@ def describe_output(directory: str, name: str, is_shared: bool = False) -> Store
 def check_output(directory: str, output: StoredOutput, is_shared: bool) -> None:
     """Raise `OSError` unless the file is unchanged. One that several calls have written only has to exist."""
     path = Path(directory, output.name)
-    if _sign(path.stat()) != output.signature and not is_shared and _digest(path) != output.digest:
+    if sign_output(path.stat()) != output.signature and not is_shared and _digest(path) != output.digest:
         raise OSError(f"{output.name} has other contents now")
 
 
-def _sign(status: os.stat_result) -> str:
+def sign_output(status: os.stat_result) -> str:
     return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
 
 

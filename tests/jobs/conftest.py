@@ -1,0 +1,42 @@
+import json
+
+import psutil
+import pytest
+
+from tests.support.processes import _run
+
+
+class Desk:
+    """One machine with a state directory of its own, and the test's working directory."""
+
+    def __init__(self, environment, state_dir):
+        self.state_dir = state_dir
+        self.environment = environment | {"ZLB_STATE_DIR": str(state_dir)}
+
+    def __call__(self, *arguments, code=0):
+        answer = _run("zlb.cli.main", arguments, self.environment)
+        assert answer.code == code, answer.err
+        return answer
+
+    def status(self, job):
+        return json.loads(self("status", job, "--json").out)
+
+    def list_runners(self):
+        return [
+            process
+            for process in psutil.process_iter(["cmdline"])
+            if "zlb.jobs.runner" in (words := process.info["cmdline"] or ())
+            and any(word.startswith(str(self.state_dir)) for word in words)
+        ]
+
+
+@pytest.fixture
+def desk(environment, tmp_path, monkeypatch):
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+    monkeypatch.setenv("ZLB_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    desk = Desk(environment | {"XDG_CACHE_HOME": str(tmp_path / "cache")}, tmp_path / "state")
+    yield desk
+    for runner in desk.list_runners():
+        runner.kill()

@@ -1,0 +1,183 @@
+"""Detached jobs on one machine, where the keeper is a background process."""
+
+import collections
+import dataclasses
+import os
+import pickle
+from concurrent.futures import CancelledError
+from pathlib import Path
+
+import cloudpickle
+import numpy as np
+import pytest
+
+import zlb
+from tests.support.waiting import wait_until
+from zlb.jobs.folder import JobFolder, list_folders
+from zlb.jobs.inert_pickles import peek_errors
+
+pytestmark = pytest.mark.slow
+
+
+def detach(desk, *words):
+    job = desk("run", "--detach", *words).out.strip()
+    return job, JobFolder.locate(desk.state_dir, job)
+
+
+def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_path):
+    for name in "abc":
+        Path(name).write_text(name)
+    command = f"echo {{}} >>{tmp_path}/ran; test {{}} != b -o -e {tmp_path}/fixed && cp {{}} {{}}.out && echo did {{}}"
+    words = "-k", "--checkpoint", "k.db", "--send", "{}", "--return", "{}.out", command, ":::", "a", "b", "c"
+    job, folder = detach(desk, *words)
+    first = desk("wait", job, code=6)
+    assert first.out == "did a\ndid c\n" and f"zlb retry {job}" in first.err
+    assert [item["item"] for item in desk("logs", job, "--failed", "--json").events] == ["b"]
+    (tmp_path / "fixed").touch()
+    desk("retry", job)
+    assert desk("wait", job).out == "did a\ndid b\ndid c\n"
+    assert [Path(f"{name}.out").read_text() for name in "abc"] == ["a", "b", "c"]
+    assert desk("run", *words).out == desk("result", job).out == "did a\ndid b\ndid c\n"
+    assert sorted((tmp_path / "ran").read_text().split()) == ["a", "b", "b", "c"]
+    assert not (folder.path / "rows").exists()
+    assert "no item" in desk("retry", job, code=6).err
+
+
+def test_killed_runner_goes_on_without_repeating_stored_items(desk, tmp_path):
+    command = f"echo {{}} >>{tmp_path}/ran; test {{}} -lt 3 -o -e {tmp_path}/go || sleep 600; echo {{}}"
+    job, folder = detach(desk, "-j1", "-k", command, ":::", *"01234")
+    wait_until(lambda: folder.read_summary().attempts == 3)
+    wait_until(lambda: len(desk("logs", job, "--json").events) == 3)
+    assert desk("result", job, code=4).out == "0\n1\n2\n"
+    assert "goes on" in desk("wait", job, "--timeout", "100ms", code=4).err
+    for runner in desk.list_runners():
+        runner.kill()
+    wait_until(lambda: "nothing runs it" in folder.read_summary().detail)
+    (tmp_path / "go").touch()
+    assert desk("wait", job).out == "0\n1\n2\n3\n4\n"
+    assert [(tmp_path / "ran").read_text().split().count(item) for item in "012"] == [1, 1, 1]
+
+
+def test_collecting_keeps_a_file_that_has_changed_since_the_submission(desk):
+    for name in ("old", "edited"):
+        Path(name).write_text("before")
+    job, _ = detach(desk, "--return", "{}", "echo result >{}", ":::", "old", "edited", "created")
+    Path("edited").write_text("mine")
+    Path("created").write_text("mine too")
+    assert desk("wait", job).err.count("has changed since") == 2
+    assert {path.name: path.read_text() for path in Path().iterdir()} == {
+        "old": "result\n",
+        "edited": "mine",
+        f"edited.{job}": "result\n",
+        "created": "mine too",
+        f"created.{job}": "result\n",
+    }
+
+
+def test_large_output_and_halt_are_as_in_an_attached_run(desk):
+    command = "seq 300000; test {} != 2"
+    job, _ = detach(desk, "-j1", "--halt", "soon,fail=1", command, ":::", "1", "2", "3")
+    answer = desk("wait", job, code=6)
+    assert answer.out.count("\n") == 600_000 and "stopped by --halt" in answer.err
+    assert desk("logs", job, "--failed").out.endswith("300000\n")
+
+
+def test_job_that_does_not_fit_is_refused_and_leaves_nothing(desk):
+    Path("large").write_bytes(bytes(3 << 20))
+    desk.environment["ZLB_KEEPER_BYTES"] = "1000000"
+    answer = desk("run", "--detach", "--send", "{}", "wc -c {}", ":::", "large", code=6)
+    assert "zlb forget" in answer.err and not answer.out and not list_folders(desk.state_dir)
+
+
+def test_results_that_do_not_fit_stop_the_job_and_are_not_dropped(desk):
+    desk.environment["ZLB_KEEPER_BYTES"] = "3000000"
+    words = "-j1", "-k", "--return", "{}", "head -c 2000000 /dev/zero >{}; echo {}", ":::", "a", "b"
+    job, _ = detach(desk, *words)
+    answer = desk("wait", job, code=6)
+    assert answer.out == "a\n" and "zlb forget" in answer.err
+    del desk.environment["ZLB_KEEPER_BYTES"]
+    desk("retry", job)
+    assert desk("wait", job).out == "a\nb\n" and Path("b").stat().st_size == 2_000_000
+
+
+def test_map_takes_a_snapshot_of_its_arguments_and_files(desk):
+    @dataclasses.dataclass
+    class Sum:
+        value: int
+
+    def add(number, table, path, array):
+        if number == 1:
+            raise KeyError("one")
+        Path(f"{number}.txt").write_text(path.read_text())
+        return Sum(int(table[number] + array.sum())), np.full(100_000, number)
+
+    Path("input").write_text("then")
+    array = np.ones(300_000)
+    with zlb.Grid(2) as grid:
+        rows = range(3), [grid.put(np.arange(500_000))] * 3, [zlb.File("input")] * 3, [array] * 3
+        job = grid.options(outputs="*.txt").map(add, *rows, costs=[1, 2, 3], detach=True)
+    array[:] = 0
+    Path("input").write_text("later")
+    again = zlb.Grid().job(job.id)
+    first, error, third = again.result(return_exceptions=True)
+    assert (first[0].value, third[0].value, third[1].sum()) == (300_000, 300_002, 200_000)
+    assert isinstance(error, KeyError) and "raise KeyError" in str(error.__cause__)
+    assert Path("2.txt").read_text() == "then" and again.done() and not again.cancel()
+    with pytest.raises(KeyError):
+        again.result()
+    assert desk.status(job.id)["failures"][0]["cause"] == "KeyError"
+
+
+def test_map_resumes_from_a_checkpoint_and_can_be_cancelled(desk):
+    def work(x):
+        import time
+
+        time.sleep(600 * (x == 3))
+        return x * x
+
+    with zlb.Grid(2) as grid:
+        assert list(grid.map(work, range(2), checkpoint="w.db")) == [0, 1]
+        job = grid.map(work, range(4), checkpoint="w.db", detach=True)
+        results = iter(job)
+        assert [next(results) for _ in range(3)] == [0, 1, 4]
+        with pytest.raises(TimeoutError):
+            job.result(timeout=0.1)
+        assert job.cancel()
+        with pytest.raises(CancelledError):
+            next(results)
+    assert sorted(record["result"] for record in zlb.read_checkpoint("w.db")) == [0, 1, 4]
+    assert desk.status(job.id)["calls"]["resumed"] == 2
+
+
+def test_map_that_cannot_be_detached_leaves_nothing(desk):
+    with zlb.Grid(1) as grid:
+        with pytest.raises(TypeError, match="futures"):
+            grid.map(abs, [grid.submit(abs, 1)], detach=True)
+        with pytest.raises(zlb.ZlbError, match="no grid"):
+            grid.map(abs, [1], detach=True, keeper="lab")
+        with pytest.raises(ValueError, match="timeout"):
+            grid.map(abs, [1], detach=True, timeout=1)
+        assert not list_folders(desk.state_dir)
+        assert grid.map(abs, [], detach=True).result() == []
+    with pytest.raises(zlb.JobFailed):
+        grid.job("r-222222")
+
+
+def test_failures_are_found_without_loading_the_results(tmp_path):
+    class Trap:
+        def __reduce__(self):
+            return os.mkdir, (str(tmp_path / "sprung"),)
+
+    @dataclasses.dataclass
+    class Local:
+        items: object
+
+    class Names(set):
+        pass
+
+    values = [Trap(), Local(collections.deque([1])), collections.OrderedDict(a=np.ones(3)), Names("ab"), None]
+    packed = cloudpickle.dumps((values, {4: (pickle.dumps(KeyError()), "KeyError: 4\n")}, False), 5)
+    assert {index: error.__cause__.args for index, error in peek_errors(packed).items()} == {
+        4: ("KeyError: 4\n",)
+    }
+    assert not (tmp_path / "sprung").exists()

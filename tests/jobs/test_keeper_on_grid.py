@@ -1,0 +1,227 @@
+"""A detached job on machines behind NAT that share no files, while they crash and its submitter is away."""
+
+import json
+import lzma
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.grid_machines import GridMachines, Machine
+from tests.support.internet import Internet, explain_unavailable
+from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.jobs.control import sign_grant
+from zlb.jobs.folder import JobFolder
+from zlb.membership.signing_key import own_key
+from zlb.protocols.membership.admission import GridRole
+from zlb.wire.call_messages import RunOpen
+
+SWEEP = """
+import sys, zlb
+from sklearn.datasets import load_iris
+from sklearn.svm import SVC
+import settings
+settings.GAMMA = 0.01
+def train(c):
+    return SVC(C=c, gamma=settings.GAMMA).fit(*load_iris(return_X_y=True)).n_support_.tolist()
+if len(sys.argv) == 1:
+    print(zlb.Grid().map(train, [0.1, 1, 10], detach=True, keeper="keeper").id)
+else:
+    assert zlb.Grid().job(sys.argv[1]).result() == [train(c) for c in (0.1, 1, 10)]
+"""
+
+
+class Lab:
+    """The peers run the laptop's functions, but not each other's. The hub only relays."""
+
+    def __init__(self, internet, root, spawn):
+        self.internet, self.root, self._spawn = internet, root, spawn
+        self.home = root / "home"
+        self.home.mkdir()
+        machines = GridMachines(internet, root / "states")
+        hub = machines.add("hub")
+        known = (hub.endpoint(7401),)
+        self.machines = {"hub": hub, "owner": machines.add("owner", GridRole.OWNER, known)}
+        self.machines |= {
+            name: machines.add(name, peers=known, nat=True) for name in ("laptop", "keeper", "worker")
+        }
+        self.peers = {}
+        self._start("hub", "listening", "--listen", "tcp://*:7401", "--slots", "1")
+        for name in ("keeper", "worker"):
+            self.start_peer(name)
+
+    def start_peer(self, name):
+        self._start(
+            name,
+            "joined",
+            "--slots",
+            "2",
+            "--nice",
+            "0",
+            "--functions-from",
+            self.machines["laptop"].fingerprint,
+        )
+
+    def _start(self, name, word, *options):
+        machine, scratch = self.machines[name], self.root / f"tmp-{name}"
+        scratch.mkdir(exist_ok=True)
+        script = f'hostname {name}-host && mount -t tmpfs none {self.home} && cd / && exec "$@"'
+        prefix = machine.host.command("unshare", "--mount", "--uts", "sh", "-c", script, "sh")
+        more = {
+            "ZLB_STATE_DIR": str(machine.state_dir),
+            "TMPDIR": str(scratch),
+            "XDG_CACHE_HOME": str(scratch),
+        }
+        self.peers[name] = self._spawn(Peer, "zlb.cli.main", "peer", *options, prefix=prefix, more=more)
+        self.peers[name].wait_for(word)
+
+    def python(self, name, *words, code=0):
+        machine = self.machines[name]
+        command = machine.host.command("env", "-C", str(self.home), sys.executable, "-P", *words)
+        environment = machine.environment | {
+            "PYTHONPATH": str(self.home),
+            "XDG_CACHE_HOME": str(self.root / "cache"),
+        }
+        ended = subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=4 * ENOUGH_S, check=False
+        )
+        assert ended.returncode == code, ended.stderr
+        return Answer(ended.returncode, ended.stdout, ended.stderr)
+
+    def zlb(self, name, *words, code=0):
+        return self.python(name, "-m", "zlb", *words, code=code)
+
+    def kept(self, job):
+        return JobFolder.locate(self.machines["keeper"].state_dir, job)
+
+    def wait_until(self, condition):
+        deadline = time.monotonic() + 4 * ENOUGH_S
+        while not condition():
+            assert time.monotonic() < deadline
+            time.sleep(0.1)
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory, environment):
+    if why := explain_unavailable():
+        pytest.skip(why)
+    with ExitStack() as stack:
+        internet, spawn = stack.enter_context(Internet()), stack.enter_context(spawning(environment))
+        yield Lab(internet, tmp_path_factory.mktemp("lab"), spawn)
+
+
+@pytest.mark.slow
+def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
+    pytest.importorskip("sklearn")
+    names, ran, gate = [f"{number}.log" for number in range(200)], lab.root / "ran", lab.root / "gate"
+    for name in names:
+        (lab.home / name).write_text(name * 100)
+    (lab.home / "settings.py").write_text("GAMMA = 1.0\n")
+    (lab.home / "sweep.py").write_text(SWEEP)
+    command = (
+        f"echo {{}} $(hostname) >>{ran}; case {{}} in 6?.log) until test -e {gate}; do sleep 0.1; done;; esac; "
+        f"case {{}} in 19[123].log) test -e {lab.root}/fixed || {{ echo broken >&2; exit 4; }};; esac; xz -k {{}}"
+    )
+    options = "--detach", "--keeper", "keeper-host", "--send", "{}", "--return", "{}.xz"
+    job = lab.zlb("laptop", "run", *options, command, ":::", *names).out.strip()
+    sweep = lab.python("laptop", "sweep.py").out.strip()
+    with lab.machines["laptop"].host.outage():
+        lab.wait_until(lambda: lab.kept(job).read_summary().attempts >= 60)
+        stored = {
+            item["item"] for item in lab.zlb("owner", "logs", job, "--json").events if item["exit_code"] == 0
+        }
+        for name in ("keeper", "worker"):
+            lab.peers[name].end(signal.SIGKILL)
+        gate.touch()
+        for name in ("keeper", "worker"):
+            lab.start_peer(name)
+        lab.wait_until(lambda: not lab.kept(job).read_summary().is_open)
+    lab.machines["laptop"] = Machine(lab.internet.add_host(nat=True), lab.machines["laptop"].state_dir)
+
+    assert "3 of 200 items failed" in lab.zlb("laptop", "wait", job, code=6).err
+    failed = lab.zlb("laptop", "logs", job, "--failed", "--json").events
+    assert sorted((item["item"], item["stderr"]) for item in failed) == [
+        (f"19{n}.log", "broken\n") for n in (1, 2, 3)
+    ]
+    runs = [line.split() for line in ran.read_text().splitlines()]
+    assert len(stored) >= 50 and all([name for name, _ in runs].count(item) == 1 for item in stored)
+    assert {host for _, host in runs} == {"keeper-host", "worker-host"}
+
+    watched = json.loads(lab.zlb("worker", "status", job, "--json").out)
+    assert (watched["status"], watched["keeper"], watched["failures"]) == ("failed", "keeper-host", [])
+    for refused in ("logs", "retry"):
+        assert "only the job's submitter" in lab.zlb("worker", refused, job, code=6).err
+
+    ran.unlink()
+    (lab.root / "fixed").touch()
+    lab.zlb("laptop", "retry", job)
+    lab.zlb("laptop", "wait", job)
+    assert sorted(line.split()[0] for line in ran.read_text().splitlines()) == [
+        "191.log",
+        "192.log",
+        "193.log",
+    ]
+    assert all(
+        lzma.decompress((lab.home / f"{name}.xz").read_bytes()) == name.encode() * 100 for name in names
+    )
+    assert lab.kept(job).read_control().grant is None and not list(lab.kept(job).path.glob("result-*"))
+    lab.python("laptop", "sweep.py", sweep)
+    assert {job, sweep} <= {line["job"] for line in lab.zlb("owner", "jobs", "--json").events}
+    check_lost_keeper(lab)
+
+
+def check_lost_keeper(lab):
+    """Submitting again reuses what was collected. The owner can cancel, and the keeper must share a named path."""
+    ran, gate = lab.root / "ran-2", lab.root / "gate-2"
+    (lab.home / "here.txt").touch()
+    assert "lacks it" in lab.zlb("laptop", "run", "--detach", "wc {}", ":::", "here.txt", code=2).err
+    assert not list(lab.home.glob(".zlb-run-*"))
+    command = f"echo {{}} >>{ran}; test {{}} != late || until test -e {gate}; do sleep 0.1; done; echo {{}}"
+    words = "run", "--detach", "-k", "--workdir", "...", command, ":::", "early", "late"
+    job = lab.zlb("laptop", *words[:2], "--keeper", "keeper", *words[2:]).out.strip()
+    lab.wait_until(lambda: lab.kept(job).read_summary().attempts)
+    assert lab.zlb("laptop", "result", job, code=4).out == "early\n"
+    lab.zlb("owner", "pause", job)
+    lab.wait_until(lambda: lab.kept(job).read_summary().state == "paused")
+    lab.peers["keeper"].end(signal.SIGKILL)
+    assert "lost for good" in lab.zlb("laptop", "status", job, code=5).err
+    gate.touch()
+    again = lab.zlb("laptop", *words)
+    assert "kept by worker-host" in again.err and "reused" in again.err
+    assert lab.zlb("laptop", "wait", again.out.strip()).out == "early\nlate\n"
+    assert ran.read_text().split().count("early") == 1
+
+
+class Revocations:
+    def __init__(self):
+        self.keys = set()
+        self.is_signer_revoked = self.keys.__contains__
+
+
+def test_grant_gives_a_keeper_the_rights_of_its_submitter_and_no_more(tmp_path):
+    submitter, keeper, stranger = (own_key(tmp_path / name) for name in ("submitter", "keeper", "stranger"))
+    grant = sign_grant(JobFolder.locate(tmp_path / "submitter", "r-222222"), keeper.public)
+    revoked = Revocations()
+
+    def open_run(key, grant, trusted=submitter):
+        request = RunOpen(os.urandom(16), key.public, PYTHON, key.sign(b"opening"), grant=grant)
+        return FunctionOwners((), [trusted.fingerprint], rules=revoked).check_opening(request, b"opening")
+
+    expired = replace(grant, expires_wall_ns=time.time_ns() - 1)
+    assert open_run(keeper, grant) == ""
+    assert "takes no functions" in open_run(keeper, None)
+    assert "takes no functions" in open_run(keeper, grant, trusted=keeper)
+    assert "another keeper" in open_run(stranger, grant)
+    assert "signature" in open_run(stranger, replace(grant, keeper=stranger.public))
+    assert "signature" in open_run(keeper, replace(grant, expires_wall_ns=grant.expires_wall_ns + 1))
+    assert "expired" in open_run(keeper, replace(expired, signature=submitter.sign(expired.signed)))
+    for key in (submitter, keeper):
+        revoked.keys.clear()
+        revoked.keys.add(key.public)
+        assert "revoked" in open_run(keeper, grant)

@@ -1,0 +1,318 @@
+"""Records each attempt at each item of a map, for `zlb status` and `zlb logs`.
+
+The thread that reads the input names the items. The threads that end calls add attempts, which wait in memory. Whoever
+has the journal's file open calls `write` about twice a second, so that no call waits for a disk, and a checkpoint
+commits an attempt together with its result. `checkpoint/journal_tables.py` has the stored form.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import reprlib
+import sqlite3
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.tally import CallTally, format_error
+from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
+from zlb.calls.worker.results import SCALARS
+from zlb.core.call_progress import summarize_traceback
+from zlb.core.grid_errors import RemoteTraceback
+from zlb.core.job_summary import Attempt, FailureGroup, JobState, JobSummary, RunningItem
+from zlb.core.limits import (
+    FAILURE_GROUPS_MAX,
+    JOURNAL_ARGUMENTS_BYTES_MAX,
+    JOURNAL_TEXT_BYTES_MAX,
+    RUNNING_ITEMS_MAX,
+    TEXT_BYTES_MAX,
+)
+from zlb.protocols.calls.attempts import RAISED, RETURNED, AttemptRecord
+
+NOT_RUN = "not run"
+OTHER_CAUSES = "other causes"
+NO_KEYS: Mapping[int, bytes] = MappingProxyType({})
+
+
+class ItemNote(NamedTuple):
+    """What the journal knows of an item."""
+
+    number: int
+    text: str
+    arguments: bytes | None
+    """Pickled, unless they are large."""
+
+
+class Ending(NamedTuple):
+    """What the value or exception of a call says. The first two are empty after a success."""
+
+    cause: str = ""
+    message: str = ""
+    output: bytes = b""
+    error: bytes = b""
+    exit_code: int | None = None
+    duration_ns: int = 0
+    """0 if only its batch was timed."""
+
+
+SUCCESS = Ending()
+NoteItem = Callable[[int, Sequence[Any]], ItemNote]
+ReadEnding = Callable[[Any, BaseException | None], Ending]
+
+
+def note_arguments(number: int, row: Sequence[Any]) -> ItemNote:
+    """Describe a call by its arguments, as they are before it runs."""
+    if SCALARS.issuperset(map(type, row)):
+        return ItemNote(number, ", ".join(map(_short.repr, row)), pickle.dumps(row, 5))
+    return ItemNote(number, clip(", ".join(map(_short.repr, row))), _pickle_if_small(row))
+
+
+def read_exception(value: Any, error: BaseException | None) -> Ending:
+    """Failures of a function are grouped by the type of their exception."""
+    if error is None:
+        return SUCCESS
+    remote = error.__cause__
+    if isinstance(remote, RemoteTraceback):
+        trace = remote.args[0]
+        message = summarize_traceback(trace)
+    else:
+        trace = message = format_error(error)
+        if remote is not None and isinstance(remote.__cause__, RemoteTraceback):  # where it timed out
+            trace = remote.__cause__.args[0] + message
+    return Ending(message.partition(":")[0] or "an exception", message, error=_encode(trace))
+
+
+class Journal:
+    """`summary` describes the job at its start. Any thread may use it."""
+
+    def __init__(
+        self,
+        summary: JobSummary,
+        note_item: NoteItem = note_arguments,
+        read_ending: ReadEnding = read_exception,
+    ) -> None:
+        self._summary, self._note_item, self._read_ending = summary, note_item, read_ending
+        self._tally: CallTally | None = None
+        self._list_numbers: Callable[[], Iterable[int]] = tuple
+        self.state: JobState = "running"
+        self.detail = ""
+        self.is_goal_reached = False
+        """Whether the map was ended because enough calls have succeeded. Its failures do not matter then."""
+        self.warning = ""
+        """The latest one of a keeper's runner. It is shown until another item ends."""
+        self._notes: dict[int, ItemNote] = {}
+        """Of the calls that have not ended."""
+        self._pending: deque[NewAttempt] = deque()
+        self._running_since: dict[int, int] = {}
+        self._failures = {group.cause: group for group in summary.failures}
+        self._lock = threading.Lock()
+        """Guards the two above, and `_summary`."""
+        self._writer = JournalWriter(summary.job)
+        self._written: object = None
+
+    @property
+    def job(self) -> str:
+        return self._summary.job
+
+    def follow(self, tally: CallTally, list_running: Callable[[], Iterable[int]]) -> None:
+        """Called by the map, whose calls are numbered in the order of its input."""
+        self._tally, self._list_numbers = tally, list_running
+        tally.resume(self._summary.progress)
+
+    def note_row(self, number: int, row: Sequence[Any]) -> None:
+        self._notes[number] = self._note_item(number, row)
+
+    def find_number(self, number: int) -> int:
+        """Return the number of a call's item. A keeper's map has only the items that are left."""
+        note = self._notes.get(number)
+        return note.number if note else number
+
+    def add_repeated(self, first: int, count: int, attempt: AttemptRecord, printed: bytes) -> None:
+        """Record an attempt that another will follow."""
+        ending = Ending(attempt.outcome.value, attempt.cause, printed)
+        for number in range(first, first + count):
+            entry = _describe(self._notes[number], attempt, attempt.peer, ending, count, is_last=False)
+            self._pending.append(NewAttempt(entry, b"", None))
+            self._running_since.pop(number, None)
+        with self._lock:
+            repeated, lost_ns = self._summary.repeated + count, self._summary.lost_ns + attempt.duration_ns
+            self._summary = replace(self._summary, repeated=repeated, lost_ns=lost_ns)
+
+    def add_delivery(
+        self, first: int, delivery: MapDelivery, unpacked: Unpacked, keys: Mapping[int, bytes] = NO_KEYS
+    ) -> list[Attempt]:
+        """Record the last attempts of some calls, and return them. `keys` are those of a checkpoint's results."""
+        attempts = []
+        self.warning = ""
+        for index, value in enumerate(unpacked.values):
+            note = self._notes.pop(first + index)
+            ending = self._read_ending(value, unpacked.errors.get(index))
+            if delivery.printed and not (index or ending.output):
+                shared = (
+                    b"" if delivery.calls == 1 else b"\n(from this and the next %d)" % (delivery.calls - 1)
+                )
+                ending = ending._replace(output=delivery.printed + shared)
+            if ending.cause:
+                self._count_failure(note, ending)
+            attempts.append(
+                _describe(note, delivery.attempt, delivery.where, ending, delivery.calls, is_last=True)
+            )
+            self._pending.append(NewAttempt(attempts[-1], keys.get(first + index, b""), note.arguments))
+        return attempts
+
+    def _count_failure(self, note: ItemNote, ending: Ending) -> None:
+        with self._lock:
+            cause = clip(ending.cause)
+            if cause not in self._failures and len(self._failures) >= FAILURE_GROUPS_MAX - 1:
+                cause = OTHER_CAUSES
+            group = self._failures.get(cause) or FailureGroup(cause, 0, note.text, clip(ending.message))
+            self._failures[cause] = replace(group, count=group.count + 1)
+
+    def end(self, is_complete: bool, failure: BaseException | None) -> None:
+        """Note how the map has ended. Only the first call counts."""
+        if self.state in ("running", "paused"):
+            self.warning = ""
+            if failure is not None or (self._failures and not self.is_goal_reached):
+                self.state = "failed"
+            else:
+                self.state = "complete" if is_complete or self.is_goal_reached else "cancelled"
+            self.detail = clip(str(failure)) if failure else self.detail
+
+    def fail(self, error: BaseException) -> None:
+        """Note that results could not be stored, whatever the map's end was otherwise."""
+        self.state, self.detail = "failed", clip(str(error))
+
+    def summarize(self) -> JobSummary:
+        summary = replace(
+            self._summary,
+            state=self.state,
+            detail=self.detail or self.warning,
+            attempts=self._writer.position,
+        )
+        progress = self._tally.read() if self._tally else summary.progress
+        with self._lock:
+            failures = tuple(sorted(self._failures.values(), key=lambda group: -group.count))
+            running = self._list_running() if summary.is_open else ()
+        if not summary.is_open and progress.state == "running":  # the tally ends after the last commit
+            is_whole = progress.total in (None, progress.done) and self.state != "cancelled"
+            progress = replace(progress, state="complete" if is_whole else "cancelled")
+        return replace(summary, progress=progress, running=running, failures=failures)
+
+    def _list_running(self) -> tuple[RunningItem, ...]:
+        """A call counts as running from when it was first seen so. The longest-running ones come first."""
+        now, known = time.time_ns(), self._running_since
+        self._running_since = {number: known.get(number, now) for number in self._list_numbers()}
+        oldest = sorted(self._running_since.items(), key=lambda pair: pair[1])[:RUNNING_ITEMS_MAX]
+        notes = [(self._notes.get(number), since) for number, since in oldest]
+        return tuple(RunningItem(note.number, note.text, since) for note, since in notes if note)
+
+    @property
+    def has_news(self) -> bool:
+        return bool(self._pending) or self._written != self._list_news()
+
+    def _list_news(self) -> object:
+        return self.state, self.detail, self._tally and self._tally.version, tuple(self._running_since)
+
+    def drop_pending(self) -> None:
+        """Free the attempts that cannot be written."""
+        self._pending.clear()
+
+    def write(self, db: sqlite3.Connection) -> None:
+        """Add what is new to the open transaction."""
+        self._written = self._list_news()
+        self._writer.add(db, [self._pending.popleft() for _ in range(len(self._pending))])
+        self._writer.save_summary(db, self.summarize())
+
+
+def _describe(
+    note: ItemNote, attempt: AttemptRecord | None, peer: str, ending: Ending, batch_calls: int, is_last: bool
+) -> Attempt:
+    """The calls of a batch share its start and its peak memory, and divide its duration."""
+    if attempt is None:
+        outcome = NOT_RUN
+    elif is_last and attempt.outcome in (RETURNED, RAISED):  # which is about the whole batch
+        outcome = (RAISED if ending.cause else RETURNED).value
+    else:
+        outcome = attempt.outcome.value
+    attempt = attempt or AttemptRecord(RAISED)
+    age_ns = time.monotonic_ns() - attempt.started_at if attempt.started_at else attempt.duration_ns
+    return Attempt(
+        note.number,
+        note.text,
+        outcome,
+        is_last,
+        ending.cause and clip(ending.cause),
+        peer,
+        time.time_ns() - age_ns,
+        ending.duration_ns or attempt.duration_ns // batch_calls,
+        attempt.peak_bytes,
+        ending.exit_code,
+        _keep_tail(ending.output),
+        _keep_tail(ending.error),
+        ending.message and clip(ending.message),
+    )
+
+
+def clip(text: str) -> str:
+    """Return the start of a text, as valid UTF-8 that fits a message."""
+    if text.isascii() and len(text) <= TEXT_BYTES_MAX:
+        return text
+    return _encode(text)[:TEXT_BYTES_MAX].decode(errors="ignore")
+
+
+def _encode(text: str) -> bytes:
+    """File names and arguments may contain surrogates."""
+    return text.encode(errors="backslashreplace")
+
+
+def _keep_tail(data: bytes) -> str:
+    if not data:
+        return ""
+    text = data[-JOURNAL_TEXT_BYTES_MAX:].decode(errors="replace")
+    is_cut = len(data) > JOURNAL_TEXT_BYTES_MAX
+    return f"…{text[1:]}" if is_cut else text
+
+
+class _ShortRepr(reprlib.Repr):
+    def __init__(self) -> None:
+        super().__init__()
+        self.maxstring = self.maxother = 200
+        self.maxdict = self.maxlist = self.maxtuple = 12
+
+    def repr_instance(self, value: Any, level: int) -> str:
+        """A data frame or tensor takes milliseconds to print."""
+        if hasattr(type(value), "shape") and getattr(value, "ndim", None):
+            return f"<{type(value).__name__} {tuple(value.shape)}>"
+        return super().repr_instance(value, level)
+
+    def repr_bytes(self, value: bytes, level: int) -> str:
+        return repr(value) if len(value) <= self.maxstring // 4 else f"<{len(value):,} bytes>"
+
+    def repr_int(self, value: int, level: int) -> str:
+        """Python refuses to print a very long one."""
+        return repr(value) if value.bit_length() <= 256 else f"<an integer of {value.bit_length():,} bits>"
+
+
+_short = _ShortRepr()
+
+
+class _SmallFile(io.BytesIO):
+    def write(self, data: Any) -> int:
+        if self.tell() + memoryview(data).nbytes > JOURNAL_ARGUMENTS_BYTES_MAX:
+            raise OverflowError
+        return super().write(data)
+
+
+def _pickle_if_small(row: Sequence[Any]) -> bytes | None:
+    try:
+        pickle.dump(tuple(row), file := _SmallFile(), 5)
+    except Exception:  # noqa: BLE001 - too large, or a lambda or future; the record then has only the item's text
+        return None
+    return file.getvalue()

@@ -1,0 +1,296 @@
+"""What the job commands do for a map or `zlb run`, and the commands that exist only for those."""
+
+from __future__ import annotations
+
+import pickle
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeGuard
+
+import click
+from click.core import ParameterSource
+
+from zlb.cli.options import command as shared
+from zlb.cli.options.command import option
+from zlb.cli.options.completion import JobType
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint, JobId
+from zlb.core.limits import SECOND
+from zlb.drivers.random_names import RUN_PREFIX
+
+if TYPE_CHECKING:
+    from zlb.core.job_summary import Attempt, JobAction, JobSummary
+    from zlb.jobs.collection import Collection
+    from zlb.jobs.folder import JobFolder
+    from zlb.jobs.local_run import JobView
+    from zlb.jobs.lookup import RunFinder
+    from zlb.wire.job_messages import AttemptFilter
+
+AT = "Where"
+POLL_S = 0.5
+DONE = {
+    "pause": "paused",
+    "resume": "running",
+    "cancel": "cancelled",
+    "retry": "being retried",
+    "forget": "forgotten",
+}
+
+
+def is_run(job: JobId | Path | None) -> TypeGuard[JobId | Path]:
+    """Return whether it names a map or `zlb run`, rather than a job at the trackers."""
+    return isinstance(job, Path) or bool(
+        job and re.fullmatch(rf"{RUN_PREFIX}\w{{6}}|py-[0-9a-f]{{8}}-\d+", job)
+    )
+
+
+@contextmanager
+def open_finder(trackers: tuple[Endpoint, ...] = ()) -> Iterator[RunFinder]:
+    """Peers are found through --tracker if that is given, then through this machine's grid, and then `trackers`."""
+    from zlb.jobs.lookup import RunFinder
+
+    ctx = click.get_current_context()
+    is_named = ctx.get_parameter_source("tracker") is not ParameterSource.DEFAULT
+    named = ctx.params["tracker"] if is_named else ()
+    with closing(RunFinder(shared.chosen_state_dir(), named, trackers)) as finder:
+        try:
+            yield finder
+        except OSError as error:
+            if isinstance(error, ZlbError | BrokenPipeError):
+                raise
+            raise ZlbError(f"cannot use the job's folder: {error}", ExitCode.FAILED) from None
+
+
+@contextmanager
+def _open_run(job: JobId | Path) -> Iterator[JobView]:
+    from zlb.cli.commands.tracker_connection import find_running_trackers
+    from zlb.jobs.local_run import CheckpointRun
+
+    if isinstance(job, Path):
+        yield CheckpointRun(job, shared.chosen_state_dir())
+        return
+    is_here = (shared.chosen_state_dir() / "jobs" / job).exists()
+    with open_finder(() if is_here else find_running_trackers()) as finder:
+        yield finder.find(job)
+
+
+def find_default(open_only: bool = False) -> JobId | None:
+    """Return this machine's only open run, or its newest if none is open, unless `open_only`."""
+    from zlb.jobs.folder import list_folders
+
+    summaries = [
+        folder.read_summary() for folder in list_folders(shared.chosen_state_dir()) if folder.exists()
+    ]
+    summaries.sort(key=lambda summary: summary.progress.began_wall_ns)
+    found = [summary for summary in summaries if summary.is_open]
+    if len(found) > 1:
+        raise click.UsageError(f"several jobs may be open; name one of: {' '.join(one.job for one in found)}")
+    found = found or ([] if open_only else summaries[-1:])
+    return JobId(found[0].job) if found else None
+
+
+def _require_run(job: JobId | Path | None, why: str) -> JobId | Path:
+    job = job or find_default()
+    if job is None:
+        raise ZlbError("no map or zlb run has been recorded on this machine yet", ExitCode.FAILED)
+    if not is_run(job):
+        is_search = re.fullmatch(r"j-\w+", str(job))
+        raise click.UsageError(
+            f"{job} is a job at the trackers, {why}" if is_search else f"{job} is neither a job id nor a file"
+        )
+    return job
+
+
+def show_status(job: JobId | Path, as_json: bool) -> None:
+    from zlb.cli.output.run_status import list_status_lines
+
+    with _open_run(job) as run:
+        summary = run.read_summary()
+        folder = run.folder
+    is_collectable = (
+        folder is not None and folder.is_collected_here() and not folder.read_control().is_released
+    )
+    click.echo(describe_json(summary) if as_json else "\n".join(list_status_lines(summary, is_collectable)))
+
+
+def describe_json(summary: JobSummary) -> str:
+    from zlb.api.status_fields import summary_fields
+
+    return shared.as_json(summary_fields(summary))
+
+
+def control(job: JobId | Path, action: JobAction, as_json: bool) -> None:
+    with _open_run(job) as run:
+        run.control(action)
+        if as_json and action == "forget":
+            click.echo(shared.as_json({"event": "forgotten", "job": job}))
+        else:
+            click.echo(describe_json(run.read_summary()) if as_json else f"{job} is {DONE[action]}")
+
+
+def collect(ctx: click.Context, job: JobId | Path, waits: bool, timeout_ns: int | None) -> ExitCode:
+    """`zlb wait`, and without `waits` `zlb result`."""
+    deadline = None if timeout_ns is None else time.monotonic() + timeout_ns / SECOND
+    with _open_run(job) as run:
+        folder = run.folder
+        if folder is None or not folder.is_collected_here():
+            summary = run.read_summary()
+            where = (
+                "only the machine that has submitted it collects"
+                if summary.keeper
+                else "its own program gets"
+            )
+            shared.complain(
+                ctx, f"{where} the results of {summary.job}; zlb logs shows the end of each item's output"
+            )
+            while waits and summary.is_open and (deadline is None or time.monotonic() < deadline):
+                time.sleep(POLL_S)
+                summary = run.read_summary()
+            return _conclude(ctx, summary)
+    return _collect_detached(ctx, folder, waits, deadline)
+
+
+def _collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadline: float | None) -> ExitCode:
+    from zlb.jobs.collection import Collection
+    from zlb.progress.map_bar import ProgressBar
+
+    with closing(Collection(folder)) as collection:
+        shows_bar = (
+            waits
+            and not ctx.params["quiet"]
+            and ctx.params["progress"] != "none"
+            and collection.summary.is_open
+        )
+        bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
+        try:
+            if collection.summary.kind == "commands":
+                return _print_commands(ctx, collection, waits, deadline, bar.close if bar else bool)
+            collection.collect(waits, deadline)
+        except TimeoutError:
+            shared.complain(ctx, f"{folder.job} goes on: zlb wait {folder.job} follows it again")
+            return ExitCode.TIMEOUT
+        finally:
+            if bar:
+                bar.close()
+        if not ctx.params["quiet"]:
+            shared.complain(ctx, f"in Python, zlb.Grid().job({folder.job!r}).result() returns the results")
+        return _conclude(ctx, collection.summary)
+
+
+def _print_commands(
+    ctx: click.Context,
+    collection: Collection,
+    waits: bool,
+    deadline: float | None,
+    close_bar: Callable[[], object],
+) -> ExitCode:
+    """Print as the attached run would have."""
+    from zlb.calls.commands.halting import HALTED
+    from zlb.cli.output.run_report import RunReport
+    from zlb.core.grid_errors import JobFailed
+
+    request, wants_json = pickle.loads(collection.note.report)
+    report = RunReport(ctx, request, wants_json or ctx.params["json"], ctx.params["quiet"])
+    report.job, report.keeper = collection.summary.job, collection.summary.keeper
+    with closing(collection.follow(request.options.keeps_order, waits, deadline)) as items:
+        for item, outcome in items:
+            report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)
+    close_bar()
+    summary = collection.summary
+    if summary.is_open:
+        shared.complain(ctx, f"{summary.job} is still {summary.state}: {summary.progress.describe_count()}")
+        return ExitCode.TIMEOUT
+    report.has_halted = summary.detail == HALTED
+    if summary.state == "cancelled" or (summary.detail and not report.has_halted):
+        report.failure = JobFailed(
+            f"{summary.job} {'was cancelled' if summary.state == 'cancelled' else 'has failed'}"
+            + f": {humanize.text(summary.detail)}" * bool(summary.detail)
+        )
+    return report.finish(summary.repeated, summary.lost_ns, is_interrupted=False)
+
+
+def _conclude(ctx: click.Context, summary: JobSummary) -> ExitCode:
+    if ctx.params["json"]:
+        click.echo(describe_json(summary))
+    elif not ctx.params["quiet"] or summary.state != "complete":
+        facts = ", ".join(
+            filter(None, [summary.progress.describe_count(), *summary.progress.list_facts(), summary.detail])
+        )
+        shared.complain(ctx, f"{summary.job}: {summary.state}, {humanize.text(facts)}")
+    if summary.is_open:
+        return ExitCode.TIMEOUT
+    return ExitCode.FOUND if summary.state == "complete" else ExitCode.FAILED
+
+
+@shared.command("logs")
+@click.argument(
+    "job", type=JobType(open_only=False, takes_files=True), metavar="[JOB|CHECKPOINT]", required=False
+)
+@option("--failed", heading="Which", is_flag=True, help="Show only the items that are still failed.")
+@option("-f", "--follow", heading="Which", is_flag=True, help="Go on until the job has ended.")
+@shared.tracker_question_options(AT, "One JSON object per item.")
+def logs(
+    job: JobId | Path | None, failed: bool, follow: bool, tracker: tuple[Endpoint, ...], json: bool
+) -> None:
+    """Show each attempt of a map or zlb run: its item, peer, duration and outcome, and the end of its output.
+
+    JOB defaults to this machine's only open job, or its newest.
+    """
+    from zlb.api.status_fields import attempt_fields
+    from zlb.cli.output.run_status import list_attempt_lines
+
+    with _open_run(_require_run(job, "which keep no journal: zlb result prints its hits")) as run:
+        summary = run.read_summary()
+        first_number = int(summary.kind == "commands")
+        still_failed = set() if failed else {one.position for one in _list_attempts(run, "failed", False)}
+        earlier: dict[str, list[Attempt]] = {}
+        for attempt in _list_attempts(run, "failed" if failed else "all", follow):
+            was_retried = (
+                not failed and attempt.position <= summary.attempts and attempt.position not in still_failed
+            )
+            is_superseded = not attempt.is_last or (bool(attempt.cause) and was_retried)
+            if not json:
+                click.echo("\n".join(list_attempt_lines(attempt, first_number, is_superseded)))
+            elif is_superseded:
+                earlier.setdefault(attempt.item, []).append(attempt)
+            else:
+                click.echo(
+                    shared.as_json(attempt_fields(attempt, first_number, earlier.pop(attempt.item, [])))
+                )
+        for *before, latest in earlier.values():  # their next attempts have not ended
+            click.echo(shared.as_json(attempt_fields(latest, first_number, before)))
+
+
+def _list_attempts(run: JobView, only: AttemptFilter, follows: bool) -> Iterator[Attempt]:
+    after = 0
+    while True:
+        is_last = not (follows and run.read_summary().is_open)
+        while page := run.read_attempts(after, only):
+            yield from page
+            after = page[-1].position
+        if is_last:
+            return
+        time.sleep(POLL_S)
+
+
+@shared.command("retry")
+@click.argument("job", type=JobType(open_only=False), metavar="[JOB]", required=False)
+@shared.tracker_question_options(AT, "The job as a JSON object.")
+def retry(job: JobId | None, tracker: tuple[Endpoint, ...], json: bool) -> None:
+    """Run the items of a detached job again that have failed, or were cancelled.
+
+    They run with the command and the files that were submitted. After a change to those, submit the job again.
+    """
+    control(_require_run(job, "which repeat failed work by themselves: submit it again"), "retry", json)
+
+
+@shared.command("forget")
+@click.argument("job", type=JobType(open_only=False))
+@shared.tracker_question_options(AT, "One JSON object.")
+def forget(job: JobId, tracker: tuple[Endpoint, ...], json: bool) -> None:
+    """Delete a job that has ended: its journal, and all results that its keeper holds, collected or not."""
+    control(_require_run(job, "which drop the oldest jobs by themselves"), "forget", json)

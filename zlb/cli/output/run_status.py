@@ -1,0 +1,70 @@
+"""Maps and `zlb run` for `zlb status` and `zlb logs`, as text and as JSON (docs/reference/json.md).
+
+Items, output and host names come from other machines, so control characters in them are escaped.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from zlb.api.status_fields import format_submitted
+from zlb.core import humanize
+from zlb.core.job_summary import Attempt, JobSummary
+from zlb.core.limits import SECOND
+from zlb.nodes.program_board import ProgramJob
+
+RUNNING_SHOWN = 5
+
+
+def list_status_lines(summary: JobSummary, is_collectable: bool) -> list[str]:
+    progress, job, now_ns = summary.progress, summary.job, time.time_ns()
+    line = ProgramJob.from_summary(summary).line
+    age = humanize.seconds(max(0, now_ns - progress.began_wall_ns) / SECOND)
+    by = f" by {summary.submitter}" if summary.submitter else ""
+    rows = [
+        ("job", f"{job}, {line.name}"),
+        ("status", f"{summary.state} ({summary.detail})" if summary.detail else summary.state),
+        ("done", ", ".join([progress.describe_count(), *progress.list_facts()])),
+        ("age", f"{age}, submitted {format_submitted(line)}{by}"),
+    ]
+    if summary.keeper:
+        rows.append(("keeper", summary.keeper))
+    running = [
+        f"{item.item} ({humanize.seconds(max(0, now_ns - item.started_wall_ns) / SECOND)})"
+        for item in summary.running[:RUNNING_SHOWN]
+    ]
+    rows += _label_first("running", running + ["and more"] * (len(summary.running) > RUNNING_SHOWN))
+    failures = [
+        f"{group.count:,} × {group.cause}, such as {group.item}"
+        + f": {group.message}" * (group.message != group.cause)
+        for group in summary.failures
+    ]
+    rows += _label_first("failed", failures)
+    hints = [f"zlb logs {job} --failed"] * bool(failures)
+    hints += [f"zlb wait {job}"] * is_collectable
+    hints += [f"zlb retry {job}"] * bool(summary.keeper and summary.state == "failed" and is_collectable)
+    rows += _label_first("next", hints)
+    return [f"{label:7} {humanize.text(text)}" for label, text in rows]
+
+
+def _label_first(label: str, texts: Sequence[str]) -> list[tuple[str, str]]:
+    return [("" if index else label, text) for index, text in enumerate(texts)]
+
+
+def list_attempt_lines(attempt: Attempt, first_number: int, is_superseded: bool) -> list[str]:
+    """Return a heading, and below it the end of the attempt's output."""
+    verdict = attempt.message or attempt.cause or "ok"
+    if attempt.cause and attempt.outcome not in ("raised", "returned"):
+        verdict = f"{attempt.outcome}: {verdict}"
+    facts = [
+        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(min(attempt.started_wall_ns // SECOND, 1 << 34))),
+        humanize.seconds(attempt.duration_ns / SECOND),
+        attempt.peer and f"on {humanize.shorten(attempt.peer)}",
+        attempt.devices and f"GPU {attempt.devices}",
+        f"{attempt.peak_bytes / (1 << 20):,.0f} MiB" if attempt.peak_bytes else "",
+        "run again later" if is_superseded else "",
+    ]
+    heading = f"#{attempt.number + first_number} {attempt.item}: {verdict} ({', '.join(filter(None, facts))})"
+    printed = [line for text in (attempt.output, attempt.error) for line in text.splitlines()]
+    return [humanize.text(heading), *(f"    {humanize.escape_controls(line)}" for line in printed)]

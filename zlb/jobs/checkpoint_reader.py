@@ -1,0 +1,136 @@
+"""`zlb.read_checkpoint`: the items of a checkpoint as plain records, without the script that has written it."""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+import sqlite3
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from zlb.calls.map.checkpoint.code_versions import CodeVersion
+from zlb.calls.map.checkpoint.journal_tables import COLUMNS, FAILED, has_journal, open_to_read, to_attempt
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_summary import Attempt
+from zlb.core.limits import SECOND
+from zlb.drivers.system.private_files import is_own_temporary
+
+PAGE_ROWS = 256
+_UNKNOWN = Attempt(0, "", "returned", True)
+
+
+def read_checkpoint(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
+    """Yield a dict for each stored result of the latest code, and then for each item that is still failed.
+
+    The keys are `number`, `item`, `args`, `result`, `outcome`, `error`, `peer`, `started`, `duration_s` and
+    `peak_bytes`. An instance of a class that cannot be imported becomes a namespace with its attributes. The file may
+    be in use. It holds pickles, so read only one that you trust. Raise `zlb.ZlbError`.
+    """
+    path = Path(path)
+    if path.exists() and not is_own_temporary(path.resolve()):
+        raise ZlbError(
+            f"{path} belongs to another user, and contains pickles: copy it if you trust them", ExitCode.USAGE
+        )
+    with open_to_read(path) as db:
+        if db is None:
+            return
+        is_journalled = has_journal(db)
+        query = "SELECT position, key FROM attempts WHERE position > ? AND key NOT NULL"
+        positions = {key: position for position, key in _page(db, query)} if is_journalled else {}
+        query = "SELECT id, number, key, pieces FROM results WHERE id > ? AND tag NOT NULL"
+        if is_journalled:
+            query += f" AND version = {_find_latest_version(db)}"
+        for row, number, key, pieces in _page(db, query):
+            data = db.execute(
+                "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?", (row, pieces)
+            ).fetchall()
+            record = _read_attempt(db, positions[key]) if key in positions else _describe(_UNKNOWN, None)
+            yield record | {"number": number, "result": _load(b"".join(piece for (piece,) in data))}
+        query = f"SELECT position FROM attempts WHERE position > ? AND {FAILED} AND superseded_at IS NULL"
+        for (position,) in _page(db, query) if is_journalled else ():
+            yield _read_attempt(db, position)
+
+
+def _page(db: sqlite3.Connection, query: str) -> Iterator[Any]:
+    """The query takes the last row's first column. No cursor stays open while the caller has a row."""
+    after = 0
+    while rows := db.execute(f"{query} ORDER BY 1 LIMIT {PAGE_ROWS}", [after]).fetchall():
+        yield from rows
+        after = rows[-1][0]
+
+
+def _find_latest_version(db: sqlite3.Connection) -> int:
+    versions = [CodeVersion.decode(*row) for row in db.execute("SELECT id, record FROM versions").fetchall()]
+    return max(versions, key=lambda version: version.last_run).number if versions else 0
+
+
+def _read_attempt(db: sqlite3.Connection, position: int) -> dict[str, Any]:
+    *fields, arguments = db.execute(
+        f"SELECT {COLUMNS}, position, arguments FROM attempts WHERE position = ?", [position]
+    ).fetchone()
+    return _describe(to_attempt(fields), arguments)
+
+
+def _describe(attempt: Attempt, arguments: bytes | None) -> dict[str, Any]:
+    is_timed = attempt.started_wall_ns > 0
+    return {
+        "number": attempt.number,
+        "item": None if attempt is _UNKNOWN else attempt.item,
+        "args": None if arguments is None else _load(arguments),
+        "result": None,
+        "outcome": attempt.outcome,
+        "error": attempt.message or None,
+        "peer": attempt.peer or None,
+        "started": datetime.fromtimestamp(attempt.started_wall_ns / SECOND, UTC) if is_timed else None,
+        "duration_s": attempt.duration_ns / SECOND if is_timed else None,
+        "peak_bytes": attempt.peak_bytes or None,
+    }
+
+
+class _StandIn(SimpleNamespace):
+    """For a class of the script. `args` has what it was made from, such as a named tuple's values or an enum's."""
+
+    def __new__(cls, *args: object, **keywords: object) -> _StandIn:
+        instance = super().__new__(cls)
+        vars(instance).update(keywords, **({"args": args} if args else {}))
+        return instance
+
+    def __init__(self, *args: object, **keywords: object) -> None:
+        pass
+
+    def __setstate__(self, state: Any) -> None:
+        parts = (
+            state if isinstance(state, tuple) and len(state) == 2 else (state,)
+        )  # the second has the slots
+        if all(isinstance(part, dict | None) for part in parts):
+            for part in parts:
+                vars(self).update(part or {})
+        else:
+            self.state = state
+
+    def __setitem__(self, key: object, value: object) -> None:
+        vars(self).setdefault("items", {})[key] = value
+
+    def append(self, value: object) -> None:
+        vars(self).setdefault("items", []).append(value)
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+
+class _LenientUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        try:
+            return super().find_class(module, name)
+        except (ImportError, AttributeError):
+            return self.persistent_load(name)
+
+    def persistent_load(self, name: str) -> type:
+        return type(name.rpartition(".")[2], (_StandIn,), {})
+
+
+def _load(data: bytes) -> Any:
+    return _LenientUnpickler(io.BytesIO(data)).load()

@@ -1,0 +1,197 @@
+"""The submitter's copy of a detached job: its items, and what has been collected for each. It is `collected.db`.
+
+Results stay as the workers have packed them, because whoever collects may lack the program's classes. Large ones are in
+files `collected-N` beside it. An item points to its latest delivery, which a retry replaces.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sqlite3
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.packing.blobs import Blob
+from zlb.calls.worker.buffers import open_source
+from zlb.drivers.system.private_files import create_file
+from zlb.jobs.folder import JobFolder
+from zlb.jobs.keeper_disk import KeptDelivery, decode_delivery
+
+FILE = "collected.db"
+BUSY_S = 60.0
+PAGE_ITEMS = 1_000
+SCHEMA = """
+    CREATE TABLE job (note BLOB NOT NULL, position INTEGER NOT NULL);  -- of the keeper's last delivery that is here
+    CREATE TABLE items (
+        number INTEGER PRIMARY KEY, note BLOB NOT NULL,
+        delivery INTEGER, offset INTEGER, round INTEGER, has_failed INTEGER);
+    CREATE INDEX by_delivery ON items (delivery, offset) WHERE delivery NOT NULL;
+    CREATE TABLE deliveries (position INTEGER PRIMARY KEY, record BLOB NOT NULL, outputs TEXT, is_exported INTEGER);
+    CREATE TABLE written (path BLOB PRIMARY KEY, signature TEXT NOT NULL);
+"""
+
+
+class SubmissionNote(Struct):
+    """What collecting needs to know of the program that has submitted."""
+
+    directory: str
+    keeper_state_dir: str
+    began_wall_ns: int
+    version: str
+    """The `CodeVersion` to which the keys of the items belong."""
+    spool: str = ""
+    """The directory for the large output of commands."""
+    is_verified: bool = False
+    keeps_failed_outputs: bool = False
+    return_exceptions: bool = False
+    report: bytes = b""
+    """What `zlb wait` needs to print as `zlb run` would have."""
+    token: str = ""
+    """The directory by which peers prove that they share the submitter's."""
+    is_complete: bool = False
+    """Whether every item has succeeded and is here."""
+
+
+class SubmittedItem(NamedTuple):
+    arguments: bytes | None = None
+    """As the journal has them. For a command this is its item."""
+    outputs: tuple[str, ...] = ()
+    """The patterns that its files must match."""
+    key: Any = None
+    """A `checkpoint_export.LaterKey`, unless its arguments cannot be compared."""
+
+
+class CollectedItem(NamedTuple):
+    number: int
+    item: SubmittedItem
+    delivery: int | None
+    """Negative for a result from the checkpoint, and None until the item has ended."""
+    offset: int
+    round: int
+    has_failed: bool
+
+
+class Collected:
+    """Changes take effect at `commit`. Methods raise `OSError` and `sqlite3.Error`."""
+
+    def __init__(self, folder: JobFolder, is_new: bool = False) -> None:
+        self.folder, path = folder, folder.path / FILE
+        if is_new:
+            os.close(create_file(path, 0o600))
+        self._db = sqlite3.connect(f"{path.as_uri()}?mode=rw", BUSY_S, uri=True, check_same_thread=False)
+        if is_new:
+            self._db.executescript(SCHEMA)
+        self._resumed = 0
+        self._unpacked: tuple[int, KeptDelivery, Unpacked] | None = None
+
+    def close(self) -> None:
+        self._db.close()
+
+    def commit(self) -> None:
+        self._db.commit()
+
+    def read_note(self) -> tuple[SubmissionNote, int]:
+        """Also return the position of the keeper's last delivery that has been collected."""
+        note, position = self._db.execute("SELECT note, position FROM job").fetchone()
+        return msgspec.msgpack.decode(note, type=SubmissionNote), position
+
+    def write_note(self, note: SubmissionNote, position: int) -> None:
+        self._db.execute(
+            "REPLACE INTO job (rowid, note, position) VALUES (1, ?, ?)",
+            (msgspec.msgpack.encode(note), position),
+        )
+
+    def add_item(self, number: int, item: SubmittedItem) -> None:
+        self._db.execute(
+            "INSERT INTO items (number, note) VALUES (?, ?)", (number, pickle.dumps(tuple(item), 5))
+        )
+
+    def add_resumed(self, number: int, item: SubmittedItem, value: object) -> None:
+        import cloudpickle
+
+        self.add_item(number, item)
+        self._resumed += 1
+        kept = KeptDelivery([number], is_packed=False, results=cloudpickle.dumps(([value], {}, {}), 5))
+        self.add_delivery(self._resumed - (1 << 62), kept, "[]", is_exported=True)
+
+    def add_delivery(
+        self, position: int, kept: KeptDelivery, outputs: str, is_exported: bool = False
+    ) -> None:
+        """`outputs` describes the files that it has brought, as a checkpoint does."""
+        row = position, msgspec.msgpack.encode(kept), outputs, is_exported
+        self._db.execute("INSERT INTO deliveries VALUES (?, ?, ?, ?)", row)
+        failed = set(kept.failed)
+        self._db.executemany(
+            "UPDATE items SET delivery = ?, offset = ?, round = ?, has_failed = ? WHERE number = ?",
+            [
+                (position, index, kept.round, index in failed, number)
+                for index, number in enumerate(kept.numbers)
+            ],
+        )
+
+    def find_item(self, number: int) -> SubmittedItem:
+        (note,) = self._db.execute("SELECT note FROM items WHERE number = ?", [number]).fetchone()
+        return SubmittedItem(*pickle.loads(note))
+
+    def count_succeeded(self) -> int:
+        return int(self._db.execute("SELECT count(*) FROM items WHERE NOT has_failed").fetchone()[0])
+
+    def list_by_number(self, start: int) -> list[CollectedItem]:
+        return self._select(f"number >= ? ORDER BY number LIMIT {PAGE_ITEMS}", [start])
+
+    def list_by_arrival(self, after: tuple[int, int]) -> list[CollectedItem]:
+        """`after` is a delivery and an offset in it."""
+        condition = "delivery NOT NULL AND (delivery, offset) > (?, ?)"
+        return self._select(f"{condition} ORDER BY delivery, offset LIMIT {PAGE_ITEMS}", after)
+
+    def _select(self, condition: str, values: Sequence[int]) -> list[CollectedItem]:
+        rows = self._db.execute(f"SELECT * FROM items WHERE {condition}", values).fetchall()
+        return [
+            CollectedItem(number, SubmittedItem(*pickle.loads(note)), *rest) for number, note, *rest in rows
+        ]
+
+    def list_unexported(self, after: int) -> list[tuple[int, str]]:
+        """Return the next deliveries that the checkpoint lacks, with their outputs."""
+        query = f"SELECT position, outputs FROM deliveries WHERE position > ? AND NOT is_exported LIMIT {PAGE_ITEMS}"
+        return self._db.execute(query, [after]).fetchall()
+
+    def mark_exported(self, positions: Iterable[int]) -> None:
+        self._db.executemany(
+            "UPDATE deliveries SET is_exported = 1 WHERE position = ?", zip(positions, strict=True)
+        )
+
+    def unpack(self, position: int) -> tuple[KeptDelivery, Unpacked]:
+        """This loads pickles, and so may import the program's modules."""
+        if self._unpacked is None or self._unpacked[0] != position:
+            (record,) = self._db.execute(
+                "SELECT record FROM deliveries WHERE position = ?", [position]
+            ).fetchone()
+            kept = decode_delivery(record)
+            self._unpacked = position, kept, self._unpack(kept)
+        return self._unpacked[1:]
+
+    def _unpack(self, kept: KeptDelivery) -> Unpacked:
+        data = open_source(
+            os.fspath(self.folder.path / kept.results_file) if kept.results_file else kept.results
+        )
+        if kept.is_packed:
+            return MapDelivery(
+                len(kept.numbers), Blob(data) if kept.has_buffers else bytes(data), kept.peer
+            ).unpack()
+        values, errors, causes = pickle.loads(data)
+        for index, cause in causes.items():
+            errors[index].__cause__ = cause
+        return Unpacked(values, errors)
+
+    def find_written(self, path: os.PathLike[str]) -> str:
+        """Return the signature that a file had when it was collected; empty if it was not."""
+        row = self._db.execute("SELECT signature FROM written WHERE path = ?", [os.fsencode(path)]).fetchone()
+        return row[0] if row else ""
+
+    def add_written(self, path: os.PathLike[str], signature: str) -> None:
+        self._db.execute("REPLACE INTO written VALUES (?, ?)", (os.fsencode(path), signature))

@@ -1,0 +1,111 @@
+"""What the commands can do to a job whose folder is on this machine, and how its runner is started."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+from contextlib import closing, suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_summary import JobAction, JobSummary
+from zlb.core.limits import GRANT_NS
+from zlb.drivers.system.process_trees import start_detached
+from zlb.jobs.folder import JobControl, JobFolder
+from zlb.membership.signing_key import own_key
+from zlb.wire.job_messages import JobGrant
+
+
+def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
+    """Record a wish, which the job's process then follows. Raise `OSError`, or `ZlbError` if it makes no sense."""
+    summary = folder.read_summary()
+    if why := _explain_refusal(folder, summary, action):
+        raise ZlbError(why, ExitCode.FAILED)
+    if action == "forget":
+        forget_copy(folder)
+    else:
+        folder.change_control(partial(_apply, action, summary, grant))
+
+
+def _explain_refusal(folder: JobFolder, summary: JobSummary, action: JobAction) -> str:
+    job = summary.job
+    if action == "forget":
+        return f"{job} is {summary.state}: end it first, with zlb cancel {job}" if summary.is_open else ""
+    if action != "retry":
+        is_done = action == "cancel" and summary.state == "cancelled"  # the request may have been repeated
+        hint = f": zlb retry {job} runs the items that have not succeeded" * (
+            bool(summary.keeper) and summary.state != "complete"
+        )
+        return "" if summary.is_open or is_done else f"{job} has already ended, as {summary.state}{hint}"
+    if not summary.keeper:
+        how = "repeat its command" if folder.read_record().checkpoint else "use --detach or a checkpoint"
+        return f"{job} was not detached, so zlb does not have its items: {how} to run only those that have failed"
+    if summary.state == "complete" or (summary.is_open and not (summary.progress.failed or summary.retries)):
+        return f"no item of {job} has failed"
+    return ""
+
+
+def _apply(action: JobAction, summary: JobSummary, grant: JobGrant | None, control: JobControl) -> JobControl:
+    if (
+        grant
+        and control.grant
+        and (grant.submitter, grant.keeper) == (control.grant.submitter, control.grant.keeper)
+    ):
+        control = replace(control, grant=grant)
+    if action == "retry":
+        return replace(control, wanted="running", failure="", retries=summary.retries + 1)
+    if action == "cancel":
+        return replace(control, wanted="cancelled")
+    if control.wanted == "cancelled":  # it is being stopped
+        return control
+    return replace(control, wanted="paused" if action == "pause" else "running")
+
+
+def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
+    key = own_key(folder.state_dir)
+    grant = JobGrant(folder.job, key.public, keeper_key, time.time_ns() + GRANT_NS)
+    return replace(grant, signature=key.sign(grant.signed))
+
+
+def forget_copy(folder: JobFolder) -> None:
+    """Delete this machine's folder of a job that has ended, and what the job has left in the user's directory."""
+    if folder.is_collected_here():
+        from zlb.jobs.collected import Collected
+
+        with suppress(OSError, sqlite3.Error), closing(Collected(folder)) as collected:  # it is gone already
+            if token := collected.read_note()[0].token:
+                os.rmdir(token)
+    folder.remove()
+
+
+def describe_lost_keeper(folder: JobFolder) -> str:
+    record = folder.read_record()
+    return (
+        f"{humanize.text(record.first_summary.keeper)}, the keeper of {folder.job}, does not answer. The job goes on "
+        "when it returns. If it is lost for good, submit the job again, which reuses the results that were collected"
+    )
+
+
+def start_child_runner(folder: JobFolder) -> subprocess.Popen[bytes]:
+    """Start the runner of a detached job, which ends when the caller closes its stdin, or dies. Raise `OSError`."""
+    return _start(folder, ["--with-parent"], subprocess.PIPE)
+
+
+def start_runner(folder: JobFolder) -> None:
+    """Start a runner that outlives this process. It exits at once if the job has one. Raise `OSError`."""
+    threading.Thread(
+        target=_start(folder, [], subprocess.DEVNULL).wait, name="zlb-reaper", daemon=True
+    ).start()
+
+
+def _start(folder: JobFolder, options: list[str], stdin: int) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-P", "-m", "zlb.jobs.runner", os.fspath(folder.path), *options]
+    with (folder.path / "log").open("ab") as output:
+        return start_detached(command, stdin=stdin, stdout=output, stderr=output, cwd=folder.state_dir)

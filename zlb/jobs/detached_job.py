@@ -1,0 +1,111 @@
+"""`zlb.DetachedJob`: a map that goes on without the program that has started it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from concurrent.futures import CancelledError
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.grid_errors import JobFailed
+from zlb.core.job_summary import JobAction
+from zlb.jobs.collection import Collection
+from zlb.jobs.folder import JobFolder
+from zlb.jobs.lookup import RunFinder
+
+
+class DetachedJob:
+    """Iterate over its results in order, or ask for its `result`. Both collect its output files too.
+
+    Results can be read again, also by a later program on this machine: `zlb.Grid().job(id)`. Methods raise
+    `zlb.Unreachable` if the keeper does not answer, except those that wait anyway.
+    """
+
+    def __init__(self, folder: JobFolder) -> None:
+        self._folder = folder
+        first = folder.read_record().first_summary
+        self.id: str = folder.job
+        self.keeper: str = first.keeper
+        """The host name of the machine that keeps it."""
+        self._total = first.progress.total or 0
+
+    @classmethod
+    def find(cls, state_dir: Path, job: str) -> DetachedJob:
+        """Raise `JobFailed` unless this machine has submitted such a job."""
+        folder = JobFolder.locate(state_dir, job)
+        if not folder.is_collected_here():
+            raise JobFailed(
+                f"{job} is not a detached job that was submitted with the state directory {state_dir}"
+            )
+        if folder.read_record().first_summary.kind != "map":
+            raise JobFailed(f"{job} runs commands: collect it with zlb wait {job}")
+        return cls(folder)
+
+    def __len__(self) -> int:
+        return self._total
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._list_results(None, None)
+
+    def result(self, timeout: float | None = None, return_exceptions: bool | None = None) -> list[Any]:
+        """Wait for the end, and return all results. Raise `TimeoutError` after `timeout` seconds; the job goes on.
+
+        The exception of the first call that has failed is raised, unless `return_exceptions` puts each in the place
+        of its result. That defaults to what `map` was given.
+        """
+        return list(self._list_results(timeout, return_exceptions))
+
+    def _list_results(self, timeout: float | None, return_exceptions: bool | None) -> Iterator[Any]:
+        deadline = None if timeout is None else time.monotonic() + timeout
+        count = 0
+        with (
+            closing(Collection(self._folder)) as collection,
+            closing(collection.follow(True, True, deadline)) as items,
+        ):
+            if return_exceptions is None:
+                return_exceptions = collection.note.return_exceptions
+            for _, outcome in items:
+                if outcome.number != count:
+                    break
+                if isinstance(outcome.error, StopIteration) and not return_exceptions:
+                    raise RuntimeError("a call raised StopIteration") from outcome.error
+                if outcome.error is not None and not return_exceptions:
+                    raise outcome.error
+                count += 1
+                yield outcome.value if outcome.error is None else outcome.error
+        if count < self._total and collection.summary.state == "cancelled":
+            raise CancelledError(f"{self.id} was cancelled")
+        if count < self._total:
+            raise JobFailed(f"{self.id} has ended before call {count}: {collection.summary.detail}")
+
+    def running(self) -> bool:
+        """Return whether it has not ended yet."""
+        with closing(RunFinder(self._folder.state_dir)) as finder:
+            return finder.find(self.id).read_summary().is_open
+
+    def done(self) -> bool:
+        return not self.running()
+
+    def cancel(self) -> bool:
+        """Stop it, and keep the results so far. Return False if it had ended already."""
+        try:
+            self._control("cancel")
+        except ZlbError as error:
+            if error.exit_code is not ExitCode.FAILED or self.running():
+                raise
+            return False
+        return True
+
+    def retry(self) -> None:
+        """Run the calls again that have not succeeded. Raise `zlb.ZlbError` if there are none."""
+        self._control("retry")
+
+    def _control(self, action: JobAction) -> None:
+        with closing(RunFinder(self._folder.state_dir)) as finder:
+            finder.find(self.id).control(action)
+
+    def __repr__(self) -> str:
+        return f"<DetachedJob {self.id}, kept by {self.keeper}>"

@@ -1,0 +1,242 @@
+"""The folder of a map or `zlb run` in the state directory: `jobs/ID/`.
+
+    job.json       what it is; written once
+    control.json   what people want of it; written by the commands and by a keeper's peer
+    summary        how far it has come; written by the process that runs it, which also holds `lock`
+    journal.db     its attempts, unless they are in its checkpoint
+
+Processes meet only through these files, and each replaces a file atomically. So a job looks the same to the commands
+whether its process is a script, a keeper's runner, or dead. A detached job has further files: see `keeper_disk.py` for
+the keeper's, and `collected.py` for the submitter's.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Literal, TypeVar
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.formats import StoredFormat
+from zlb.core.job_summary import JobSummary
+from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX
+from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
+from zlb.drivers.system.durable_files import move_into_place, replace_file
+from zlb.drivers.system.locks import claim_file, lock_folder
+from zlb.wire.job_messages import JobGrant
+
+FORMAT = StoredFormat("job folder", 1)
+JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
+JOBS = "jobs"
+NO_RUNNER = "nothing runs it at present"
+ENDED_EARLY = "its program ended early"
+LOCK_RETRY_S = 0.02
+ABANDONED_S = 24 * 3600
+
+T = TypeVar("T")
+
+
+class JobRecord(Struct, frozen=True):
+    first_summary: JobSummary
+    submitter: str = ""
+    """The fingerprint in the node ids of the machine that has submitted it; empty outside a grid."""
+    is_on_grid: bool = False
+    """Whether other members may know of it."""
+    checkpoint: str = ""
+    """An absolute path on the submitter."""
+    keeper: str = ""
+    """In the submitter's copy of a detached job: the fingerprint of its keeper, unless that is this machine."""
+
+    @property
+    def is_detached(self) -> bool:
+        return bool(self.first_summary.keeper)
+
+
+class JobControl(Struct, frozen=True):
+    wanted: Literal["running", "paused", "cancelled"] = "running"
+    failure: str = ""
+    """Set if it is its keeper that has cancelled it."""
+    retries: int = 0
+    grant: JobGrant | None = None
+    is_released: bool = False
+    """Whether all items have succeeded and were collected. Nothing but the record is left to keep then."""
+
+
+class JobFolder:
+    """Methods raise `OSError`, and `ZlbError` for a file that is damaged or too new."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.job = path, path.name
+        self.state_dir = path.parent.parent
+
+    @classmethod
+    def locate(cls, state_dir: Path, job: str) -> JobFolder:
+        """Raise `ValueError` for a text that is no id, and so might be a path."""
+        if not JOB_ID.fullmatch(job):
+            raise ValueError(f"{job!a} is not the id of a map or of zlb run")
+        return cls(Path(state_dir).absolute() / JOBS / job)
+
+    def exists(self) -> bool:
+        return (self.path / "job.json").exists()
+
+    def is_collected_here(self) -> bool:
+        """Return whether it is a detached job that this machine has submitted."""
+        return self.exists() and (self.path / "collected.db").exists()
+
+    def make(self) -> None:
+        """Create the empty folder. It is not a job until it has a record."""
+        self.state_dir.mkdir(parents=True, exist_ok=True)
+        self.path.parent.mkdir(0o700, exist_ok=True)
+        self.path.mkdir(0o700, exist_ok=True)
+
+    def write_record(self, record: JobRecord, is_durable: bool = True) -> None:
+        self._write("job.json", FORMAT.encode_json(record), is_durable)
+
+    def read_record(self) -> JobRecord:
+        text = (self.path / "job.json").read_bytes()
+        FORMAT.check_json(text, self.path)
+        return self._decode("job.json", lambda: msgspec.json.decode(text, type=JobRecord))
+
+    def read_control(self) -> JobControl:
+        try:
+            text = (self.path / "control.json").read_bytes()
+        except FileNotFoundError:
+            return JobControl()
+        return self._decode("control.json", lambda: msgspec.json.decode(text, type=JobControl))
+
+    def change_control(self, change: Callable[[JobControl], JobControl]) -> None:
+        with lock_folder(self.path):
+            self._write("control.json", msgspec.json.encode(change(self.read_control())), is_durable=True)
+
+    def write_summary(self, summary: JobSummary) -> None:
+        """Only the end of a detached job has to survive a power failure. The journal has the rest."""
+        self._write("summary", msgspec.msgpack.encode(summary), bool(summary.keeper) and not summary.is_open)
+
+    def read_summary(self) -> JobSummary:
+        """Return what its process has written last, corrected by what has happened since."""
+        record = self.read_record()
+        is_alive = self.has_runner()  # before the summary, which a process writes before it ends
+        try:
+            summary = msgspec.msgpack.decode((self.path / "summary").read_bytes(), type=JobSummary)
+        except (FileNotFoundError, msgspec.MsgspecError):  # not written yet, or lost in a power failure
+            summary = record.first_summary
+        if record.keeper:
+            return summary
+        if record.is_detached:
+            return _apply_control(summary, self.read_control(), is_alive)
+        if summary.is_open and not is_alive:
+            return replace(summary, state="failed", detail=ENDED_EARLY, running=())
+        return summary
+
+    def find_journal(self) -> Path:
+        record = self.read_record()
+        return (
+            Path(record.checkpoint)
+            if record.checkpoint and not record.is_detached
+            else self.path / "journal.db"
+        )
+
+    def claim(self, patience_s: float = 1.0) -> IO[str] | None:
+        """Become the job's process until the result is closed. Return None if another one is."""
+        deadline = time.monotonic() + patience_s
+        while (claimed := claim_file(self.path / "lock")) is None and time.monotonic() < deadline:
+            time.sleep(LOCK_RETRY_S)  # `has_runner` holds the lock for a moment
+        return claimed
+
+    def has_runner(self) -> bool:
+        claimed = self.claim(LOCK_RETRY_S)
+        if claimed is not None:
+            claimed.close()
+        return claimed is None
+
+    def measure(self) -> int:
+        """Return the bytes of its files."""
+        size = 0
+        for parent, _, names in os.walk(self.path):
+            for name in names:
+                with suppress(FileNotFoundError):
+                    size += os.lstat(os.path.join(parent, name)).st_size
+        return size
+
+    def remove(self) -> None:
+        (self.path / "job.json").unlink(missing_ok=True)  # first, so that no reader finds half a job
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.path)
+
+    def _write(self, name: str, content: bytes, is_durable: bool) -> None:
+        if is_durable:
+            replace_file(self.path / name, content, 0o600)
+        else:
+            draft = self.path / f"{name}.{os.getpid()}"
+            draft.write_bytes(content)
+            move_into_place(draft, self.path / name)
+
+    def _decode(self, name: str, decode: Callable[[], T]) -> T:
+        try:
+            return decode()
+        except msgspec.MsgspecError as error:
+            raise ZlbError(f"{self.path / name} is damaged: {error}", ExitCode.USAGE) from None
+
+
+def _apply_control(summary: JobSummary, control: JobControl, is_alive: bool) -> JobSummary:
+    """A detached job follows its control file even while no runner is there to notice."""
+    if not summary.is_open and summary.retries == control.retries:
+        return summary
+    if not summary.is_open:  # it waits to be retried
+        summary = replace(summary, detail="")
+    summary = replace(summary, retries=control.retries, running=summary.running if is_alive else ())
+    if control.wanted != "cancelled":
+        return replace(summary, state=control.wanted, detail=summary.detail if is_alive else NO_RUNNER)
+    if is_alive:
+        return replace(summary, state="running", detail="it is being stopped")
+    return replace(summary, state="failed" if control.failure else "cancelled", detail=control.failure)
+
+
+def list_folders(state_dir: Path) -> list[JobFolder]:
+    """Return the folders of all jobs, also unfinished ones without a record, the oldest first."""
+    found = []
+    with (
+        suppress(FileNotFoundError, NotADirectoryError, PermissionError),
+        os.scandir(Path(state_dir).absolute() / JOBS) as entries,
+    ):
+        for entry in entries:
+            with suppress(FileNotFoundError):
+                if JOB_ID.fullmatch(entry.name):
+                    found.append((entry.stat().st_mtime_ns, JobFolder(Path(entry.path))))
+    return [folder for _, folder in sorted(found, key=lambda pair: pair[0])]
+
+
+def prune_records(state_dir: Path) -> None:
+    """Delete the oldest records beyond the limits. Jobs that run, or still hold results, are not records yet."""
+    count = size = 0
+    for folder in reversed(list_folders(state_dir)):
+        with suppress(OSError, ZlbError):  # another process is deleting it, or it is not ours to judge
+            if not folder.exists():
+                _remove_if_abandoned(folder)
+            elif _is_only_record(folder):
+                count += 1
+                size += folder.measure()
+                if count > JOB_RECORDS_MAX or (count > 1 and size > JOB_RECORDS_BYTES_MAX):
+                    folder.remove()
+
+
+def _remove_if_abandoned(folder: JobFolder) -> None:
+    """A folder without a record is being filled, unless its submitter has died meanwhile."""
+    newest = max(entry.stat().st_mtime for entry in (folder.path, *folder.path.iterdir()))
+    if time.time() - newest > ABANDONED_S:
+        folder.remove()
+
+
+def _is_only_record(folder: JobFolder) -> bool:
+    return not folder.has_runner() and (
+        not folder.read_record().is_detached or folder.read_control().is_released
+    )

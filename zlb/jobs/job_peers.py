@@ -1,0 +1,161 @@
+"""How a command reaches the machines that keep jobs: requests to any peer, and calls to one keeper."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from functools import partial
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+from zlb.core import humanize
+from zlb.core.effects import Effect
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import Event
+from zlb.core.grid_errors import Unreachable
+from zlb.core.ids import Endpoint, NodeId, find_machine
+from zlb.core.limits import KEEPER_CALL_DEPTH
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.membership.connections import open_bus
+from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
+from zlb.wire.job_messages import JobReply
+
+CONNECT_S = 3.0
+"""If no peer has answered by then, none is there."""
+QUIET_S = 0.5
+"""All peers are known if none has been added for this long, and no relay is being tried."""
+DISCOVER_S_MAX = 10.0
+REPLY_S = 15.0
+POLL_S = 0.02
+
+T = TypeVar("T")
+
+
+class JobPeers:
+    """Links with the peers at `endpoints` and those that they know, until it is closed."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
+        bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints))
+        self.machine = find_machine(bus.me)
+        self._node = JobAsker(bus.me, time.time_ns(), endpoints, random.Random())
+        self._replies: dict[int, Future[JobReply]] = {}
+        self._reactor = Reactor(self._node, bus, self._on_event)
+        self._thread = ReactorThread(self._reactor, "zlb-jobs")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._thread.join()
+
+    def discover(self, machine: str = "") -> list[NodeId]:
+        """Return the peers that can be found; with `machine` only its peers, as soon as there is one."""
+        began = changed = time.monotonic()
+        count = 0
+        while True:
+            linked, keepers, awaits_more = self._in_thread(self._look)
+            found = [node for node in keepers if machine in ("", find_machine(node))]
+            now = time.monotonic()
+            if linked != count or awaits_more:
+                count, changed = linked, now
+            is_complete = now - changed >= QUIET_S and (
+                bool(found) or now - began >= CONNECT_S or (count and not machine)
+            )
+            if (machine and found) or is_complete or now - began >= DISCOVER_S_MAX:
+                return sorted(found)
+            time.sleep(POLL_S)
+
+    def _look(self) -> tuple[int, list[NodeId], bool]:
+        neighbours = self._node.neighbours
+        return len(neighbours.linked), self._node.list_keepers(), neighbours.awaits_relayed
+
+    def ask(self, node: NodeId, ask: Ask) -> JobReply:
+        """Raise `Unreachable`, or `ZlbError` with the peer's refusal."""
+        reply = self.ask_each([node], ask).get(node)
+        if reply is None:
+            raise Unreachable(f"{humanize.shorten(node)} does not answer")
+        if reply.refusal:
+            raise ZlbError(humanize.text(reply.refusal), ExitCode.FAILED)
+        return reply
+
+    def ask_each(self, nodes: Sequence[NodeId], ask: Ask) -> dict[NodeId, JobReply]:
+        """Return the replies that come in time."""
+        numbers = {node: next(self._node.numbers) for node in nodes}
+        for node, number in numbers.items():
+            self._replies[number] = Future()
+            self._reactor.call(partial(self._node.ask, node=node, number=number, ask=ask))
+        wait([self._replies[number] for number in numbers.values()], REPLY_S)
+        replies = {}
+        for node, number in numbers.items():
+            self._reactor.call(partial(self._node.give_up, number=number))
+            if (reply := self._replies.pop(number)).done():
+                replies[node] = reply.result()
+        return replies
+
+    def _on_event(self, event: Event) -> None:
+        if isinstance(event, JobAnswered) and (reply := self._replies.get(event.reply.number)):
+            reply.set_result(event.reply)
+
+    def _in_thread(self, look: Callable[[], T]) -> T:
+        result: Future[T] = Future()
+
+        def step(now: int) -> list[Effect]:
+            result.set_result(look())
+            return []
+
+        self._reactor.call(step)
+        return result.result(REPLY_S)
+
+
+class KeeperCalls:
+    """Runs the functions of `keeper_disk` for one job. This class is for a keeper that is this machine."""
+
+    def __init__(self, keeper_state_dir: str, job: str) -> None:
+        self._place = keeper_state_dir, job
+
+    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        """The function gets the keeper's state directory and the job before `arguments`."""
+        return self.submit_plain(function, *self._place, *arguments)
+
+    def submit_plain(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        future: Future[T] = Future()
+        future.set_result(function(*arguments))
+        return future
+
+    def close(self) -> None:
+        """Stop the calls that are under way."""
+
+
+class RemoteKeeperCalls(KeeperCalls):
+    """The calls take slots at a nesting depth of their own, so they never wait behind the job's items."""
+
+    def __init__(
+        self, keeper_state_dir: str, job: str, machine: str, endpoints: Sequence[Endpoint], state_dir: Path
+    ) -> None:
+        from zlb.calls.client.call_queue import CallQueue
+        from zlb.calls.program.environment import NamedVariables
+        from zlb.calls.program.program_tracker import ProgramTracker
+        from zlb.calls.runners.peer_runner import PeerRunner
+        from zlb.wire.call_messages import RunSetup
+
+        super().__init__(keeper_state_dir, job)
+        program = ProgramTracker(RunSetup(depth=KEEPER_CALL_DEPTH), None, None, NamedVariables(None, False))
+        self._queue = CallQueue(
+            partial(PeerRunner, tuple(endpoints), state_dir, only_machine=machine), program
+        )
+
+    def submit_plain(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        """Raise `Unreachable` or `Refused`."""
+        from zlb.calls.client.call_queue import DEFAULT_OPTIONS
+        from zlb.calls.client.single_call import SingleCall
+
+        return SingleCall(self._queue, DEFAULT_OPTIONS, function, arguments, {}).future
+
+    def close(self) -> None:
+        self._queue.shutdown(wait=True, cancel_waiting=True, cancel_running=True)

@@ -1,0 +1,187 @@
+"""The driver of a peer's `Keeper`: it starts the runners of the jobs on this machine's disk, and answers for them.
+
+The reactor's thread hands it events. One thread of its own follows them in order, because they touch the disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from queue import SimpleQueue
+
+from msgspec.structs import replace
+
+from zlb.calls.host.function_owners import FunctionOwners
+from zlb.core.effects import Send
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_summary import JobSummary
+from zlb.core.limits import JOBS_LISTED_MAX, TEXT_BYTES_MAX
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.host_name import read_host_name
+from zlb.jobs.control import control_job, start_child_runner
+from zlb.jobs.folder import JobFolder, list_folders
+from zlb.membership.signing_key import own_key
+from zlb.nodes.peer import Peer
+from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
+from zlb.protocols.jobs.keeper import AnswerRequest, FailJob, KeeperEvent, KeptJob, ScanJobs, StartRunner
+from zlb.wire.job_messages import (
+    NO_SUCH_JOB,
+    AskToKeep,
+    ControlRun,
+    JobReply,
+    KeeperOffer,
+    ListRuns,
+    ReadAttempts,
+)
+
+log = logging.getLogger("zlb")
+
+
+class KeeperService:
+    """`stays_on` says whether the peer is set up to run without a break."""
+
+    def __init__(
+        self, peer: Peer, reactor: Reactor, state_dir: Path, owners: FunctionOwners, stays_on: bool
+    ) -> None:
+        self._peer, self._reactor, self._state_dir = peer, reactor, state_dir.absolute()
+        self._owners, self._stays_on = owners, stays_on
+        self._events: SimpleQueue[KeeperEvent | None] = SimpleQueue()
+        self._runners: list[subprocess.Popen[bytes]] = []
+        self._reported: set[str] = set()
+        self._thread = threading.Thread(target=self._run, name="zlb-keeper", daemon=True)
+
+    def __enter__(self) -> None:
+        self._thread.start()
+        self._peer.keeps_jobs = True
+        on_other = self._reactor.on_event
+        self._reactor.on_event = lambda event: (
+            self._events.put(event) if isinstance(event, KeeperEvent) else on_other(event)
+        )
+        self._reactor.call(self._peer.on_jobs_changed)
+
+    def __exit__(self, *error: object) -> None:
+        """End the runners. Their jobs go on when a peer starts here again."""
+        self._events.put(None)
+        self._thread.join()
+        for runner in self._runners:
+            runner.communicate()
+
+    def _run(self) -> None:
+        while event := self._events.get():
+            try:
+                self._follow(event)
+            except (OSError, ZlbError) as error:  # a later scan tries again
+                self._report(str(error))
+
+    def _follow(self, event: KeeperEvent) -> None:
+        match event:
+            case ScanJobs():
+                jobs = self._scan()
+                self._reactor.call(lambda now: self._peer.on_jobs_scanned(now, jobs))
+            case StartRunner(job):
+                self._runners.append(start_child_runner(JobFolder.locate(self._state_dir, job)))
+            case FailJob(job, why):
+                folder = JobFolder.locate(self._state_dir, job)
+                folder.change_control(lambda control: replace(control, wanted="cancelled", failure=why))
+            case AnswerRequest():
+                reply = self._answer(event)
+                self._reactor.call(lambda now: [Send(event.asker, reply)])
+
+    def _report(self, problem: str) -> None:
+        if problem not in self._reported:
+            self._reported.add(problem)
+            log.warning("cannot look after a detached job: %s", problem)
+
+    def _scan(self) -> list[KeptJob]:
+        for runner in [runner for runner in self._runners if runner.poll() is not None]:
+            runner.communicate()
+            self._runners.remove(runner)
+        jobs = []
+        for folder in list_folders(self._state_dir):
+            try:
+                if (folder.path / "plan").exists() and folder.exists():
+                    jobs.append(self._describe(folder))
+            except FileNotFoundError:  # it is being forgotten
+                continue
+            except (OSError, ZlbError) as error:
+                self._report(str(error))
+        return jobs
+
+    def _describe(self, folder: JobFolder) -> KeptJob:
+        summary, control = folder.read_summary(), folder.read_control()
+        is_open = summary.is_open and control.wanted != "cancelled"
+        obstacle = self._owners.explain_void_grant(control.grant, time.time_ns()) if control.grant else ""
+        return KeptJob(folder.job, is_open, is_open and folder.has_runner(), summary.progress.done, obstacle)
+
+    # -- requests
+
+    def _answer(self, event: AnswerRequest) -> JobReply:
+        number, ask = event.request.number, event.request.ask
+        try:
+            match ask:
+                case ListRuns(job):
+                    return JobReply(number, jobs=self._list(event, job), programs=event.programs)
+                case AskToKeep():
+                    return JobReply(number, offer=self._make_offer(ask))
+                case ReadAttempts():
+                    from zlb.jobs.local_run import FolderRun
+
+                    page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only)
+                    return JobReply(number, attempts=tuple(page))
+                case ControlRun():
+                    control_job(self._open(event, ask.job), ask.action, ask.grant)
+                    self._reactor.call(self._peer.on_jobs_changed)
+                    return JobReply(number)
+        except (OSError, ZlbError) as error:
+            return JobReply(
+                number, str(error).encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
+            )
+
+    def _find_access(self, event: AnswerRequest, folder: JobFolder) -> Access:
+        record = folder.read_record()
+        if record.keeper:  # only a copy: its keeper answers for it
+            return Access.NONE
+        return find_access(event.role, event.asker, record.submitter, record.is_on_grid)
+
+    def _list(self, event: AnswerRequest, job: str) -> tuple[JobSummary, ...]:
+        """Open jobs and the newest ones come first. Only a job that is asked for by its id comes with its items."""
+        summaries = []
+        for folder in reversed(list_folders(self._state_dir)):
+            with suppress(OSError, ZlbError):  # it is being stored or deleted; a scan reports damage
+                if job in ("", folder.job) and (access := self._find_access(event, folder)):
+                    summary = folder.read_summary()
+                    summaries.append(summary if job and access is Access.CONTROL else hide_items(summary))
+        summaries.sort(key=lambda summary: not summary.is_open)
+        return tuple(summaries[:JOBS_LISTED_MAX])
+
+    def _open(self, event: AnswerRequest, job: str) -> JobFolder:
+        access = Access.NONE
+        with suppress(ValueError, FileNotFoundError):
+            folder = JobFolder.locate(self._state_dir, job)
+            access = self._find_access(event, folder)
+        if access is not Access.CONTROL:
+            raise ZlbError(NOT_YOURS if access else NO_SUCH_JOB, ExitCode.FAILED)
+        return folder
+
+    def _make_offer(self, ask: AskToKeep) -> KeeperOffer:
+        from zlb.jobs.keeper_disk import measure_room
+
+        key = own_key(self._state_dir).public
+        if refusal := self._owners.explain_refusal(ask.key, ask.python):
+            return KeeperOffer(read_host_name(), key, refusal[:TEXT_BYTES_MAX], False, 0, "")
+        stays_on = self._stays_on and not _has_battery()
+        return KeeperOffer(
+            read_host_name(), key, "", stays_on, measure_room(self._state_dir), str(self._state_dir)
+        )
+
+
+def _has_battery() -> bool:
+    import psutil
+
+    with suppress(AttributeError, OSError):  # not every system tells
+        return psutil.sensors_battery() is not None
+    return False

@@ -1,0 +1,197 @@
+"""Finds maps and `zlb run` by their ids: in this machine's state directory, on keepers, and in what programs report."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.grid_errors import Unreachable
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
+from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
+from zlb.jobs.local_run import FolderRun, JobView
+from zlb.membership.grid_target import find_target
+from zlb.nodes.program_board import ProgramBoard
+from zlb.wire.job_messages import NO_SUCH_JOB, AttemptFilter, ControlRun, JobReply, ListRuns, ReadAttempts
+
+if TYPE_CHECKING:
+    from zlb.jobs.job_peers import JobPeers
+
+KEEPER_SILENT = "its keeper does not answer; this is its last known state"
+
+log = logging.getLogger("zlb")
+
+
+class RunFinder:
+    """Asks the peers at `endpoints`, else those of this machine's grid, else those at `fallback`.
+
+    It connects only when it has to.
+    """
+
+    def __init__(
+        self, state_dir: Path, endpoints: Sequence[Endpoint] = (), fallback: Sequence[Endpoint] = ()
+    ) -> None:
+        self._state_dir, self._named, self._fallback = state_dir, tuple(endpoints), tuple(fallback)
+        self.has_answers = False
+        """Whether a peer has answered."""
+
+    def close(self) -> None:
+        if vars(self).get("peers"):
+            vars(self)["peers"].close()
+
+    @cached_property
+    def peers(self) -> JobPeers | None:
+        """None if this machine knows of no peers."""
+        endpoints = self._named or find_target((), self._state_dir, 0).endpoints or self._fallback
+        if not endpoints:
+            return None
+        from zlb.jobs.job_peers import JobPeers
+
+        return JobPeers(endpoints, self._state_dir)
+
+    def list_jobs(self) -> list[JobSummary]:
+        """Return all jobs, the oldest first."""
+        replies = self._ask_all("")
+        found = {summary.job: summary for summary, _ in _list_programs(replies)}
+        found |= {summary.job: summary for reply in replies.values() for summary in reply.jobs}
+        kept = {summary.job for reply in replies.values() for summary in reply.jobs}
+        for folder in list_folders(self._state_dir):
+            try:
+                summary, keeper = folder.read_summary(), folder.read_record().keeper
+            except FileNotFoundError:  # it is being stored or deleted
+                continue
+            except (OSError, ZlbError) as error:
+                log.warning("cannot read the job %s: %s", folder.job, error)
+                continue
+            if not keeper:
+                found[folder.job] = summary
+            elif folder.job not in kept:
+                found[folder.job] = replace(summary, detail=KEEPER_SILENT) if summary.is_open else summary
+        return sorted(found.values(), key=lambda summary: summary.progress.began_wall_ns)
+
+    def find(self, job: str) -> JobView:
+        """Raise `ZlbError`."""
+        if JOB_ID.fullmatch(job) and (folder := JobFolder.locate(self._state_dir, job)).exists():
+            return KeptRun(self, folder) if folder.read_record().keeper else FolderRun(folder)
+        replies = self._ask_all(job)
+        for node, reply in replies.items():
+            if any(summary.job == job for summary in reply.jobs):
+                return PeerRun(self, job, node)
+        for summary, node in _list_programs(replies):
+            if summary.job == job:
+                return ProgramRun(self, job, node)
+        where = "on this machine or its peers" if replies else "on this machine, and no peer answers"
+        raise ZlbError(f"{job}: {NO_SUCH_JOB} {where}", ExitCode.FAILED)
+
+    def _ask_all(self, job: str) -> dict[NodeId, JobReply]:
+        replies = self.peers.ask_each(self.peers.discover(), ListRuns(job)) if self.peers else {}
+        self.has_answers = bool(replies)
+        return replies
+
+
+def _list_programs(replies: dict[NodeId, JobReply]) -> list[tuple[JobSummary, NodeId]]:
+    """Return the jobs that programs have reported, each with a peer that is linked with its program if any is."""
+    board, now = ProgramBoard(), time.monotonic_ns()
+    statuses = [(status, node) for node, reply in replies.items() for status in reply.programs]
+    statuses.sort(key=lambda pair: pair[0].link == "linked")
+    for status, _ in statuses:
+        board.add(now, status)
+    peer_of = {status.submitter: node for status, node in statuses}
+    jobs = board.list_jobs(now, (status for status, _ in statuses))
+    return [(job.summarize(), peer_of[job.line.coordinator]) for job in jobs]
+
+
+class PeerRun:
+    """A job whose folder is on the machine of the peer `node`."""
+
+    folder: JobFolder | None = None
+
+    def __init__(self, finder: RunFinder, job: str, node: NodeId | None) -> None:
+        self._finder, self._job, self._node = finder, job, node
+
+    def _ask(self, ask: ListRuns | ReadAttempts | ControlRun) -> JobReply:
+        assert self._finder.peers is not None and self._node is not None
+        return self._finder.peers.ask(self._node, ask)
+
+    def read_summary(self) -> JobSummary:
+        for summary in self._ask(ListRuns(self._job)).jobs:
+            return summary
+        raise ZlbError(f"{self._job}: {NO_SUCH_JOB} any more on the machine that had it", ExitCode.FAILED)
+
+    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
+        return list(self._ask(ReadAttempts(self._job, after, only)).attempts)
+
+    def control(self, action: JobAction) -> None:
+        self._ask(ControlRun(self._job, action))
+
+
+class KeptRun(PeerRun):
+    """A job that this machine has submitted to another."""
+
+    def __init__(self, finder: RunFinder, folder: JobFolder) -> None:
+        super().__init__(finder, folder.job, None)
+        self.folder = self._folder = folder
+
+    def _ask(self, ask: ListRuns | ReadAttempts | ControlRun) -> JobReply:
+        try:
+            if self._node is None:
+                peers = self._finder.peers
+                found = peers.discover(self._folder.read_record().keeper) if peers else []
+                if not found:
+                    raise Unreachable("")
+                self._node = found[0]
+            return super()._ask(ask)
+        except Unreachable:
+            self._node = None
+            raise Unreachable(describe_lost_keeper(self._folder)) from None
+
+    def read_summary(self) -> JobSummary:
+        if self._folder.read_control().is_released:
+            return self._folder.read_summary()
+        self._folder.write_summary(summary := super().read_summary())
+        return summary
+
+    def control(self, action: JobAction) -> None:
+        if action == "forget":
+            self._forget()
+            return
+        old = self._folder.read_control().grant
+        self._ask(ControlRun(self._job, action, old and sign_grant(self._folder, old.keeper)))
+
+    def _forget(self) -> None:
+        try:
+            self._ask(ControlRun(self._job, "forget"))
+        except Unreachable:
+            keeper = self._folder.read_record().first_summary.keeper
+            log.warning("%s does not answer. If it returns, run zlb forget %s again", keeper, self._job)
+        except ZlbError as error:
+            if str(error) != NO_SUCH_JOB:
+                raise
+        forget_copy(self._folder)
+
+
+class ProgramRun(PeerRun):
+    """A map of a program on another machine, which only reports its progress to the peer `node`."""
+
+    def read_summary(self) -> JobSummary:
+        assert self._node is not None
+        for summary, _ in _list_programs({self._node: self._ask(ListRuns(self._job))}):
+            if summary.job == self._job:
+                return summary
+        raise ZlbError(f"no peer reports {self._job} any more", ExitCode.FAILED)
+
+    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
+        if not JOB_ID.fullmatch(self._job):
+            why = "only zlb run, and maps with a checkpoint or detach=True, keep a journal"
+        else:
+            why = f"its journal is on {humanize.text(self.read_summary().submitter)}, which runs no peer: ask there"
+        raise ZlbError(f"the items of {self._job} cannot be shown: {why}", ExitCode.FAILED)

@@ -1,0 +1,161 @@
+"""Keeps a job's folder up to date while its map runs, and passes on what the commands want of it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, TYPE_CHECKING
+
+from zlb.calls.client.tally import name_script
+from zlb.calls.map.checkpoint.journal_tables import FAILED, open_journal_file
+from zlb.calls.map.journal import Journal, clip
+from zlb.core.call_progress import CallProgress
+from zlb.core.errors import ZlbError
+from zlb.core.grid_errors import JobFailed
+from zlb.core.job_summary import JobKind, JobSummary
+from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTES_MAX
+from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
+from zlb.drivers.system.host_name import read_host_name
+from zlb.jobs.folder import JobControl, JobFolder, JobRecord, prune_records
+
+if TYPE_CHECKING:
+    from zlb.calls.map.map_calls import MapCalls
+
+TICK_S = 0.5
+PRUNE_EVERY = 16
+
+log = logging.getLogger("zlb")
+
+
+def describe_new_job(kind: JobKind, name: str, total: int | None = None, keeper: str = "") -> JobSummary:
+    job = draw_job_id(RUN_PREFIX)
+    progress = CallProgress(
+        clip(name), "running", total, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
+    )
+    return JobSummary(
+        job, kind, progress, script=clip(name_script()), submitter=read_host_name(), keeper=keeper
+    )
+
+
+class JobRecorder:
+    """A thread beside the map `calls`, from `start` until the map has ended.
+
+    It writes the journal itself if no checkpoint does. A folder that cannot be written causes one warning: the run
+    is worth more than its record.
+    """
+
+    def __init__(self, folder: JobFolder, journal: Journal, calls: MapCalls, writes_journal: bool) -> None:
+        self._folder, self._journal, self._calls = folder, journal, calls
+        self._writes_journal = writes_journal
+        self._db: sqlite3.Connection | None = None
+        self._claimed: IO[str] | None = None
+        self._control = JobControl()
+        self._has_ended = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="zlb-journal", daemon=True)
+        self._is_broken = False
+        self._record: JobRecord | None = None
+
+    def start(self, record: JobRecord | None) -> None:
+        """With a `record`, the folder is new and this process claims it."""
+        self._record = record
+        if record is None:
+            self._follow_control()  # no call of a paused job may start
+        self._calls.on_over = self._has_ended.set
+        self._thread.start()
+
+    def _run(self) -> None:
+        try:
+            if self._record:
+                self._attempt(self._create)
+            while not self._has_ended.wait(TICK_S):
+                self._attempt(self._save)
+                self._attempt(self._follow_control)
+            self._attempt(self._save)
+            if self._record:
+                self._attempt(self._prune)
+        finally:
+            if self._db:
+                self._db.close()
+            if self._claimed:
+                self._claimed.close()
+            self._calls.leave_queue()  # a shutdown waits for this
+
+    def _attempt(self, step: Callable[[], None]) -> None:
+        try:
+            if not self._is_broken:
+                step()
+        except (OSError, sqlite3.Error, ZlbError) as error:
+            self._is_broken = True
+            why = getattr(error, "strerror", None) or error
+            log.warning(
+                "zlb status will not know this run, because %s cannot be written: %s", self._folder.path, why
+            )
+        if self._is_broken and self._writes_journal:
+            self._journal.drop_pending()
+
+    def _create(self) -> None:
+        assert self._record is not None
+        self._folder.make()
+        self._claimed = self._folder.claim()
+        self._folder.write_record(self._record, is_durable=False)
+
+    def _prune(self) -> None:
+        """Looking at all records takes longer than a short run, which adds little. So most of those skip it."""
+        is_large = self._folder.measure() > JOB_RECORDS_BYTES_MAX // JOB_RECORDS_MAX
+        if is_large or len(os.listdir(self._folder.path.parent)) % PRUNE_EVERY == 0:
+            prune_records(self._folder.state_dir)
+
+    def _save(self) -> None:
+        if self._writes_journal and self._journal.has_news:
+            self._db = self._db or open_journal_file(self._folder.path / "journal.db")
+            self._journal.write(self._db)
+            _drop_oldest(self._db)
+            self._db.commit()
+        self._folder.write_summary(self._journal.summarize())
+
+    def _follow_control(self) -> None:
+        control, earlier = self._folder.read_control(), self._control
+        self._control = control
+        if control.wanted != earlier.wanted:
+            apply_wish(self._calls, self._journal, control.wanted, control.failure)
+
+
+def apply_wish(calls: MapCalls, journal: Journal, wanted: str, failure: str = "") -> None:
+    """Pause, resume or cancel a map. Calls that have started finish during a pause."""
+    if journal.state not in ("running", "paused"):
+        return
+    if wanted == "cancelled":
+        journal.state, journal.detail = ("failed", failure) if failure else ("cancelled", "")
+        calls.abort(JobFailed(failure or f"{journal.job} was cancelled with zlb cancel"))
+    else:
+        is_paused = wanted == "paused"
+        if is_paused:
+            log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
+        journal.state = "paused" if is_paused else "running"
+        calls.set_paused(is_paused)
+
+
+def _drop_oldest(db: sqlite3.Connection) -> None:
+    """Keep one journal within its limit. Failures go last, because they are what people look for."""
+    query = """SELECT (page_count - freelist_count) * page_size
+        FROM pragma_page_count, pragma_freelist_count, pragma_page_size"""
+    for condition in (f"NOT ({FAILED})", "1"):
+        if db.execute(query).fetchone()[0] > JOURNAL_BYTES_MAX:
+            (count,) = db.execute(f"SELECT count(*) FROM attempts WHERE {condition}").fetchone()
+            oldest = f"SELECT position FROM attempts WHERE {condition} ORDER BY position LIMIT ?"
+            db.execute(f"DELETE FROM attempts WHERE position IN ({oldest})", [count // 4 + 1])
+
+
+def record_attached(
+    state_dir: Path, journal: Journal, calls: MapCalls, checkpoint: Path | None, submitter: str
+) -> None:
+    """Make a map of this process a job. `submitter` is empty unless it runs on this machine's grid."""
+    summary = journal.summarize()
+    record = JobRecord(summary, submitter, bool(submitter), str(checkpoint or ""))
+    folder = JobFolder.locate(state_dir, summary.job)
+    JobRecorder(folder, journal, calls, writes_journal=checkpoint is None).start(record)

@@ -1,0 +1,73 @@
+"""The node of a command that asks peers about maps and `zlb run`."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterable
+
+from zlb.core.config import WIDE_LINKS
+from zlb.core.effects import Effect
+from zlb.core.events import CallEvent
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import SECOND
+from zlb.core.message import Message
+from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import Operation
+from zlb.wire.capabilities import Capability
+from zlb.wire.job_messages import AskToKeep, ControlRun, JobReply, JobRequest, ListRuns, ReadAttempts
+
+REPEAT_NS = 3 * SECOND
+"""Longer than a full page of a journal takes at 1 Mbit/s."""
+
+Ask = ListRuns | ReadAttempts | ControlRun | AskToKeep
+
+
+class JobAnswered(CallEvent, frozen=True):
+    reply: JobReply
+
+
+class JobAsker(LinkedNode):
+    """Links with the peers at `endpoints` and those that they name, also through relays."""
+
+    def __init__(
+        self, me: NodeId, incarnation: int, endpoints: Iterable[Endpoint], rng: random.Random
+    ) -> None:
+        super().__init__()
+        self.neighbours = Links(me, incarnation, "", "", endpoints, WIDE_LINKS, rng, explore=True)
+        self.numbers = itertools.count(1)
+        self._unanswered: dict[int, tuple[NodeId, JobRequest]] = {}
+
+    def list_keepers(self) -> list[NodeId]:
+        """Return the linked peers that understand requests, and whose replies may be believed."""
+        neighbours = self.neighbours
+        return [
+            node
+            for node in neighbours.linked
+            if neighbours.supports(node, Capability.JOBS)
+            and neighbours.permits(node, Operation.KEEP_JOBS)
+            and not neighbours.cluster_of(node)
+        ]
+
+    def ask(self, now: int, node: NodeId, number: int, ask: Ask) -> list[Effect]:
+        """Repeat a request until `JobAnswered` or `give_up`. Take `number` from `numbers`."""
+        self._unanswered[number] = node, JobRequest(number, ask)
+        self._on_timer(now, str(number))
+        return self.flush()
+
+    def give_up(self, now: int, number: int) -> list[Effect]:
+        self._unanswered.pop(number, None)
+        return []
+
+    def _on_timer(self, now: int, name: str) -> None:
+        if int(name) in self._unanswered:
+            node, request = self._unanswered[int(name)]
+            if self.neighbours.is_linked(node):
+                self._send(node, request)
+            self.timers.set(name, now + REPEAT_NS)
+
+    def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
+        if isinstance(message, JobReply) and self._unanswered.get(message.number, ("",))[0] == src:
+            del self._unanswered[message.number]
+            self._emit(JobAnswered(message))
