@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import start_machine, zlb_run
+from zlb import Grid
+from zlb.calls.commands import placement
 from zlb.calls.commands.shared_directory import DirectoryNotShared, DirectoryToken
 
 pytestmark = pytest.mark.slow
@@ -82,6 +84,29 @@ def test_a_copy_at_the_same_path_is_not_the_directory(is_writable, directory, mo
     directory.mkdir()
     with pytest.raises(DirectoryNotShared):
         load_elsewhere(token.proof)
+
+
+def test_another_directory_outside_is_compared_too(directory):
+    (outside := directory.with_name("data")).mkdir()
+    token = DirectoryToken(str(directory))
+    proof = token.proof.add_paths(["../data"])
+    assert load_elsewhere(proof) == str(directory)
+    outside.rename(directory.with_name("moved"))
+    outside.mkdir()
+    with pytest.raises(DirectoryNotShared):
+        load_elsewhere(proof)
+    token.remove()
+
+
+def test_a_peer_that_is_too_busy_to_answer_does_not_hold_up_the_run(near, monkeypatch):
+    monkeypatch.setattr(placement, "FIRST_PROOF_S", 0.5)
+    with Grid(near.endpoint) as grid:
+        busy = grid.submit(os.system, f"cd {os.getcwd()}; touch busy; while [ -e busy ]; do sleep 0.05; done")
+        while not Path("busy").exists():
+            assert not busy.done()
+            time.sleep(0.01)
+        ended = zlb_run(*near.option, "--json", "rm", ":::", "busy")
+    assert [(item["error"], item["peer"]) for item in ended.items] == [(None, None)]
 
 
 def test_a_killed_run_leaves_no_token():
