@@ -203,7 +203,7 @@ class CommandGrid(Grid):
         try:
             self._on_live_output(stream, data)
         except OSError as error:  # such as a closed pipe, which ends the run
-            if self._map is not None:
+            if self._map is not None and not self._map.is_cancelled:
                 self._map.abort(error)
 
 

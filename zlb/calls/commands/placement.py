@@ -33,7 +33,7 @@ FIRST_PROOF_S = 15.0
 """How long to wait for a peer that shares the directory, if some are busy or paused and do not answer."""
 OTHER_PROOFS_S = 3.0
 """How long to wait for the others then. They still get commands if they turn out to share it."""
-REMEDY = "To use all machines, name the files in --send and --return"
+REMEDY = "To use all machines, name the files in --send and --return, or a shared directory in --workdir"
 
 log = logging.getLogger("zlb")
 
