@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.commands.execution import CommandFailed
 from zlb.calls.map.journal import Ending
+from zlb.calls.worker.command_errors import CommandFailed
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.limits import SECOND
 

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.commands.capture import Output, OutputCapture, OutputTooLarge, StreamRules
 from zlb.calls.worker import call_files
+from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
 from zlb.calls.worker.results import notices
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -38,17 +39,6 @@ _IN_EMPTY_DIRECTORY = (
     'd=$(mktemp -d) && cd "$d" || exit; {run}; code=$?; cd /; rmdir "$d" 2>&- && exit $code; rm -rf "$d"; '
     f"echo 'zlb: its files were discarded: {DISCARDED}' >&2; exit $((code ? code : 1))"
 )
-
-
-class CommandFailed(Exception):
-    """The arguments: what went wrong, the exit code if there is one, stdout, stderr, and perhaps its seconds."""
-
-    def __str__(self) -> str:
-        return str(self.args[0])
-
-
-class CommandNotFound(CommandFailed, ImportError):
-    """As an `ImportError`, it makes the submitter try another peer. So it is raised only if nothing has run."""
 
 
 class CommandCode(NamedTuple):

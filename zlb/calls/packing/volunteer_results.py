@@ -16,10 +16,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from zlb.calls.commands.execution import CommandFailed
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.worker import plain_data as formats
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
+from zlb.calls.worker.command_errors import CommandFailed
 from zlb.calls.worker.plain_data import Tag
 from zlb.core import limits
 from zlb.core.grid_errors import RemoteTraceback

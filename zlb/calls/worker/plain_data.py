@@ -149,7 +149,7 @@ class DataWriter:
 
 def encode_error(error: BaseException, trace: str) -> bytes:
     """Return the name of the nearest built-in type of an exception, its arguments, and its traceback."""
-    from zlb.calls.commands.execution import CommandFailed
+    from zlb.calls.worker.command_errors import CommandFailed
 
     writer, trace = DataWriter(), trace[-DATA_TEXT_MAX:]
     if isinstance(error, CommandFailed):
