@@ -2,6 +2,7 @@
 
 import queue
 import socket
+import threading
 
 import pytest
 
@@ -19,7 +20,8 @@ from zlb.membership.addresses import (
 from zlb.membership.beacon import Beacon
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_files import GridRecord
-from zlb.membership.grid_membership import find_grid
+from zlb.membership.grid_membership import find_grid, leave_grid
+from zlb.membership.grid_owner import create_grid
 from zlb.membership.grid_target import find_target
 from zlb.peer import member_peer
 from zlb.protocols.membership.permissions import GridRole
@@ -135,8 +137,18 @@ def test_only_a_peer_without_neighbours_tries_all_addresses(offline, monkeypatch
     known = tuple(at(f"10.0.0.{key}:7401", key) for key in range(20))
     offline.owner.change(lambda record: setattr(record, "addresses", known))
     mentions = queue.SimpleQueue()
-    with member_peer.mention_known_peers(offline.owner.state_dir, mentions.put, lambda: is_alone):
+    with member_peer.mention_known_peers(offline.owner, mentions.put, lambda: is_alone, pytest.fail):
         assert {mentions.get(timeout=60) for _ in range(60)} == set(known[:count])
+
+
+@pytest.mark.parametrize("joins_another", [False, True])
+def test_a_peer_is_stopped_when_its_machine_has_left_the_grid(offline, joins_another):
+    member, stopped = offline.join("lab"), threading.Event()
+    leave_grid(member.state_dir)
+    if joins_another:
+        create_grid(member.state_dir, "tcp://*:7401", None, "lab", False)
+    with member_peer.mention_known_peers(member, print, bool, stopped.set):
+        assert stopped.wait(60)
 
 
 def test_a_program_follows_its_grid_when_the_first_peer_has_gone(offline, ports, monkeypatch):

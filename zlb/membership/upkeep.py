@@ -93,7 +93,9 @@ class Upkeep:
         path = self._grid.state_dir / GRID_FILE
         try:
             status = path.stat()
-        except OSError:  # the machine has left the grid; what runs stays a member until it ends
+        except (
+            OSError
+        ):  # the machine has left the grid; peers stop, and the rest stays a member until it ends
             return
         version = status.st_ino, status.st_mtime_ns, status.st_size
         if version == self._version:

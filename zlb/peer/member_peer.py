@@ -7,13 +7,13 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from pathlib import Path
 
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
+from zlb.membership.grid_membership import GridMembership
 from zlb.membership.peer_settings import (
     ADVERTISE,
     FUNCTIONS_FROM,
@@ -55,11 +55,15 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
 
 @contextmanager
 def mention_known_peers(
-    state_dir: Path, mention: Callable[[Endpoint], None], is_alone: Callable[[], bool]
+    grid: GridMembership,
+    mention: Callable[[Endpoint], None],
+    is_alone: Callable[[], bool],
+    stop: Callable[[], None],
 ) -> Iterator[None]:
     """Meanwhile call `mention` with the remembered addresses, again and again: a peer forgets those that are silent.
 
     The less likely ones would crowd out those that neighbours name, so they count only while the peer `is_alone`.
+    Call `stop` when the machine has left the grid, whose code the peer would otherwise go on running.
     """
     ended = threading.Event()
 
@@ -67,8 +71,12 @@ def mention_known_peers(
         list_endpoints = list_remote_endpoints  # at its start every peer is alone
         while not ended.is_set():
             with suppress(ZlbError):  # the bus reads the same file, and reports damage
-                record = read_record(state_dir / GRID_FILE, GridRecord)
-                for endpoint in list_endpoints(record) if record else ():
+                record = read_record(grid.state_dir / GRID_FILE, GridRecord)
+                if record is None or record.grid != grid.record.grid:
+                    log.warning("this machine has left the grid, so the peer stops")
+                    stop()
+                    return
+                for endpoint in list_endpoints(record):
                     mention(endpoint)
             ended.wait(REREAD_S)
             list_endpoints = list_all_endpoints if is_alone() else list_remote_endpoints

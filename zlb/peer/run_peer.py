@@ -341,7 +341,7 @@ def _discover_peers(
         return not any(map(peer.gossip.is_working, peer.neighbours.linked))
 
     if grid is not None:
-        sources.enter_context(mention_known_peers(grid.state_dir, mention, is_alone))
+        sources.enter_context(mention_known_peers(grid, mention, is_alone, reactor.stop))
     if options.beacon:
         announced = _advertise_in(options, listen) or listen
         sources.enter_context(Beacon(announced, grid.record.grid if grid else b"", mention))

@@ -192,10 +192,14 @@ def join(**given: Any) -> None:
 @grid.command("leave")
 @_state_option
 def leave(**given: Any) -> None:
-    """Leave the grid."""
+    """Leave the grid. This machine's peers stop."""
+    from zlb.membership.grid_files import GRID_KEY_FILE
     from zlb.membership.grid_membership import leave_grid
 
     leave_grid(given["state_dir"])
+    click.echo("this machine has left the grid, and its peers stop; end its other zlb processes", err=True)
+    if (given["state_dir"] / GRID_KEY_FILE).exists():
+        click.echo("the grid's key stays here, so zlb grid create brings back the same members", err=True)
 
 
 @grid.command("members")
