@@ -16,8 +16,8 @@ NO_ACCELERATORS = {"num_gpus": 0, "resources": {"TPU": 0}}
 
 
 @contextmanager
-def start_ray(workers: int, store_bytes: int | None = None) -> Iterator[Any]:
-    """Yield the module `ray`, connected to a new one-node cluster.
+def start_ray(workers: int, store_bytes: int | None = None, gpus: int = 0) -> Iterator[Any]:
+    """Yield the module `ray`, connected to a new one-node cluster. It believes in `gpus` without looking for them.
 
     Call it once per process: Ray caches the authentication token that it writes to the temporary home directory.
     Start its clients within the block, so that they inherit the environment.
@@ -33,7 +33,7 @@ def start_ray(workers: int, store_bytes: int | None = None) -> Iterator[Any]:
         ray.init(
             "local",
             num_cpus=workers,
-            **NO_ACCELERATORS,
+            **NO_ACCELERATORS | {"num_gpus": gpus},
             object_store_memory=store_bytes,
             include_dashboard=False,
             log_to_driver=False,

@@ -42,7 +42,7 @@ class ManualRunner:
 
     def kick(self): ...
 
-    def explain_misfit(self, cores, memory):
+    def explain_misfit(self, needs):
         return ""
 
     def fill_slots(self): ...

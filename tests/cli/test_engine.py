@@ -33,7 +33,7 @@ class ThreadCluster(Cluster):
             raise OSError("stream is closed")
         return self.slots
 
-    def submit(self, function, *arguments):
+    def submit(self, function, *arguments, gpus=0):
         self.on_submit()
         if self.task_error:
             raise self.task_error

@@ -4,6 +4,7 @@ import collections
 import dataclasses
 import os
 import pickle
+import socket
 from concurrent.futures import CancelledError
 from pathlib import Path
 
@@ -80,6 +81,15 @@ def test_large_output_and_halt_are_as_in_an_attached_run(desk):
     answer = desk("wait", job, code=6)
     assert answer.out.count("\n") == 600_000 and "stopped by --halt" in answer.err
     assert desk("logs", job, "--failed").out.endswith("300000\n")
+
+
+def test_commands_get_their_gpus_and_the_journal_names_them(desk):
+    desk.environment["CUDA_VISIBLE_DEVICES"] = "5,6"
+    options = "--gpus", "1", "--label", socket.gethostname()
+    job, _ = detach(desk, "-j1", *options, "echo $CUDA_VISIBLE_DEVICES {}", ":::", "a")
+    assert desk("wait", job).out == "5 a\n"
+    (attempt,) = desk("logs", job, "--json").events
+    assert attempt["devices"] == "5" and attempt["peak_bytes"]
 
 
 def test_job_that_does_not_fit_is_refused_and_leaves_nothing(desk):

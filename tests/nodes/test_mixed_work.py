@@ -18,9 +18,15 @@ def test_running_work_never_exceeds_the_capacity(seed):
 
 
 def test_the_scenario_finds_a_peer_without_an_account(monkeypatch):
-    monkeypatch.setattr("zlb.nodes.peer.Capacity", lambda slots, memory: Capacity(slots + 1, memory))
+    monkeypatch.setattr("zlb.nodes.peer.Capacity", lambda slots, *rest: Capacity(slots + 1, *rest))
     with pytest.raises(AssertionError, match=r"p\d runs \d"):
         run(0)
+
+
+def test_the_scenario_finds_calls_that_share_a_gpu(monkeypatch):
+    monkeypatch.setattr("zlb.core.devices.DeviceAccount.add", lambda *_: None)
+    with pytest.raises(AssertionError, match="has overbooked GPU"):
+        list(map(run, range(4)))
 
 
 def test_no_kind_starves_another():

@@ -52,6 +52,7 @@ from zlb.wire.call_messages import (
 
 SLOTS = 2
 MEMORY = 1000
+GPUS = "0", "1"
 SETUPS = RunSetup(), RunSetup(depth=1)
 SIGNER = RunSigner(bytes(32), lambda data: bytes(64), "3.11")
 
@@ -84,6 +85,8 @@ class Call:
     result_bytes: int = 0
     cores: int = 0
     memory: int = 0
+    gpus: int = 0
+    labels: tuple[str, ...] = ()
     uses: int = 0
     """The memory that it really takes. It is killed if that is not free."""
     expected_ns: int = 0
@@ -110,6 +113,8 @@ class Pool:
     suspended: set[int] = field(default_factory=set)
     depths: dict[int, int] = field(default_factory=dict)
     """By run."""
+    devices: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    """By batch."""
 
 
 def draw_calls(rng: random.Random, count: int) -> list[Call]:
@@ -153,6 +158,8 @@ class CallsScenario:
         """How many times as long calls take on these peers."""
         self.memory: dict[str, int] = {}
         """Of the peers that have not `MEMORY`. Set it before the first step."""
+        self.gpus: dict[str, tuple[str, ...]] = {}
+        """The same for `GPUS`."""
         self.failure_ns = MS
         """How long a call takes to raise an exception."""
         self.full_disks: list[str] = []
@@ -198,6 +205,14 @@ class CallsScenario:
             if run not in pool.suspended and pool.depths[run] == depth
         ]
 
+    def count_gpu_use(self, name: str) -> Counter[str]:
+        """Return the amounts that calls have of each device, including frozen calls."""
+        pool, used = self.pools[name], Counter[str]()
+        for _, number in pool.running:
+            if amount := self._attempts[number].gpus:
+                used.update(dict.fromkeys(pool.devices[number], amount // len(pool.devices[number])))
+        return used
+
     def _make_cpu(self) -> Cpu:
         return Cpu(self.slots, 1.0, {})
 
@@ -237,7 +252,11 @@ class CallsScenario:
         self, name: str, listen: str, others: list[str], incarnation: int, _: object, rng: random.Random
     ) -> Peer:
         config = PeerConfig(
-            worker=WorkerConfig(slots=self.slots), measure_kernel="", memory=self.memory.get(name, MEMORY)
+            worker=WorkerConfig(slots=self.slots),
+            measure_kernel="",
+            memory=self.memory.get(name, MEMORY),
+            gpus=self.gpus.get(name, GPUS),
+            names=(name,),
         )
         node = Peer(name, incarnation, listen, "", others, config, rng, {})
         node.calls.check_opening = lambda request, signed: ""
@@ -249,7 +268,7 @@ class CallsScenario:
         if not self._queue:
             return None
         call = self._queue[0]
-        may_prefetch = call.retries and not (call.attempts or call.cores or call.memory)
+        may_prefetch = call.retries and not (call.attempts or call.cores or call.memory or call.gpus)
         cost_ns = (call.expected_ns or call.duration_ns) if may_prefetch else 0
         if ahead_ns and not 0 < cost_ns <= ahead_ns:
             return None
@@ -263,13 +282,16 @@ class CallsScenario:
             call.cores,
             choose_slots_percent(call.history, is_last),
         )
-        batch = CallBatch(number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), *needs)
+        batch = CallBatch(
+            number, 1, (FUNCTION.id,), (), b"", (call.argument.id,), *needs, (), call.gpus, call.labels
+        )
         attempt = CallAttempt(
             batch, (FUNCTION, call.argument), setup, (), is_last, "", 1, len(self._queue), call.history
         )
         attempt.may_move = may_move(call.history, call.retries)
         attempt.may_hold = call.may_hold
         attempt.wait_ns = call.wait_ns
+        attempt.awaits_newcomer = bool(call.gpus or call.labels) and call.wait_ns != NO_PEER_NS_MAX
         attempt.reused = [call.argument] if call.argument.origin else []
         return attempt
 
@@ -290,7 +312,8 @@ class CallsScenario:
                 pass
             case UpdateBlobs(run, change):
                 self._store(name, run, change)
-            case StartBatches(run, batches):
+            case StartBatches(run, batches, _, devices):
+                pool.devices |= devices
                 pool.waiting += [(run, batch.number) for _, batch in batches]
                 pool.depths[run] = batches[0][0].depth
             case ThrottleRun(run, is_suspended):

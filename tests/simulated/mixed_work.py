@@ -12,6 +12,7 @@ from tests.simulated.calls import MEMORY, CallsScenario, draw_calls
 from tests.simulated.fault_mixes import draw_faults
 from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import CoordinatorConfig, SubmitterConfig
+from zlb.core.devices import WHOLE_DEVICE, to_amount
 from zlb.core.events import JobEnded, TaskEnded
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
@@ -33,9 +34,11 @@ def run(seed: int) -> ScenarioOutcome:
     """Simulate all kinds of work under faults, until all has ended. Raises `ScenarioFailure` if a check fails."""
     rng = stream(seed, "mix")
     slots, calls = rng.choice([1, 2, 4]), draw_calls(rng, 40)
+    devices = stream(seed, "devices")
     for call in calls:
         call.cores, call.memory = rng.choice([0, 0, 0, 0, slots, 1]), rng.choice([0, 0, 0, 0, 400, 900])
         call.expected_ns = rng.choice([0, MS])
+        call.gpus = to_amount(devices.choice([0, 0, 0, 0.5, 1, 1, 2]))
     scenario = MixedScenario(seed, calls, draw_faults(seed), rng.choice([1, 2]), slots=slots)
     scenario.add_program("t", depth=rng.choice([0, 0, 1]))
     scenario.add_search("search", 10 * RATE, rng.randrange(5 * SECOND))
@@ -109,6 +112,8 @@ class MixedScenario(CallsScenario, WorldObserver):
             busy = searches[depth] + sum(call.cores or 1 for call in calls)
             assert busy <= self.slots, f"{machine.name} runs {busy} at depth {depth} on {self.slots} slots"
             assert sum(call.memory for call in calls) <= MEMORY, f"{machine.name} has overbooked its memory"
+        for device, used in self.count_gpu_use(machine.name).items():
+            assert used <= WHOLE_DEVICE, f"{machine.name} has overbooked GPU {device}"
 
     def _add_client(self, name: str, boot, ends: int, at: int) -> None:
         self.unfinished[name] = ends

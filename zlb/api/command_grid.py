@@ -60,7 +60,12 @@ class CommandGrid(Grid):
         self.spool = Spool(options.checkpoint and f"{options.checkpoint}.output")
         """Has the output that is too large for an outcome."""
         self._options = self._options.change(
-            timeout=options.timeout, memory=options.memory, cores=options.cores, verify=options.verify
+            timeout=options.timeout,
+            memory=options.memory,
+            cores=options.cores,
+            verify=options.verify,
+            gpus=options.gpus,
+            labels=options.labels,
         )._replace(tries=options.tries, spool=self.spool, keeps_failed_outputs=True)
 
     @property

@@ -35,6 +35,7 @@ from zlb.calls.shared import Shared
 from zlb.core.ids import JobId
 from zlb.drivers.random_names import RUN_PREFIX
 from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
 from zlb.tasks.named_calls import find_name, start_task
 from zlb.wire.call_messages import RunSetup
@@ -361,13 +362,16 @@ class Grid(Executor):
         verify: str | None = None,
         cores: int | None = None,
         outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
+        gpus: float | None = None,
+        labels: Iterable[str] | str | None = None,
     ) -> Grid:
         """Return the same grid with other rules for calls: `grid.options(timeout=60).submit(fit, x)`.
 
         A call gets `timeout` seconds, and `memory` bytes more than its process has. When its process dies, it is run
         again up to `retries` times, by default 2. Calls of higher `priority` (0 to 9, by default 5) start first. With
         `verify="quorum:2"` two machines have to agree on each result; `"spot:0.05"` repeats that share of the calls of
-        volunteers on trusted machines. What is not given stays as it is.
+        volunteers on trusted machines. A call gets `gpus` devices of its own, or that share of one, and runs only on
+        machines that have all `labels`. What is not given stays as it is.
         """
         grid = copy.copy(self)
         grid._options = self._options.change(
@@ -378,7 +382,11 @@ class Grid(Executor):
             verify=verify,
             cores=cores,
             outputs=None if outputs is None else read_patterns(outputs),
+            gpus=gpus,
+            labels=labels,
         )
+        if gpus:
+            refuse_gpu_variables(self._calls.program.env.names)
         return grid
 
     def joblib(self) -> AbstractContextManager[object]:
@@ -439,6 +447,8 @@ class Grid(Executor):
         if not isinstance(kernel, str) and not hasattr(kernel, "validate"):
             raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)
+        if words is None and (rules.gpus or rules.labels):
+            raise ValueError("a search of a range cannot take gpus or labels")
         if words is not None:
             if numbers is not None or verify is not None or name:
                 raise ValueError("words cannot be combined with numbers, verify or name")
@@ -544,6 +554,7 @@ class Grid(Executor):
                     self._worker_limit,
                     self._calls.tallies.report,
                     self._uses_volunteers,
+                    wait_s=self._options.wait or 0,
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.

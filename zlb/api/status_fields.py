@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import asdict
 
 from zlb.core import humanize
+from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
@@ -37,8 +38,13 @@ def peer_fields(peer: PeerWatched) -> dict[str, Any]:
 
 
 def host_fields(status: NodeStatus | None) -> dict[str, Any]:
-    """Releases before 0.4.0 report neither."""
-    return {"host": (status and status.host) or None, "functions": (status and status.functions) or None}
+    """Releases before 0.4.0 report none of these."""
+    return {
+        "host": (status and status.host) or None,
+        "functions": (status and status.functions) or None,
+        "gpus": [{"name": name, "used": used / WHOLE_DEVICE} for name, used in status.gpus] if status else [],
+        "labels": list(status.labels) if status else [],
+    }
 
 
 def usage_fields(usage: MachineUsage | None) -> dict[str, Any]:

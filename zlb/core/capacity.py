@@ -1,4 +1,4 @@
-"""The account of one machine's slots and memory, from which searches, tasks and Python calls all acquire.
+"""The account of one machine's slots, memory and GPUs, from which searches, tasks and Python calls all acquire.
 
 Each kind of work has an executor that could fill the machine on its own. Fixed shares would leave slots idle, and first
 come, first served would let a program with a long queue starve the others. So a free slot goes to the waiting owner
@@ -16,9 +16,10 @@ may acquire more slots than exist, if its executor runs only `slots` at once and
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable, Iterable
 from typing import NamedTuple
 
+from zlb.core.devices import WHOLE_DEVICE, DeviceAccount
 from zlb.core.limits import MS, SECOND
 
 UNLIMITED_BYTES = 1 << 60
@@ -38,17 +39,28 @@ class Needs(NamedTuple):
     calls hold theirs while they wait."""
     is_brief: bool = False
     """It ends within a slice, so it may use slots that are kept for a request that cannot start yet anyway."""
+    gpus: int = 0
+    """An amount: see `devices.py`. All levels share the devices."""
+    labels: tuple[str, ...] = ()
+    """The machine must have all of these. They are not used up."""
+    devices: tuple[str, ...] = ()
+    """Those that `gpus` stands for. Choose them with `DeviceAccount.choose` just before `acquire`."""
 
 
 ONE_SLOT = Needs()
 
 
-def explain_misfit(needs: Needs, slots: int, memory: int) -> str:
+def explain_misfit(needs: Needs, slots: int, memory: int, gpus: int = 0, labels: Collection[str] = ()) -> str:
     """Return why a machine of that size can never run this; empty if it can."""
     if needs.slots > slots:
         return f"cores={needs.slots} exceeds the number of its slots ({slots})"
     if needs.memory > memory:
         return f"memory={needs.memory:,} exceeds its memory ({memory:,} bytes)"
+    if needs.gpus > gpus * WHOLE_DEVICE:
+        return f"gpus={needs.gpus / WHOLE_DEVICE:g} exceeds the number of GPUs that it offers ({gpus})"
+    for label in needs.labels:
+        if label not in labels:
+            return f"it lacks the label {label}"
     return ""
 
 
@@ -91,8 +103,16 @@ class _Level:
 class Capacity:
     """`slots` slots and `memory` bytes. An owner is any hashable value, and waits for one thing per level at a time."""
 
-    def __init__(self, slots: int, memory: int = UNLIMITED_BYTES) -> None:
+    def __init__(
+        self,
+        slots: int,
+        memory: int = UNLIMITED_BYTES,
+        gpus: Iterable[str] = (),
+        labels: tuple[str, ...] = (),
+    ) -> None:
         self.slots, self.memory = slots, memory
+        self.devices = DeviceAccount(gpus)
+        self.labels = labels
         self.has_changed = False
         """Whether a waiting owner may now succeed, or a new one has begun to wait."""
         self._levels: defaultdict[int, _Level] = defaultdict(_Level)
@@ -107,6 +127,9 @@ class Capacity:
         """The bytes that caches may use. They must shrink when work reserves these."""
         return max(0, self.memory - sum(level.memory for level in self._levels.values()))
 
+    def explain_misfit(self, needs: Needs) -> str:
+        return explain_misfit(needs, self.slots, self.memory, len(self.devices.used), self.labels)
+
     def acquire(self, owner: Hashable, needs: Needs, may_queue: bool = False) -> bool:
         """Take what `needs` names, or return False and wait for it.
 
@@ -117,14 +140,20 @@ class Capacity:
         if level.waiting and level.has_rival(owner):
             may_queue = False
             for wanted in self._list_ahead(level, owner):
+                if wanted.gpus and not self.devices.choose(wanted.gpus):
+                    continue  # its slots would be idle until a device is free
                 if not needs.is_brief or self._fits_soon(level, wanted):
                     slots, memory = slots - wanted.slots, memory - wanted.memory
         fits = needs.slots <= slots and needs.memory <= max(memory, 0)
+        if needs.gpus:
+            fits = fits and self._may_take_devices(level, owner, needs)
         if not (fits or (may_queue and level.held.get(owner) == level.slots)):
             self.has_changed |= level.waiting.get(owner) != needs
             level.waiting[owner] = needs
             return False
         level.add(owner, needs, 1)
+        if needs.gpus:
+            self.devices.add(needs.devices, needs.gpus)
         if level.waiting:
             self.withdraw(owner, needs.level)
         return True
@@ -133,6 +162,9 @@ class Capacity:
         """Give back what was acquired, after it was used for `busy_ns`."""
         level = self._levels[needs.level]
         level.add(owner, needs, -1)
+        if needs.gpus:
+            self.devices.add(needs.devices, needs.gpus, -1)
+            self.has_changed = True  # also for other levels
         if level.waiting:
             self.has_changed = True
             if level.has_rival(owner):
@@ -168,6 +200,17 @@ class Capacity:
         """Return the needs of the owners whose turn comes before this one's."""
         line = sorted(dict.fromkeys((*level.waiting, owner)), key=level.rank)
         return [level.waiting[other] for other in line[: line.index(owner)]]
+
+    def _may_take_devices(self, level: _Level, owner: Hashable, needs: Needs) -> bool:
+        """Return whether it has devices, and leaves enough for the owners ahead of it."""
+        left = self.devices.copy()
+        left.add(needs.devices, needs.gpus)
+        for wanted in self._list_ahead(level, owner):
+            if wanted.gpus:
+                if not (devices := left.choose(wanted.gpus)):
+                    return False
+                left.add(devices, wanted.gpus)
+        return bool(needs.devices)
 
     def _fits_soon(self, level: _Level, needs: Needs) -> bool:
         """Return whether only brief work is in the way."""

@@ -239,6 +239,14 @@ class PeerConfig(Struct, frozen=True):
     """Whether to refuse Python calls, named tasks and their data, because neighbours are not authenticated."""
     memory: int = UNLIMITED_BYTES
     """The bytes that Python calls can reserve."""
+    gpus: tuple[str, ...] = ()
+    labels: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
+    """Those of its machine. They work as labels too."""
+
+    @property
+    def all_labels(self) -> tuple[str, ...]:
+        return self.labels + self.names
 
 
 class SubmitterConfig(Struct, frozen=True):

@@ -211,6 +211,12 @@ PREFETCHED_CALL_NS_MAX = 100 * MS
 """Longer calls wait for a free slot, unless the peer is distant: the gap between them hardly matters."""
 PREFETCHED_BATCHES_MAX = 1_024
 """Batches of one run on one peer beyond which none is prefetched."""
+DEVICES_MAX = 256
+"""GPUs that one peer lends. Eight cards with seven MIG instances each are 56."""
+LABELS_MAX = 32
+"""Labels that a user gives to a peer or a call. They travel with each batch."""
+GPU_WORKER_IDLE_NS = 2 * SECOND
+"""An idle worker with a GPU ends after this time, because only that frees the device's memory for other programs."""
 UNPLACED_BATCHES_MAX = 16
 """Batches that may wait for a suitable peer while later ones overtake them."""
 WORKER_QUEUE_MAX = 64

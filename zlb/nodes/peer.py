@@ -162,7 +162,7 @@ class Peer(MonitoredNode):
         self.neighbours.has_heartbeat = not publish
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.neighbours.is_working = self.gossip.is_working
-        self.capacity = Capacity(config.worker.slots, config.memory)
+        self.capacity = Capacity(config.worker.slots, config.memory, config.gpus, config.all_labels)
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
         self.worker.subleasing.is_permitted = self._may_sublease
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
@@ -385,6 +385,8 @@ class Peer(MonitoredNode):
             usage=self.read_usage(),
             host=self.host,
             functions=self.functions[:TEXT_BYTES_MAX],
+            gpus=tuple(self.capacity.devices.used.items()),
+            labels=self.config.labels,
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:

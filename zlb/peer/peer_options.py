@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.drivers.system.gpus import Gpus
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.peer_settings import PeerSettings
 from zlb.protocols.balancing.policy import Policy
@@ -47,6 +48,9 @@ class PeerOptions:
     allow_network: bool = False
     trust_owner: bool = False
     """Whether functions of the grid owner's own machines run unconfined, like those of `functions_from`."""
+    gpus: Gpus | None = None
+    """Those that it lends; None is all that it finds."""
+    labels: tuple[str, ...] = ()
 
     @property
     def settings(self) -> PeerSettings:

@@ -15,10 +15,12 @@ import zmq
 
 from zlb.core import endpoints
 from zlb.core.config import NeighboursConfig, PeerConfig, WorkerConfig
+from zlb.core.devices import list_name_labels
 from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode, ExitCode, ZlbError
 from zlb.core.events import Event, NameTaken, Notice
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus
 from zlb.drivers.dns import resolve_all
@@ -29,6 +31,7 @@ from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
+from zlb.drivers.system.gpus import NO_GPUS, Gpus, find_gpus
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here
 from zlb.membership.connections import open_bus
@@ -94,6 +97,7 @@ def make_peer_reactor(
     hints: tuple[Endpoint, ...] = (),
     advertise: Endpoint | None = None,
     owners: FunctionOwners | None = None,
+    gpus: Gpus = NO_GPUS,
 ) -> Reactor:
     """Return a reactor that drives a peer with kernel threads. Its bus listens.
 
@@ -128,7 +132,7 @@ def make_peer_reactor(
     node.calls.check_opening = owners.check_opening
     node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    runs = HostedRuns(node, workers.get_pool, reactor, owners)
+    runs = HostedRuns(node, workers.get_pool, reactor, owners, gpus)
     reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 
@@ -166,12 +170,11 @@ def _run_as(
     Only then return the endpoint that it listened on: others still look for a peer there.
     """
     sandbox = open_sandbox(options, state.path)
+    gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     dialled = options.peers + (resolve_all(options.trackers) if options.trackers else ())
-    beside = ""
-    if options.grid is not None:
-        dialled += tuple(map(Endpoint, options.grid.record.peers))
-        beside = options.grid.record.local  # the latest peer of this machine, which may still run
+    dialled += tuple(map(Endpoint, options.grid.record.peers if options.grid else ()))
+    beside = options.grid.record.local if options.grid else ""  # this machine's latest peer may still run
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
     bus = open_bus(
@@ -196,7 +199,7 @@ def _run_as(
     reactor = make_peer_reactor(
         me.incarnation,
         bus,
-        _configure(options, slots),
+        _configure(options, slots, gpus),
         state,
         watch,
         endpoints=tuple(dict.fromkeys(one for one in dialled if one not in (bus.listen, own))),
@@ -204,6 +207,7 @@ def _run_as(
         hints=hints,
         advertise=_advertise_in(options, bus.listen),
         owners=owners,
+        gpus=gpus,
     )
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
@@ -231,6 +235,8 @@ def _announce_functions(
     peer: Peer, options: PeerOptions, sandbox: Sandbox | None, on_event: Callable[[PeerEvent], None]
 ) -> None:
     """Tell the user and dashboards whose code runs here, unless there can be nobody but our own account."""
+    if peer.config.gpus:
+        on_event(Notice(f"this peer lends the GPUs {', '.join(peer.config.gpus)}"))
     if sandbox is not None:
         on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
     if options.grid or options.functions_from or options.sandbox:
@@ -263,8 +269,18 @@ def _serve(
         on_event(Notice(f"rejected incoming messages: {refused}"))
 
 
-def _configure(options: PeerOptions, slots: int) -> PeerConfig:
+def _choose_gpus(options: PeerOptions, on_event: Callable[[PeerEvent], None]) -> Gpus:
+    """A sandbox has no access to devices, and an insecure peer runs no calls."""
+    if not (options.sandbox or options.insecure):
+        return find_gpus() if options.gpus is None else options.gpus
+    if options.gpus and options.gpus.names:
+        on_event(Notice(f"--gpus has no effect with {'--sandbox' if options.sandbox else '--insecure'}"))
+    return NO_GPUS
+
+
+def _configure(options: PeerOptions, slots: int, gpus: Gpus) -> PeerConfig:
     """Choose what the peer's node has to know of its options."""
+    names = list_name_labels(read_host_name(), options.grid.record.name if options.grid else "")
     return PeerConfig(
         neighbours=NeighboursConfig(rtt_ns_max=options.rtt_ns_max),
         worker=WorkerConfig(slots=slots, rtt_ns_max=options.rtt_ns_max),
@@ -272,6 +288,9 @@ def _configure(options: PeerOptions, slots: int) -> PeerConfig:
         idle_ns_max=options.idle_ns_max,
         searches_only=options.insecure,
         memory=memory_here(),
+        gpus=gpus.names[:DEVICES_MAX],
+        labels=options.labels,
+        names=names,
     )
 
 

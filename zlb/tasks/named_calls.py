@@ -35,7 +35,7 @@ def check_call(target: GridTarget, name: str, params: dict[str, object], options
 
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
         raise ValueError(
-            "named tasks take only priority and verify, not timeout, retries, memory, cores or outputs"
+            "named tasks take only priority and verify, not timeout, retries, memory, cores, gpus, labels or outputs"
         )
     if not (target.endpoints or is_installed(name)):
         load_task(name)

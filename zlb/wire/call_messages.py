@@ -13,9 +13,11 @@ from msgspec import Meta, Struct
 
 from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
+from zlb.core.capacity import Needs
 from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
 from zlb.wire.job_messages import JobGrant
+from zlb.wire.status_messages import DeviceName, Labels
 
 TOO_MANY_RUNS = "it is serving too many programs"
 FETCHING_PYTHON = "it is still fetching this version of Python"
@@ -78,6 +80,15 @@ class CallBatch(CallItem, frozen=True, tag=2):
     """It occupies more than this share of the slots, or all, so that fewer calls compete with it for memory."""
     files: BlobIds = ()
     """The input files and output patterns of its only call: a manifest, then the contents."""
+    gpus: Count = 0
+    """An amount: see `core/devices.py`."""
+    labels: Labels = ()
+    measures_memory: bool = False
+
+    @property
+    def needs(self) -> Needs:
+        """What a peer must have to run it."""
+        return Needs(self.cores, self.memory, gpus=self.gpus, labels=self.labels)
 
     @property
     def blobs(self) -> BlobIds:
@@ -112,6 +123,9 @@ class RunStatus(CallItem, frozen=True, tag=6):
     is_frozen: bool = False
     is_draining: bool = False
     """Without slots, its started batches are frozen, or run to their end. If neither, it has interrupted them."""
+    gpus: Annotated[int, Meta(ge=0, le=limits.DEVICES_MAX)] = 0
+    labels: Labels = ()
+    """Peers before 0.4.0 have neither, so they get no batch that asks for one."""
 
 
 class CallOutput(CallItem, frozen=True, tag=7):
@@ -138,6 +152,8 @@ class Finished(CallItem, frozen=True, tag=8):
     """These three are for dashboards, which cannot read the pickle."""
     store_failed: bool = False
     """The calls have run, but their results did not fit the temporary directory."""
+    peak_bytes: Count = 0
+    """The peak resident memory during the batch, if that has `measures_memory` and the system can tell."""
 
 
 class Died(CallItem, frozen=True, tag=9):
@@ -168,6 +184,8 @@ class BatchEnded(CallItem, frozen=True, tag=12):
     number: Count
     outcome: BatchOutcome
     expired: bool = False
+    devices: Annotated[tuple[DeviceName, ...], Meta(max_length=limits.DEVICES_MAX)] = ()
+    """The GPUs that it had."""
 
 
 class BlobOffered(CallItem, frozen=True, tag=13):

@@ -14,6 +14,9 @@ from zlb.wire.messages import WireHit
 
 BROWSER_PREFIX = "browser-"
 ProgramLink = Literal["linked", "silent", "ended"]
+DeviceName = Annotated[str, Meta(pattern=r"^[0-9A-Za-z/-]{1,100}\Z")]
+Labels = Annotated[tuple[Text, ...], Meta(max_length=2 * limits.LABELS_MAX)]
+"""A peer adds its names to the labels that it was given."""
 
 
 class Forwarded(Message, frozen=True):
@@ -95,6 +98,9 @@ class NodeStatus(Message, frozen=True):
     host: HostName = ""
     functions: Text = ""
     """Whose code a peer runs, and whose unconfined, in words."""
+    gpus: Annotated[tuple[tuple[DeviceName, Count], ...], Meta(max_length=limits.DEVICES_MAX)] = ()
+    """Each with the amount that is taken: see `core/devices.py`."""
+    labels: Labels = ()
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):

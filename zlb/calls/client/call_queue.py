@@ -7,6 +7,10 @@ starts each batch at most once; `lifecycle.py` decides what follows.
 
 The program's threads add sources and `kick` the runner. The runner's thread takes batches and ends them, so the
 callbacks of futures run there. The queues are deques, which need no lock for that.
+
+Calls that ask for GPUs or labels can run only in some slots. In the common queue they would leave devices idle behind
+other calls, and hold up other calls while their machines are busy. So they wait in *side queues*, which come first
+whenever the runner can place them. Calls with only labels go there once their turn has come.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ from zlb.calls.packing.output_files import OutputWriter, Written
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.program.function_cache import FunctionCache
 from zlb.calls.program.program_tracker import ProgramTracker
+from zlb.core.capacity import Needs
+from zlb.core.devices import read_gpus, read_labels, to_amount
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.drivers.system.signals import limit_wait
 
@@ -83,6 +89,8 @@ class Options(NamedTuple):
     """Whether attempts report `AttemptRecord.peak_bytes`, which costs tens of microseconds per batch."""
     hold_files: Callable[[Blob, bool], tuple[Blob, Written]] | None = None
     """For a keeper: takes results with files, and whether the call has failed, in place of `write_outputs`."""
+    gpus: float = 0
+    labels: tuple[str, ...] = ()
 
     def change(self, **given: Any) -> Options:
         """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
@@ -96,7 +104,16 @@ class Options(NamedTuple):
             if not fits:
                 raise ValueError(f"{name} must be {what}, not {changed[name]!r}")
             changed[name] = kind(changed[name])
+        if "gpus" in changed:
+            changed["gpus"] = read_gpus(changed["gpus"])
+        if "labels" in changed:
+            changed["labels"] = read_labels(changed["labels"])
         return self._replace(**changed)
+
+    @property
+    def resources(self) -> Needs:
+        """What a machine must have to run such a call."""
+        return Needs(self.cores, self.memory, gpus=to_amount(self.gpus), labels=self.labels)
 
     @property
     def timeout_ns(self) -> int:
@@ -129,7 +146,10 @@ class Runner(Protocol):
     def discover(self) -> None:
         """Wait until `slots` includes the peers that are about to answer."""
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
+    def holds_back(self, needs: Needs) -> bool:
+        """Return whether a batch with these GPUs or labels is waiting for them. Called from within the feed."""
+
+    def explain_misfit(self, needs: Needs) -> str:
         """Return why a call with these options can never run; empty if it can, or if that is not known yet."""
 
     def kick(self) -> None:
@@ -174,6 +194,8 @@ class CallQueue:
         """How long recent calls took, by the name of the function."""
         self._start, self._pid = start, os.getpid()
         self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
+        self._side_queues: dict[tuple[int, Needs], deque[BatchSource]] = {}
+        """By priority and needs. Entries are never removed, because another thread may be adding to one."""
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self.state_lock = threading.RLock()
@@ -212,7 +234,9 @@ class CallQueue:
 
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None
-        return self._runner.explain_misfit(options.cores, options.memory)
+        if self.is_remote and (options.gpus or options.labels) and options.wait is not None:
+            return ""  # such a peer may yet join
+        return self._runner.explain_misfit(options.resources)
 
     def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
         """Return the state of the program for new calls."""
@@ -237,11 +261,13 @@ class CallQueue:
             return self._output_writer
 
     def enqueue(self, work: BatchSource) -> None:
-        self._queues[work.options.priority].append(work)
+        options = work.options
+        (self._find_side_queue(options) if options.gpus else self._queues[options.priority]).append(work)
 
     def offer(self, work: BatchSource, first: bool = False) -> None:
         """Put work into its queue, and give out what there is room for."""
-        queue = self._queues[work.options.priority]
+        options = work.options
+        queue = self._find_side_queue(options) if options.gpus else self._queues[options.priority]
         if first:
             queue.appendleft(work)
         else:
@@ -314,9 +340,35 @@ class CallQueue:
         """See `NextBatch`. Called by one thread at a time."""
         for queue in filter(None, reversed(self._queues)):
             while queue:
-                if ahead_ns and not queue[0].can_wait(ahead_ns):
+                if self._side_queues and (side := self._choose_side_queue(queue[0].options.priority)):
+                    source = side
+                elif queue[0].options.labels and self._is_held_back(queue[0].options.resources):
+                    work = queue.popleft()
+                    self._find_side_queue(work.options).append(work)
+                    continue
+                else:
+                    source = queue
+                if ahead_ns and not source[0].can_wait(ahead_ns):
                     return None
-                if (batch := queue.popleft().take()) is not None:
-                    batch.backlog += len(queue)
+                if (batch := source.popleft().take()) is not None:
+                    batch.backlog += len(source)
                     return batch
+        while self._side_queues and not ahead_ns and (side := self._choose_side_queue(0)):
+            if (batch := side.popleft().take()) is not None:
+                batch.backlog += len(side)
+                return batch
         return None
+
+    def _find_side_queue(self, options: Options) -> deque[BatchSource]:
+        return self._side_queues.setdefault((options.priority, options.resources), deque())
+
+    def _choose_side_queue(self, priority_min: int) -> deque[BatchSource] | None:
+        """Return the most urgent one that has calls which the runner can take."""
+        for (priority, needs), queue in sorted(self._side_queues.copy().items(), reverse=True):
+            if queue and priority >= priority_min and not self._is_held_back(needs):
+                return queue
+        return None
+
+    def _is_held_back(self, needs: Needs) -> bool:
+        assert self._runner is not None
+        return self._runner.holds_back(needs)

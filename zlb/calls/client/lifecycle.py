@@ -22,7 +22,7 @@ Results that are data, those of volunteers and verified ones, pass through two m
 Runners start a batch at most once, and never retry by themselves. `Call._conclude` records how each attempt has ended,
 and `protocols/calls/attempts.py` decides whether another follows.
 The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
-and errors concern single calls. Calls with a timeout, a memory limit or cores never share a batch.
+and errors concern single calls. Calls with a timeout, a memory limit, cores or GPUs never share a batch.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ from zlb.calls.packing.pickled_calls import (
 )
 from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.core.call_progress import summarize_traceback
+from zlb.core.devices import to_amount
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.protocols.calls.attempts import (
     CRASHED,
@@ -142,7 +143,7 @@ def may_prefetch(options: Options) -> bool:
     return (
         options.retries > 0
         and options.timeout is None
-        and not (options.memory or options.cores or options.tries > 1)
+        and not (options.memory or options.cores or options.gpus or options.tries > 1)
     )
 
 
@@ -213,7 +214,8 @@ class Call(ABC):
     def start(self) -> None:
         """Queue the call, as soon as the futures among its arguments are done."""
         options = self._spec.options
-        if (options.cores or options.memory) and (why := self._queue.explain_misfit(options)):
+        is_choosy = options.cores or options.memory or options.gpus or options.labels
+        if is_choosy and (why := self._queue.explain_misfit(options)):
             if self._move(QUEUED, ENDED):
                 error = JobFailed(f"{self._describe()} was not run: {why}", why)
                 self._release()
@@ -260,6 +262,11 @@ class Call(ABC):
             batch.cores = options.cores
             batch.history = history
             batch.files = self._files
+        if options.gpus or options.labels:
+            batch.gpus = to_amount(options.gpus)
+            batch.labels = options.labels
+        if options.measures_memory:
+            batch.measures_memory = True
         if poll := self._poll:
             batch.program, batch.needs = ask_for_data(program), "verify="
             batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)
@@ -508,7 +515,6 @@ def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
 def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> AttemptRecord | None:
     """Return how an attempt has ended; None if no call has started."""
     duration_ns = batch.ran_ns
-    peak_bytes = 0
     if type(end) is Returned:
         duration_ns = end.busy_ns or duration_ns
         if batch.expired:
@@ -524,15 +530,15 @@ def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> A
         else:
             outcome, cause = RETURNED, ""
     elif type(end) is Died:
-        peak_bytes = end.peak_bytes
         if batch.expired:
             outcome, cause = TIMED_OUT, "a timeout"
         else:
             outcome, cause = MACHINE_LEFT if end.how.startswith(PEER_LEFT) else CRASHED, end.how
     else:
         return None
+    devices = ",".join(batch.devices) if batch.devices else ""
     return AttemptRecord(
-        outcome, batch.where, batch.started_at, duration_ns, peak_bytes, cause, batch.blames_peer
+        outcome, batch.where, batch.started_at, duration_ns, end.peak_bytes, cause, batch.blames_peer, devices
     )
 
 

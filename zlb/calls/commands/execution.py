@@ -24,6 +24,7 @@ from zlb.calls.commands.capture import Output, OutputCapture, OutputTooLarge, St
 from zlb.calls.worker import call_files
 from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
 from zlb.calls.worker.results import notices
+from zlb.drivers.system.gpus import list_assigned_variables
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of a shell."""
@@ -223,7 +224,8 @@ def _wait(
     with OutputCapture(process, rules) as capture:
         try:
             capture.read(None)
-            code = process.wait()
+            meter = call_files.running.meter
+            code = meter.wait(process) if meter else process.wait()
         except KeyboardInterrupt:  # after a timeout, the output so far may tell the user why it hung
             process.kill()
             capture.read(DRAIN_S)
@@ -273,13 +275,16 @@ _empty_directory = _EmptyDirectory()
 
 def _choose_variables(settings: CommandSettings) -> dict[str, str]:
     """Return the variables to set on this machine."""
+    assigned = list_assigned_variables()
     for name, value in settings.named_variables:
-        if os.environ.get(name, value) != value:
+        if os.environ.get(name, value) != value and name not in assigned:
             shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
             remedy = f"pass --env {shown}{'=' if value is None else ''} to use yours"
             notices.add(f"{shown} has another value there, which commands use: {remedy}", f"variable {name}")
     offered = *settings.named_variables, *settings.machine_variables
-    lacking = {name: value for name, value in offered if value is not None and name not in os.environ}
+    lacking = {
+        name: value for name, value in offered if value is not None and name not in (*os.environ, *assigned)
+    }
     return lacking | dict(settings.forced_variables)
 
 

@@ -38,6 +38,8 @@ class RunOptions(NamedTuple):
     keeps_order: bool = False
     is_live: bool = False
     tags_lines: bool = False
+    gpus: float = 0
+    labels: tuple[str, ...] = ()
 
 
 class CommandRun(NamedTuple):

@@ -41,8 +41,12 @@ class Cluster(ABC):
     def count_slots(self) -> int:
         """Ask the cluster. This blocks, so it must not be called from the callback of a task."""
 
+    def count_gpus(self) -> float:
+        """Return the most that one worker has of the resource `GPU`. This blocks too."""
+        return 0
+
     @abstractmethod
-    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]: ...
+    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]: ...
 
 
 def adapt_engine(engine: object) -> Any:
@@ -85,6 +89,12 @@ class DaskEngine(Cluster):
             self.is_adaptive = self._probe_scaling()
         return slots
 
+    def count_gpus(self) -> float:
+        amounts = self._client.run_on_scheduler(
+            lambda dask_scheduler: dict(dask_scheduler.resources.get("GPU", {}))
+        )
+        return float(max(amounts.values(), default=0))
+
     def _probe_scaling(self) -> bool:
         """Return whether anybody has asked the scheduler how many workers it wants, as `cluster.adapt` does."""
         try:
@@ -97,11 +107,11 @@ class DaskEngine(Cluster):
             return True
         return is_asked
 
-    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
         key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
         # Packed, so that the scheduler imports nothing of ours.
         packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
-        task = self._client.submit(pickle.loads, packed, key=key)
+        task = self._client.submit(pickle.loads, packed, key=key, resources={"GPU": gpus} if gpus else None)
         future = make_future(task.release)  # `cancel` would wait for the scheduler
         _call_when_done(task, partial(self._on_done, future))
         return future
@@ -130,8 +140,8 @@ class RayEngine(Cluster):
     def __init__(self, ray: Any) -> None:
         self._ray = ray
         self._check_connection()
-        # A lambda travels by value, so a worker can load it without zlb.
-        self._call = ray.remote(max_retries=0)(lambda function, *arguments: function(*arguments))
+        self._calls: dict[float, Any] = {}
+        """Remote functions by their GPUs. Only if it is defined with them does Ray end the worker after each task."""
         errors = ray.exceptions
         self._deaths = (
             errors.WorkerCrashedError,
@@ -148,9 +158,16 @@ class RayEngine(Cluster):
             raise ConnectionError("the Ray node on this machine has died")
         return int(self._ray.cluster_resources().get("CPU", 0))
 
-    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+    def count_gpus(self) -> float:
+        return float(max(node["Resources"].get("GPU", 0) for node in self._ray.nodes() if node["Alive"]))
+
+    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
         self._check_connection()
-        reference = self._call.remote(function, *arguments)
+        if gpus not in self._calls:
+            remote = self._ray.remote(max_retries=0, **({"num_gpus": gpus} if gpus else {}))
+            # A lambda travels by value, so a worker can load it without zlb.
+            self._calls[gpus] = remote(lambda function, *arguments: function(*arguments))
+        reference = self._calls[gpus].remote(function, *arguments)
         future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
         _call_when_done(reference.future(), partial(self._on_done, future))
         return future

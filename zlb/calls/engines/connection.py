@@ -124,13 +124,16 @@ class ClusterConnection(Cluster):
         assert self.failure is not None
         raise self.failure
 
-    def submit(self, function: Callable[..., object], *arguments: object) -> Future[Any]:
+    def count_gpus(self) -> float:
+        return self._cluster.count_gpus()
+
+    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
         steps = CallOnLoad(_require_version, __version__), CallOnLoad(function, *arguments)
         packed = pickle.dumps(CallOnLoad(operator.getitem, steps, 1), 5)
         if self.failure is not None:
             raise self.failure
         try:
-            task = self._cluster.submit(pickle.loads, packed)
+            task = self._cluster.submit(pickle.loads, packed, gpus=gpus)
         except Exception as error:  # noqa: BLE001 - judged like the error of a task
             task = Future()
             task.set_exception(error)

@@ -29,6 +29,8 @@ from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
+from zlb.core.capacity import Needs
+from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
@@ -153,6 +155,7 @@ class EngineRunner:
         self._running: dict[Batch, Any] = {}
         """The future of each batch; None while it is being submitted."""
         self._numbers = itertools.count()
+        self._gpus_checked = 0
         self._feed_lock = threading.RLock()
         self._closed = threading.Event()
         _follow_size(engine, self._closed, lambda: self._running, self._on_size)
@@ -164,8 +167,29 @@ class EngineRunner:
         self.slots = self._limit or slots
         self.kick()
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
-        return "cores= cannot be passed on to an engine" if cores else ""
+    def holds_back(self, needs: Needs) -> bool:
+        return False
+
+    def explain_misfit(self, needs: Needs) -> str:
+        if needs.slots or needs.labels:
+            return f"{'cores' if needs.slots else 'labels'}= cannot be passed on to an engine"
+        if needs.gpus and not isinstance(self._engine, Cluster):
+            return "gpus= can be passed on only to Dask and Ray"
+        if needs.gpus > self._gpus_checked:
+            self._gpus_checked = needs.gpus
+            threading.Thread(target=self._check_gpus, args=(needs.gpus / WHOLE_DEVICE,), daemon=True).start()
+        return ""
+
+    def _check_gpus(self, gpus: float) -> None:
+        """Warn rather than fail, because a cluster may add such workers for the tasks that wait."""
+        log = logging.getLogger("zlb")
+        try:
+            if self._engine.count_gpus() < gpus:
+                log.warning(
+                    "calls are waiting for a worker of the cluster that has the resource GPU=%g", gpus
+                )
+        except Exception:  # any error of any engine; if the cluster is gone, its tasks say so
+            log.debug("cannot count the engine's GPUs", exc_info=True)
 
     def fill_slots(self) -> None:
         """Calls that have not reached the engine count as waiting."""
@@ -200,8 +224,11 @@ class EngineRunner:
                 future.cancel()
 
     def _submit(self, batch: Batch) -> Any:
+        submit = self._engine.submit
+        if batch.gpus:
+            submit = partial(submit, gpus=batch.gpus / WHOLE_DEVICE)
         if self._runs_commands or batch.files or batch.program.setup.files:
-            return self._engine.submit(run_hosted, HostedBatch.pack(self._run, batch))
+            return submit(run_hosted, HostedBatch.pack(self._run, batch))
         for option, value in (("timeout", batch.timeout_ns), ("memory", batch.memory)):
             if value:
                 why = "the engine's own workers run the calls"
@@ -210,7 +237,7 @@ class EngineRunner:
         settings = state["numeric"]
         if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
             settings = settings, _identify_process(), state["variables"]
-        return self._engine.submit(call_all, next(self._numbers), settings, *batch.flatten())
+        return submit(call_all, next(self._numbers), settings, *batch.flatten())
 
     def stop(self, batch: Batch, running: bool = True) -> None:
         """Cancel a batch, if it has not begun."""

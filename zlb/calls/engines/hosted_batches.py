@@ -21,6 +21,7 @@ from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
+from zlb.core.capacity import Needs
 from zlb.drivers.system.orphan_guard import start_guard
 from zlb.wire.call_messages import NotRun, RunSetup
 
@@ -94,7 +95,7 @@ class _Host:
     def run(self, packed: HostedBatch) -> HostedEnd:
         if self._timer:
             self._timer.cancel()
-        if why := self._runner.explain_misfit(0, packed.memory):
+        if why := self._runner.explain_misfit(Needs(0, packed.memory)):
             return HostedEnd(NotRun(why), False, socket.gethostname())
         ends: SimpleQueue[BatchEnd] = SimpleQueue()
         function, tail, buffers = packed.calls

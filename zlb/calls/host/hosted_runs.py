@@ -19,6 +19,7 @@ from zlb.calls.pool.worker_pool import GATHER_NS, WorkerPool
 from zlb.core.effects import Effect
 from zlb.core.limits import KEPT_RESULTS_BYTES_MAX
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.gpus import NO_GPUS, Gpus
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.nodes.peer import Peer
@@ -65,8 +66,14 @@ class HostedRuns:
     """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
 
     def __init__(
-        self, peer: Peer, get_pool: Callable[[], WorkerPool], reactor: Reactor, owners: FunctionOwners
+        self,
+        peer: Peer,
+        get_pool: Callable[[], WorkerPool],
+        reactor: Reactor,
+        owners: FunctionOwners,
+        gpus: Gpus = NO_GPUS,
     ) -> None:
+        self._gpus = gpus
         self._find_confinement = owners.find_confinement
         peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
         self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
@@ -82,7 +89,10 @@ class HostedRuns:
         if (run := self._runs.get(number)) is None:
             expect_large_messages()
             group = WorkerGroup(
-                partial(self._on_output, number), partial(self._report, number), is_direct=True
+                partial(self._on_output, number),
+                partial(self._report, number),
+                is_direct=True,
+                gpus=self._gpus,
             )
             group.confinement = self._find_confinement(self._peer.calls.find_key(number))
             if pool.collect_descriptor is not None:
@@ -92,6 +102,8 @@ class HostedRuns:
             case StartBatches():
                 run.group.python_version = "" if event.python == PYTHON else event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
+                for batch in filter(None, batches) if event.devices else ():
+                    batch.devices = event.devices.get(batch.number, ())
                 pool.submit(run.group, filter(None, batches))
             case UpdateBlobs(_, BlobCached() as wanted):
                 self._look_up(number, run, wanted)
@@ -147,6 +159,8 @@ class HostedRuns:
         arguments = PackedArguments(head, sent.tail, buffers)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
         batch.number, batch.cores, batch.files = sent.number, sent.cores, files
+        batch.gpus = sent.gpus
+        batch.measures_memory = sent.measures_memory
         run.batches[sent.number] = batch
         return batch
 

@@ -257,6 +257,7 @@ def _describe(
         _keep_tail(ending.output),
         _keep_tail(ending.error),
         ending.message and clip(ending.message),
+        attempt.devices and clip(attempt.devices),
     )
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import astuple
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, flatten_function
+from zlb.core.capacity import Needs
 from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class Returned(NamedTuple):
     failed: int = 0
     last_error: str = ""
     store_failed: bool = False
+    peak_bytes: int = 0
 
     @classmethod
     def from_message(cls, finished: Finished, results: bytes | Blob) -> Returned:
@@ -81,6 +83,12 @@ class Batch:
     """About how many calls waited behind it when it left the queue."""
     cores = 0
     """The slots that its only call has asked for; 0 if it has not."""
+    gpus = 0
+    labels: tuple[str, ...] = ()
+    """See `Needs` for these two."""
+    devices: tuple[str, ...] = ()
+    """Its GPUs, once they are chosen."""
+    measures_memory = False
     name = ""
     """Of its function."""
     history: History = ()
@@ -122,6 +130,11 @@ class Batch:
 
     def end(self, how: BatchEnd) -> None:
         self._on_end(self, how)
+
+    @property
+    def resources(self) -> Needs:
+        """What a machine must have to run it."""
+        return Needs(self.cores, self.memory, gpus=self.gpus, labels=self.labels)
 
     def keep_output(self, data: bytes) -> None:
         self.output = (self.output + data)[-OUTPUT_KEPT:]

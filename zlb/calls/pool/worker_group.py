@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,7 +14,10 @@ from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.environments import RunEnvironment
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
+from zlb.core.devices import DeviceAccount, list_name_labels
 from zlb.core.limits import SECOND
+from zlb.core.timers import NEVER
+from zlb.drivers.system.gpus import Gpus, find_gpus
 from zlb.protocols.calls.admission import find_needs
 from zlb.protocols.calls.attempts import choose_slots_percent
 
@@ -44,11 +49,18 @@ class WorkerGroup:
     is_muted: bool = False
     is_closed: bool = False
     queue: deque[Batch] = field(default_factory=deque)
+    deferred: deque[Batch] = field(default_factory=deque)
+    """The batches of a local grid that wait for GPUs, in order. Other batches overtake them."""
+    gpus: Gpus | None = None
+    """A local grid looks for them when a call first asks for one."""
+    awaits_exit_since: int = NEVER
+    """Since when the next batch waits for earlier processes to leave its GPUs."""
     workers: list[WorkerHandle] = field(default_factory=list)
     scratch: str = ""
     environment: RunEnvironment | None = None
     wait_reason: str = ""
     _held: dict[WorkerHandle, Needs] = field(default_factory=dict)
+    _finding_gpus: threading.Lock = field(default_factory=threading.Lock)
 
     @property
     def is_preparing(self) -> bool:
@@ -57,18 +69,47 @@ class WorkerGroup:
     def count_busy(self) -> int:
         return sum(map(bool, map(_get_batches, self.workers)))
 
+    def explain_misfit(self, needs: Needs) -> str:
+        """Return why a local grid can never run such a call; empty if it can. For any thread."""
+        capacity = self.capacity
+        assert capacity is not None
+        if needs.gpus and self.gpus is None:
+            with self._finding_gpus:
+                if self.gpus is None:
+                    gpus = find_gpus()
+                    capacity.devices = DeviceAccount(gpus.names)
+                    self.gpus = gpus
+        if needs.labels and not capacity.labels:
+            capacity.labels = list_name_labels(socket.gethostname())
+        why = capacity.explain_misfit(needs)
+        return why and f"it does not fit this grid: {why}"
+
+    def assign_devices(self) -> None:
+        """Move the first deferred batch to the empty `queue` if its GPUs are free. None can take them before it."""
+        assert self.capacity is not None
+        self._release_idle(self.capacity)
+        batch = self.deferred[0]
+        batch.devices = self.capacity.devices.choose(batch.gpus)
+        if batch.devices:
+            self.queue.append(self.deferred.popleft())
+
+    def _release_idle(self, capacity: Capacity) -> None:
+        for idle in [other for other in self._held if not other.batches]:
+            capacity.release(self, self._held.pop(idle))
+
     def acquire(self, worker: WorkerHandle, batch: Batch) -> bool:
         """Return whether an idle worker may start this batch. It holds its share until another needs that."""
         if (capacity := self.capacity) is None:
             return True
         needs = ONE_SLOT
-        if batch.cores or batch.memory or batch.history:
+        if batch.cores or batch.memory or batch.history or batch.gpus:
             percent = choose_slots_percent(batch.history, not batch.retries_left)
             needs = find_needs(capacity.slots, batch.cores, percent, batch.memory)
+            if batch.gpus:
+                needs = needs._replace(gpus=batch.gpus, devices=batch.devices)
         elif self._held.get(worker) is ONE_SLOT:  # from its last batch
             return True
-        for idle in [other for other in self._held if not other.batches]:
-            capacity.release(self, self._held.pop(idle))
+        self._release_idle(capacity)
         if is_granted := capacity.acquire(self, needs):
             self._held[worker] = needs
         return is_granted
@@ -76,6 +117,8 @@ class WorkerGroup:
     def explain_wait(self, now: int) -> str:
         if self.is_preparing:
             return "it is installing the requirements"
+        if self.queue and now - self.awaits_exit_since > SLOW_START_NS:
+            return "a process of an earlier call has not left its GPU yet"
         if not self.suspended_at and any(
             worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
             for worker in self.workers

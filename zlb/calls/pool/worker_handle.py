@@ -17,12 +17,15 @@ import shutil
 import sys
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
 from zlb.calls.packing.resources import make_worker_environment
+from zlb.calls.pool.device_holders import kill_helpers
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
 from zlb.calls.worker import loop, start
 from zlb.calls.worker.loop import LENGTH, REPLY
@@ -30,16 +33,21 @@ from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.process_trees import find_descendants
+from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.stray_processes import MARK_VARIABLE
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.wire.call_messages import RunSetup
+
+if TYPE_CHECKING:
+    from psutil import Process
 
 MEMORY_SHARE = 0.5
 """A worker that keeps more than this part of its share of the memory is replaced when memory is short."""
 LEAD_NS = 5 * MS
 """Work that waits in a busy worker. The pool's thread may have to wait this long for the GIL."""
 OVERDUE_NS = 20 * MS
+SAMPLE_NS_MIN = 500 * MS
 SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
 """A whole queue of such replies fits the pipe."""
 
@@ -55,12 +63,26 @@ class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
     is_confined = False
+    gpus = 0
+    devices: tuple[str, ...] = ()
+    """Those of all its batches, because a process cannot move to other GPUs."""
+    helpers: frozenset[Process] = frozenset()
+    """If it has GPUs: the processes that were killed with it."""
 
-    def __init__(self, python: str, setup: RunSetup, scratch: str, slots: int, cores: int, nice: int) -> None:
+    def __init__(
+        self,
+        python: str,
+        setup: RunSetup,
+        scratch: str,
+        slots: int,
+        cores: int,
+        nice: int,
+        variables: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
         # Without -u, C libraries buffer their output until exit.
         command = [python or sys.executable, "-Pu", start.__file__]
         environment = make_worker_environment(slots, cores, setup.depth, python)
-        super().__init__(command, environment | {MARK_VARIABLE: make_mark(scratch)})
+        super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)})
         self.generation, self._cores = setup.generation, cores
         self.batches: deque[Batch] = deque()
         """The running one first."""
@@ -77,6 +99,8 @@ class WorkerHandle(WorkerProcess):
         """Kills the processes that its call had when it was first told to stop."""
         self._memory_watch: MemoryWatch | None = None
         """Set while a batch with a memory limit is running."""
+        self._peak_bytes = self._sampled_bytes = self._sampled_at = 0
+        """Of the running batch: what the worker has reported, and the most that `sample_memory` has seen."""
         self._tasks_max = setup.max_tasks_per_child or NEVER
         self._scratch = scratch
         self._program: Program | None = None
@@ -98,7 +122,8 @@ class WorkerHandle(WorkerProcess):
 
     def suits(self, batch: Batch) -> bool:
         """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
-        return batch.program.setup.generation == self.generation and batch.cores == self._cores
+        is_same = batch.cores == self._cores and batch.gpus == self.gpus and batch.devices == self.devices
+        return is_same and batch.program.setup.generation == self.generation
 
     def is_on_time(self, now: int) -> bool:
         """Return whether it runs a batch that is expected to end soon."""
@@ -138,7 +163,8 @@ class WorkerHandle(WorkerProcess):
         to_sources = self._list_sources
         data = to_sources(code), head and to_sources(head), tail, buffers and to_sources(buffers)
         batch.ticket = next(_tickets)
-        self._queue((batch.ticket, update, batch.memory, batch.files and to_sources(batch.files), key, *data))
+        files = batch.files and to_sources(batch.files)
+        self._queue((batch.ticket, update, batch.measures_memory, batch.memory, files, key, *data))
         self._program = batch.program
         self._unissued.append(batch.ticket)
         if not self.batches:
@@ -155,11 +181,21 @@ class WorkerHandle(WorkerProcess):
         super().interrupt()
 
     def kill(self) -> None:
+        if self.gpus:
+            self.helpers |= kill_helpers(self.pid)
         if self.batches and not self._kill_descendants:
             self._kill_descendants = find_descendants(self.pid)
         super().kill()
         if self._kill_descendants:
             self._kill_descendants()
+
+    def sample_memory(self, now: int) -> None:
+        """Add up its processes. The worker itself can tell only the peak of the largest."""
+        if now - self._sampled_at >= SAMPLE_NS_MIN:
+            self._sampled_at = now
+            processes = list_processes(self.find_interpreter())[0]
+            if len(processes) > 1:
+                self._sampled_bytes = max(self._sampled_bytes, measure_processes(processes, is_exact=True))
 
     def enforce_memory(self, now: int) -> int:
         """Kill it if its batch exceeds `memory`. Return when to call again."""
@@ -216,6 +252,11 @@ class WorkerHandle(WorkerProcess):
                     )
                 del received[:end]
                 continue
+            if flags == loop.PEAK:
+                peak = 1024 * (done or failed)
+                self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak
+                del received[:end]
+                continue
             self._memory_watch = None
             batch, self._last_reply_bytes = self.batches.popleft(), end
             results: bytes | Blob = bytes(received[start:end])
@@ -241,8 +282,10 @@ class WorkerHandle(WorkerProcess):
                     failed,
                     error,
                     flags & loop.STORE_FAILED > 0,
+                    self._peak_bytes,
                 ),
             )
+            self._peak_bytes = self._sampled_bytes = 0
             self.answered += 1
             self.is_retired |= flags & (loop.GROWN | loop.INTERRUPTED) > 0 or self.answered >= self._tasks_max
             self.since, self.kill_at = time.monotonic_ns(), NEVER

@@ -36,11 +36,12 @@ from typing import Any
 
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
+from zlb.calls.pool.device_holders import DeviceHolders, find_helpers
 from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.calls.pool.freezer import Freezer
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
-from zlb.core.limits import MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
+from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.memory import memory_here
@@ -76,6 +77,7 @@ class WorkerPool:
         self._callbacks: deque[tuple[Any, ...]] = deque()
         """Functions with their arguments, to be called in order and without the lock."""
         self._freezer = Freezer(lending.share)
+        self._device_holders = DeviceHolders()
         self._check_at = NEVER
         self._closing = False
         self._events = ProcessEvents()
@@ -129,9 +131,10 @@ class WorkerPool:
             for worker in group.workers:
                 if not unwanted.isdisjoint(worker.batches):
                     group.queue.extendleft(worker.take_back())
-            for batch in [batch for batch in group.queue if batch in unwanted]:
-                group.queue.remove(batch)
-                self._end(batch, Recalled())
+            for queue in group.queue, group.deferred:
+                for batch in [batch for batch in queue if batch in unwanted]:
+                    queue.remove(batch)
+                    self._end(batch, Recalled())
             for batch in unwanted:
                 batch.stopped |= running
             self._check_at = 0
@@ -202,6 +205,8 @@ class WorkerPool:
     def _fill_slots(self, group: WorkerGroup) -> bool:
         """Use the group's free slots. Return False if no further batch can be waiting."""
         while not group.is_closed and group.count_busy() < self.slots:
+            if group.deferred and not group.queue:
+                group.assign_devices()
             batch = group.queue.popleft() if group.queue else group.feed(0) or self._steal(group)
             if batch is None:
                 return False
@@ -211,6 +216,13 @@ class WorkerPool:
 
     def _start(self, group: WorkerGroup, batch: Batch) -> bool:
         """Start or fail a batch. Return False if it has gone back to the queue."""
+        if (batch.gpus or batch.labels) and group.capacity and not batch.devices:
+            if why := group.explain_misfit(batch.resources):
+                self._end(batch, NotRun(why))
+                return True
+            if batch.gpus:
+                group.deferred.append(batch)
+                return True
         try:
             worker = self._find_worker(group, batch)
         except InstallFailed as error:
@@ -241,11 +253,15 @@ class WorkerPool:
         return group.queue.popleft() if group.queue else None
 
     def _find_worker(self, group: WorkerGroup, batch: Batch) -> WorkerHandle | None:
-        """Return an idle or new worker; None while the interpreter is being prepared."""
+        """Return an idle or new worker; None while the interpreter is being prepared, or its GPUs are in use."""
         setup = batch.program.setup
         for worker in group.workers:
             if not (worker.batches or worker.is_retired) and worker.suits(batch):
-                return worker
+                if not (batch.gpus and find_helpers(worker.pid)):
+                    return worker
+                self._retire(worker)  # what its last call has left running may use the device
+        if batch.gpus and not self._vacate_devices(group, batch):
+            return None
         if not group.scratch:
             group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
             if setup.requirements or group.python_version:
@@ -263,7 +279,10 @@ class WorkerPool:
             self._retire(min(idle, key=lambda worker: worker.since))
         arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
         if group.confinement is None:
-            worker = WorkerHandle(*arguments)
+            variables = group.gpus.make_environment(batch.devices) if batch.gpus and group.gpus else {}
+            worker = WorkerHandle(*arguments, variables)
+            worker.gpus = batch.gpus
+            worker.devices = batch.devices
         else:
             worker = group.confinement.start_worker(
                 group.environment.paths if group.environment else (), *arguments
@@ -277,6 +296,18 @@ class WorkerPool:
         self._events.watch(worker, REPLIES, EXITED)
         self.mute(group, group.is_muted)
         return worker
+
+    def _vacate_devices(self, group: WorkerGroup, batch: Batch) -> bool:
+        """Return whether a new worker may use the GPUs of a batch. If not, end the idle workers that have them."""
+        holders = self._device_holders.list_in_the_way(batch, self._workers)
+        for worker in holders:
+            if worker in self._workers and not (worker.batches or worker.is_retired):
+                self._retire(worker)
+        now = time.monotonic_ns()
+        group.awaits_exit_since = min(group.awaits_exit_since, now) if holders else NEVER
+        if holders:
+            self._check_by(now + CHECK_NS)
+        return not holders
 
     def _send_ahead(self, group: WorkerGroup) -> None:
         """Queue short batches in busy workers, which then never wait for this process."""
@@ -403,6 +434,8 @@ class WorkerPool:
             group.queue.extendleft(worker.take_back())
         self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
         died = Died(*worker.reap(), memory_here())
+        if worker.helpers:
+            self._device_holders.on_exit(worker)
         worker.remove_files()
         worker.end_excess(self._end)
         if worker.batches:
@@ -435,6 +468,8 @@ class WorkerPool:
         for group in list(self._groups):
             if group.is_closed and not group.workers:
                 del self._groups[group]
+                group.queue += group.deferred
+                group.deferred.clear()
                 while group.queue:
                     self._end(group.queue.popleft(), INTERRUPTED_END)
                 if group.environment is not None:
@@ -452,12 +487,15 @@ class WorkerPool:
         if not worker.batches:
             # Not at once: a map from before a module's reload may still alternate with newer calls.
             is_outdated = any(other.generation > worker.generation for other in group.workers)
-            if now - worker.since >= (OUTDATED_IDLE_NS if is_outdated else self._idle_ns):
+            idle_ns = GPU_WORKER_IDLE_NS if worker.gpus else self._idle_ns
+            if now - worker.since >= (OUTDATED_IDLE_NS if is_outdated else idle_ns):
                 self._retire(worker)
             return NEVER
         if len(worker.batches) > 1:  # a signal might hit the wrong one
             return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
         batch = worker.batches[0]
+        if batch.measures_memory:
+            worker.sample_memory(now)
         began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
         expires_at = began + batch.timeout_ns if batch.timeout_ns and not group.suspended_at else NEVER
         if now >= expires_at and not batch.stopped:

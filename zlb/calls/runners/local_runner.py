@@ -9,7 +9,7 @@ from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
-from zlb.core.capacity import Capacity, Needs, explain_misfit
+from zlb.core.capacity import Capacity, Needs
 from zlb.drivers.system.memory import memory_here
 from zlb.wire.call_messages import NotRun, Recalled
 
@@ -30,9 +30,11 @@ class LocalRunner:
     def discover(self) -> None:
         """All slots are known from the start."""
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
-        why = explain_misfit(Needs(cores, memory), self.slots, memory_here())
-        return why and f"it does not fit this grid: {why}"
+    def holds_back(self, needs: Needs) -> bool:
+        return any(batch.resources == needs for batch in self._group.deferred)
+
+    def explain_misfit(self, needs: Needs) -> str:
+        return self._group.explain_misfit(needs)
 
     def kick(self) -> None:
         self._pool.wake()
@@ -57,7 +59,7 @@ class SpareRunner:
     def run(self, batch: Batch) -> None:
         # The volunteer has shown the output already.
         self._runner = self._runner or LocalRunner(cores_here(), self._take, lambda stream, data: None)
-        if why := self._runner.explain_misfit(batch.cores, batch.memory):
+        if why := self._runner.explain_misfit(batch.resources):
             batch.end(NotRun(f"no trusted machine can repeat it: {why}"))
         else:
             self._waiting.append(batch)

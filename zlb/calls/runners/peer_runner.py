@@ -40,6 +40,7 @@ from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
+from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import (
@@ -119,7 +120,7 @@ class Delegation(NamedTuple):
 class PeerRunner:
     """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
 
-    Raise `Unreachable` if none answers within `patience_s`, `Refused` if none runs our functions.
+    Raise `Unreachable` if none answers within `patience_s` or `wait_s`, `Refused` if none runs our functions.
     """
 
     is_remote = True
@@ -136,6 +137,7 @@ class PeerRunner:
         uses_volunteers: bool = False,
         only_machine: str = "",
         delegation: Delegation | None = None,
+        wait_s: float = 0,
     ) -> None:
         self._prepare(feed, on_output)
         self._key, self._state_dir = own_key(state_dir), state_dir
@@ -170,7 +172,7 @@ class PeerRunner:
         self._thread.start()
         began = time.monotonic()
         try:
-            self._wait_for_peer(endpoints, patience_s)
+            self._wait_for_peer(endpoints, patience_s, wait_s)
         except BaseException:
             self.close()
             raise
@@ -229,10 +231,13 @@ class PeerRunner:
                 if not self._answered.wait(self._link_s) and not self._calls.is_discovering():
                     self._discover_until = 0
 
-    def explain_misfit(self, cores: int, memory: int) -> str:
-        if self._calls.may_fit_later(time.monotonic_ns(), cores, memory):
+    def holds_back(self, needs: Needs) -> bool:
+        return not self._failure and self._calls.holds_back(needs)
+
+    def explain_misfit(self, needs: Needs) -> str:
+        if self._calls.may_fit_later(time.monotonic_ns(), needs):
             return ""
-        return self._calls.explain_misfit(cores, memory)
+        return self._calls.explain_misfit(needs)
 
     def kick(self) -> None:
         if self._failure:
@@ -277,11 +282,19 @@ class PeerRunner:
             if self._accepted:
                 self.kick()
 
-    def _wait_for_peer(self, endpoints: tuple[Endpoint, ...], patience_s: float) -> None:
+    def _wait_for_peer(self, endpoints: tuple[Endpoint, ...], patience_s: float, wait_s: float) -> None:
         if not all(map(endpoint_syntax.is_local, endpoints)):
             patience_s = max(patience_s, DISTANT_S)
         with self._answered:
-            if self._answered.wait_for(lambda: self._accepted or self._refusals, patience_s):
+            has_answer = self._answered.wait_for(lambda: self._accepted or self._refusals, patience_s)
+            if not has_answer and wait_s > patience_s:
+                log.warning("calls are waiting for a first peer: %s", NobodyAnswers("peer", endpoints))
+                until = time.monotonic() + wait_s - patience_s
+                while not has_answer and (left_s := until - time.monotonic()) > 0:
+                    has_answer = self._answered.wait_for(
+                        lambda: self._accepted or self._refusals, min(left_s, 1)
+                    )
+            if has_answer:
                 self._answered.wait_for(lambda: self._accepted, REFUSED_S)
             deadline = time.monotonic() + RELAYED_S
             while not self._accepted and self._node.calls.is_discovering() and time.monotonic() < deadline:
@@ -329,11 +342,17 @@ class PeerRunner:
             batch.cores,
             percent,
             _list_ids(batch.files) if batch.files else (),
+            batch.gpus,
+            batch.labels,
+            batch.measures_memory,
         )
         needs = "cores=" if batch.cores else batch.needs
         attempt = CallAttempt(
             sent, blobs, program.setup, setup_blobs, is_last, needs, batch.calls, batch.backlog, batch.history
         )
+        if batch.gpus or batch.labels:
+            attempt.needs = "gpus=" if batch.gpus else "labels="
+            attempt.awaits_newcomer = batch.wait_s is not None
         attempt.name = batch.name
         attempt.may_move = batch.may_move
         attempt.may_hold = batch.may_hold
@@ -464,6 +483,7 @@ class PeerRunner:
         batch.where, batch.expired = node, ended.expired
         batch.started_at = event.started_at
         batch.ran_ns = event.ran_ns
+        batch.devices = ended.devices
         batch.blames_peer = event.blames_peer
         if (session := self._calls.sessions.get(node)) and session.has_advanced and session.attempts:
             session.has_advanced = False  # once for all the ends in a message

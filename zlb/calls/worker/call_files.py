@@ -15,6 +15,7 @@ from typing import IO, Any, BinaryIO, NamedTuple
 
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
 from zlb.calls.worker.results import result_format
+from zlb.drivers.system.peak_memory import PeakMeter
 from zlb.drivers.system.raw_files import copy_range
 
 SPOOL = ".zlb-spool"
@@ -55,6 +56,8 @@ class RunningCall:
         self.list_discarded: Callable[[], list[str]] = list
         self.opened: dict[str, Opened] | None = None
         """By absolute path; None unless files are being followed."""
+        self.meter: PeakMeter | None = None
+        """Set if the memory of the batch is measured."""
         self._has_hook = False
 
     def follow_opened(self) -> None:

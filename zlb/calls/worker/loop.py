@@ -26,6 +26,7 @@ from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.stray_files import StrayFiles
 from zlb.drivers.system.memory import is_memory_short, measure_memory
+from zlb.drivers.system.peak_memory import PeakMeter
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.raw_files import COPIED_BYTES, write_reserved
 from zlb.drivers.system.workers.child import ParentLink
@@ -48,9 +49,12 @@ READY = 32
 """An extra reply that ends no batch: the set-up is done."""
 LIMITED = READY | GROWN
 """Another such reply: the note of `memory_limit.py` follows in place of results."""
+PEAK = READY | INTERRUPTED
+"""A third one. In place of the two counts it has the peak memory in KiB: that of a command, and that of the worker."""
 HAS_OUTPUTS = 128
 """Output files follow the results."""
 MEMORY_CHECK_NS = 1_000_000_000
+KIB_MAX = (1 << 32) - 1
 
 
 def result_path(scratch: str, ticket: int) -> str:
@@ -90,11 +94,12 @@ class WorkerLoop:
     def run(self) -> None:
         claimed = 0
         while True:
-            ticket, setup, *batch = self._receive()
+            ticket, setup, measures_memory, *batch = self._receive()
             self._setup = setup or self._setup
             if claimed < ticket:
                 claimed = self._parent.claim_ticket()
             if claimed == ticket:
+                running.meter = PeakMeter() if measures_memory else None
                 self._answer(ticket, batch)
 
     def _receive(self) -> Any:
@@ -147,6 +152,9 @@ class WorkerLoop:
                 stream.flush()
             except (ValueError, AttributeError):  # a call has closed or replaced it
                 continue
+        if meter := running.meter:
+            peaks = [min(peak >> 10, KIB_MAX) for peak in (meter.command_peak, meter.read())]
+            self._parent.write(REPLY.pack(PEAK, 0, 0, *peaks, 0))
         self._parent.wait_until_output_is_read()
         self._parent.write(
             REPLY.pack(flags, spent, size, done, len(errors), len(summary)) + summary + results

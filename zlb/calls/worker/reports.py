@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from zlb.calls.worker.imports import is_installed
 from zlb.calls.worker.module_variables import read_variable
 from zlb.calls.worker.results import REPORT_MARK, notices
+from zlb.drivers.system.gpus import list_assigned_variables
 
 if TYPE_CHECKING:
     from zlb.calls.worker.module_digests import ImportRecorder
@@ -46,6 +47,7 @@ class ValueReporter:
         if self._address or not address:
             return
         self._address, self._environment = address, dict(os.environ)
+        self._read.update(list_assigned_variables())
         kind: Any = type(os.environ)
         get_item, iterate = kind.__getitem__, kind.__iter__
 

@@ -23,11 +23,13 @@ from zlb.cli.options.simd import simd_option
 from zlb.cli.output.event_log import Journal
 from zlb.core import humanize
 from zlb.core.config import BALANCING_POLICY
+from zlb.core.devices import read_labels
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, NeighbourUp, Notice, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 from zlb.drivers.state_dir import is_peer_id
+from zlb.drivers.system.gpus import Gpus, find_gpus
 from zlb.drivers.system.init_process import leave_process_one
 
 if TYPE_CHECKING:
@@ -106,6 +108,15 @@ On SIGUSR1 it first lets running functions and commands finish.
     type=types.SlotsType(),
     show_default="one per core",
     help="Number of searches, tasks and calls that run at once.",
+)
+@option(
+    "--gpus",
+    metavar="LIST",
+    show_default="all",
+    help="The GPUs that calls can ask for: indices or UUIDs such as 0,1, or none.",
+)
+@option(
+    "--label", metavar="NAME", multiple=True, help="A label by which calls can choose this peer; repeatable."
 )
 @option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
 @option(
@@ -273,6 +284,8 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
 
     try:
         policy = load_policy(given["policy"]) if given["policy"] else None
+        labels = read_labels(given["label"])
+        gpus = _read_gpus(given["gpus"])
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if (given["allow_read"] or given["allow_network"]) and not given["sandbox"]:
@@ -300,9 +313,18 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         allow_read=tuple(str(path.absolute()) for path in given["allow_read"]),
         allow_network=given["allow_network"],
         trust_owner=given["trust_owner"],
+        gpus=gpus,
+        labels=labels,
     )
     open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
     return options
+
+
+def _read_gpus(text: str | None) -> Gpus | None:
+    """Raise `ValueError` unless this machine has these GPUs."""
+    if text is None:
+        return None
+    return find_gpus([] if text in ("", "none") else [word.strip() for word in text.split(",")])
 
 
 def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> None:

@@ -31,6 +31,7 @@ TRIES_MAX = 1000
 GROUP_MAX = 100_000
 ENGINE_CONFLICTS = {
     "cores": "each command takes one slot of the cluster",
+    "label": "only peers have labels",
     "volunteers": "a cluster has no volunteers",
     "verify": "only peers can check each other",
 }
@@ -156,6 +157,9 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 )
 @shared.option("--cores", heading=LIMITS, type=types.NumberType(1, SLOTS_MAX), help="Slots for each command.")
 @shared.option(
+    "--gpus", heading=LIMITS, type=float, metavar="N", help="GPUs for each command, or a share such as 0.25."
+)
+@shared.option(
     "--checkpoint",
     heading=RESUME,
     type=click.Path(dir_okay=False, path_type=Path),
@@ -167,6 +171,13 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     type=click.Choice(["error", "restart", "reuse"]),
     default="error",
     help="What to do if the checkpoint was written for another command, script or variable.",
+)
+@shared.option(
+    "--label",
+    heading=WHERE,
+    metavar="NAME",
+    multiple=True,
+    help="Run only on machines with this label or host name. Repeatable.",
 )
 @shared.option(
     "--detach",

@@ -14,8 +14,10 @@ from click.core import ParameterSource
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
+from zlb.core.devices import read_gpus, read_labels
 from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
+from zlb.drivers.system.gpus import refuse_gpu_variables
 
 if TYPE_CHECKING:
     from zlb.calls.commands.items import ItemList
@@ -141,6 +143,8 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
             raise ValueError(f"{names} cannot be combined{why and ': '}{why}")
     if flags["verify"] is not None:
         _check_verification(flags)
+    if flags["gpus"]:
+        refuse_gpu_variables(entry.partition("=")[0] for entry in flags["env"])
     return RunOptions(
         jobs=flags["jobs"] or None,
         timeout=flags["timeout"] and flags["timeout"] / SECOND,
@@ -157,6 +161,8 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
         keeps_order=flags["keep_order"],
         is_live=flags["line_buffer"],
         tags_lines=flags["tag"],
+        gpus=read_gpus(flags["gpus"] or 0),
+        labels=read_labels(flags["label"] or ()),
     )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Literal
 from zlb.cli.output import tables
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, summarize_traceback
+from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.endpoints import shown
 from zlb.core.errors import ZlbError
 from zlb.protocols.tracker.commands import OPEN
@@ -29,6 +30,8 @@ BAR_COLUMNS = 24
 WIDE_COLUMNS = 90
 """A narrower screen leaves out the jobs that each peer coordinates."""
 HOST_COLUMNS = 16
+DEVICE_COLUMNS = 12
+"""The start of a UUID, which CUDA and `--gpus` accept too."""
 HIDDEN_SHOWN_MAX = 5
 ENDED_PROGRAMS_SHOWN = 2
 TRACEBACK_LINES = 5
@@ -55,6 +58,7 @@ def as_lines(seen: Observation, jobs: list[JobLine]) -> list[str]:
     lines = [
         _summarize(seen),
         *humanize.table(HEAD, rows),
+        *_list_devices(seen),
         *_list_functions(seen),
         *_name_hidden(seen.hidden),
     ]
@@ -70,7 +74,12 @@ def draw(seen: Observation, jobs: Sequence[JobLine] | ZlbError, width: int, heig
     from rich.console import Group
 
     below: list[RenderableType] = [
-        _line(line) for line in (*_list_functions(seen)[: height // 6], *_name_hidden(seen.hidden))
+        _line(line)
+        for line in (
+            *_list_devices(seen)[: height // 4],
+            *_list_functions(seen)[: height // 6],
+            *_name_hidden(seen.hidden),
+        )
     ]
     used = len(below)
     if isinstance(jobs, ZlbError):
@@ -104,6 +113,24 @@ def _name_hidden(nodes: Sequence[str]) -> list[str]:
     more = f" and {len(nodes) - HIDDEN_SHOWN_MAX} more" if len(nodes) > HIDDEN_SHOWN_MAX else ""
     names = ", ".join(humanize.shorten(node) for node in nodes[:HIDDEN_SHOWN_MAX])
     return [f"peers not reached from here: {names}{more}"] if nodes else []
+
+
+def _list_devices(seen: Observation) -> list[str]:
+    """Give a line to each peer that has GPUs, or labels."""
+    lines = []
+    for peer in seen.peers:
+        if (status := seen.find_status(peer.node)) is None:
+            continue
+        facts = []
+        if status.gpus:
+            taken = sum(used for _, used in status.gpus) / WHOLE_DEVICE
+            each = (f"{name[:DEVICE_COLUMNS]}: {used / WHOLE_DEVICE:.0%}" for name, used in status.gpus)
+            facts.append(f"{taken:g} of {humanize.count(len(status.gpus), 'GPU')} taken ({', '.join(each)})")
+        if status.labels:
+            facts.append(f"labels {humanize.text(', '.join(status.labels))}")
+        if facts:
+            lines.append(f"{humanize.shorten(peer.node)}: {'; '.join(facts)}")
+    return lines
 
 
 def _list_functions(seen: Observation) -> list[str]:

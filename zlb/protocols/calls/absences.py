@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from zlb.core import limits
+from zlb.core.capacity import Needs
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
@@ -52,6 +53,8 @@ class Absences(Subcore):
         """Each with the time at which it left, the latest last."""
         self._missed: dict[NodeId, None] = {}
         """Those whose return is reported."""
+        self._unfit_since: dict[Needs, int] = {}
+        """Since when calls have waited for a kind of peer that was never there. Any new peer restarts that."""
 
     def on_silent(self, session: PeerSession) -> None:
         if session.attempts:
@@ -69,6 +72,7 @@ class Absences(Subcore):
 
     def on_opened(self, node: NodeId) -> None:
         self._gone.pop(node, None)
+        self._unfit_since.clear()
 
     def report_returns(self, sessions: Mapping[NodeId, PeerSession]) -> None:
         for node in [node for node in self._missed if node in sessions]:
@@ -83,7 +87,14 @@ class Absences(Subcore):
         recent = [session for session, left_at in self._gone.values() if now - left_at < attempt.wait_ns]
         return [session.node for session in list_suitable(now, recent, attempt)] if recent else []
 
-    def has_fitting(self, cores: int, memory: int) -> bool:
+    def expects_newcomer(self, now: int, attempt: CallAttempt) -> bool:
+        """Return whether a batch that fits no peer still waits for one, as it does before a cluster's nodes start."""
+        needs = attempt.batch.needs
+        if not attempt.awaits_newcomer or self.has_fitting(needs):  # `list_awaited` has waited for that one
+            return False
+        return now - self._unfit_since.setdefault(needs, now) < attempt.wait_ns
+
+    def has_fitting(self, needs: Needs) -> bool:
         """Return whether a peer that is gone could run a call with these options. For any thread."""
         gone = list(self._gone.values())
-        return any(not session.explain_misfit(cores, memory, has_files=False) for session, _ in gone)
+        return any(not session.explain_misfit(needs, has_files=False) for session, _ in gone)

@@ -24,6 +24,8 @@ class RunAdmission:
         self._capacity = capacity
         self.ready: OrderedDict[int, tuple[RunSetup, CallBatch]] = OrderedDict()
         self.level = 0
+        self.devices: dict[int, tuple[str, ...]] = {}
+        """Of the admitted batches that have GPUs. It is replaced rather than changed, because events refer to it."""
         self.is_suspended = False
         """Whether the started batches are frozen, and have lent their slots to other programs."""
         self.is_stalled = False
@@ -65,12 +67,16 @@ class RunAdmission:
             needs = self._plain
             if batch.memory or batch.cores or batch.slots_percent:
                 needs = find_needs(capacity.slots, batch.cores, batch.slots_percent, batch.memory, self.level)
+            if batch.gpus:
+                needs = needs._replace(gpus=batch.gpus, devices=capacity.devices.choose(batch.gpus))
             is_special = needs is not self._plain
             if not capacity.acquire(self, needs, may_queue=not (is_special or self._special)):
                 self._was_refused = True
                 return admitted
             admitted.append(self.ready.pop(number))
             self._held[number] = needs
+            if needs.gpus:
+                self.devices = self.devices | {number: needs.devices}
             self._special += is_special
             self._served_at, self.is_stalled = now, False
         if self._was_refused:
@@ -79,16 +85,21 @@ class RunAdmission:
         return admitted
 
     def suspend(self) -> None:
-        """Start nothing, and lend the slots. Reserved memory cannot be lent, so batches that have some go on."""
+        """Start nothing, and lend the slots. Memory and GPUs cannot be lent, so batches that have some go on."""
         self._capacity.withdraw(self, self.level)
         needs = self._sum_held()
-        if not (self.is_suspended or needs.memory) and 0 < needs.slots <= self._capacity.slots:
+        if (
+            not (self.is_suspended or needs.memory or self.devices)
+            and 0 < needs.slots <= self._capacity.slots
+        ):
             self.is_suspended = True
             self._capacity.release(self, needs)
 
     def end(self, number: int, busy_ns: int) -> None:
         needs = self._held.pop(number)
         self._special -= needs is not self._plain
+        if needs.gpus:
+            self.devices = {other: devices for other, devices in self.devices.items() if other != number}
         self._batch_ns = busy_ns or self._batch_ns
         if not self.is_suspended:
             self._capacity.release(self, needs, busy_ns)

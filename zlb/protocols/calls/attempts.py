@@ -45,11 +45,13 @@ class AttemptRecord(Struct, frozen=True, gc=False):
     """On the submitter's monotonic clock. 0 on an engine, which does not say."""
     duration_ns: int = 0
     peak_bytes: int = 0
-    """The peak memory of its worker, which is known only after a crash."""
+    """Its peak resident memory: after a crash, or with `Options.measures_memory`. 0 if it is unknown."""
     cause: str = ""
     """The exception in one line, or `Died.how`."""
     blames_peer: bool = False
     """Whether the scheduler has a reason to expect that the call succeeds on another peer."""
+    devices: str = ""
+    """Its GPUs, as in `CUDA_VISIBLE_DEVICES`. Unknown on an engine, and if its machine has vanished."""
 
     @property
     def uses_retry(self) -> bool:

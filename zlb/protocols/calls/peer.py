@@ -20,9 +20,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from zlb.core import limits
 from zlb.core.call_progress import summarize_traceback
-from zlb.core.capacity import Capacity, Needs, explain_misfit
+from zlb.core.capacity import Capacity
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
@@ -95,6 +97,8 @@ class StartBatches(HostEvent, frozen=True):
     batches: list[tuple[RunSetup, CallBatch]]
     python: str
     """The submitter's minor version."""
+    devices: dict[int, tuple[str, ...]]
+    """By number, for the batches that have GPUs."""
 
 
 class StopBatches(HostEvent, frozen=True):
@@ -381,14 +385,16 @@ class CallHost(Core):
 
     def _describe(self, wait_reason: str) -> RunStatus:
         slots, memory = self._capacity.slots, self._capacity.memory
+        gpus, labels = len(self._capacity.devices.used), self._capacity.labels
         if not self._closed_reason:
-            return RunStatus(slots, wait_reason, slots, memory)
+            return RunStatus(slots, wait_reason, slots, memory, gpus=gpus, labels=labels)
         is_frozen = bool(self._pause_reason) and not self._stop_reason
-        return RunStatus(0, self._closed_reason, slots, memory, is_frozen, self._closed_reason == DRAINING)
+        is_draining = self._closed_reason == DRAINING
+        return RunStatus(0, self._closed_reason, slots, memory, is_frozen, is_draining, gpus, labels)
 
     def _send_status(self, run: _HostedRun) -> None:
         status = self._describe(run.told_reason)
-        run.channel.put(status, len(status.reason))
+        run.channel.put(status, len(status.reason) + len(repr(status.labels)))
 
     def _receive(self, now: int, run: _HostedRun, message: ChannelMessage) -> None:
         for item in run.channel.receive(now, message):
@@ -443,13 +449,12 @@ class CallHost(Core):
             return  # a faulty submitter: it must not acquire twice
         if self._closed_reason:
             run.channel.put(BatchEnded(number, Recalled()))
-        elif (batch.cores or batch.memory) and (why := self._explain_misfit(batch)):
+        elif (batch.cores or batch.memory or batch.gpus or batch.labels) and (
+            why := self._capacity.explain_misfit(batch.needs)
+        ):
             run.channel.put(BatchEnded(number, NotRun(why)), len(why))
         else:
             run.waiting[number] = run.setup, batch
-
-    def _explain_misfit(self, batch: CallBatch) -> str:
-        return explain_misfit(Needs(batch.cores, batch.memory), self._capacity.slots, self._capacity.memory)
 
     def _release_offered(self, run: _HostedRun, blobs: Iterable[int]) -> None:
         for blob in blobs:
@@ -501,7 +506,7 @@ class CallHost(Core):
         elif batches := admission.admit(now):
             for _, batch in batches:
                 run.started[batch.number] = ""
-            self._emit(StartBatches(run.number, batches, run.python))
+            self._emit(StartBatches(run.number, batches, run.python, admission.devices))
         # Queued batches were expected to be short, but need not be. The submitter places them again.
         must_unqueue = len(run.started) > 1 and self._capacity.should_unqueue(admission, admission.level)
         if must_unqueue and not run.is_unqueueing:
@@ -520,12 +525,16 @@ class CallHost(Core):
     def _on_ended(self, now: int, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
         self._was_active = True
         reason, outcome = run.started.pop(ended.number), ended.outcome
+        if run.admission.devices:
+            ended = replace(ended, devices=run.admission.devices.get(ended.number, ()))
         run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
         if isinstance(outcome, Died) and not (reason or ended.expired):
             reason = self._pause_reason  # a frozen process cannot crash: it was killed for its memory
         # Not even a result counts after an interrupt, because a call may catch that and return early.
         if reason and isinstance(outcome, Finished | Died):
-            run.channel.put(BatchEnded(ended.number, Died(f"{PEER_LEFT} ({reason})")), len(reason))
+            run.channel.put(
+                BatchEnded(ended.number, Died(f"{PEER_LEFT} ({reason})"), devices=ended.devices), len(reason)
+            )
             return
         self._tally(run.submitter, ended)
         if blob is not None:

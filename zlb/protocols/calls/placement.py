@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import takewhile
 from operator import attrgetter
 
+from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.attempts import list_failed_peers
 from zlb.protocols.calls.session import CallAttempt, PeerSession
@@ -22,12 +24,8 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
         able = [session for session in able if session.node not in failed]
     if attempt.eligibility:
         able = list(filter(attempt.eligibility.admits, able))
-    if batch.cores or batch.memory or batch.files or attempt.setup.files:
-        able = [
-            session
-            for session in able
-            if not session.explain_misfit(batch.cores, batch.memory, attempt.has_files)
-        ]
+    if batch.cores or batch.memory or batch.gpus or batch.labels or batch.files or attempt.setup.files:
+        able = [session for session in able if not session.explain_misfit(batch.needs, attempt.has_files)]
     if any(map(_get_unloadable, able)):
         able = [session for session in able if batch.function_key not in session.unloadable] or able
     if attempt.history and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
@@ -35,6 +33,25 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
         fewest = min((count_failures(session.node) for session in able if session.slots), default=0)
         return [session for session in able if count_failures(session.node) <= fewest] or able
     return able
+
+
+def list_with_devices(
+    suitable: Collection[PeerSession], attempt: CallAttempt, unplaced: Iterable[CallAttempt]
+) -> list[PeerSession]:
+    """Return the peers that have free GPUs for a batch.
+
+    It does not wait on a peer, where it would hold up the calls behind it that need none. Instead it keeps the peer
+    with the most free GPUs for itself, or smaller requests would take every device as it comes free.
+    """
+    kept = {earlier.kept_peer for earlier in takewhile(lambda other: other is not attempt, unplaced)}
+    open_peers = [session for session in suitable if session.slots and session.node not in kept]
+    emptiest = max(open_peers, key=_count_free_gpus, default=None)
+    attempt.kept_peer = emptiest.node if emptiest else None
+    return [session for session in open_peers if session.devices.choose(attempt.batch.gpus)]
+
+
+def _count_free_gpus(session: PeerSession) -> int:
+    return sum(WHOLE_DEVICE - used for used in session.devices.used.values())
 
 
 def is_straggler(
@@ -61,7 +78,10 @@ def is_straggler(
     for other in others:
         theirs = other.times.get(key)
         if theirs and other.slots and not other.status.reason and times.is_slower_than(theirs):
-            calls_per_ns += other.slots / max(attempt.batch.cores, 1) / theirs.median_ns
+            at_once = other.slots / max(attempt.batch.cores, 1)
+            if attempt.batch.gpus:
+                at_once = min(at_once, other.status.gpus * WHOLE_DEVICE / attempt.batch.gpus)
+            calls_per_ns += at_once / theirs.median_ns
             backlog += other.calls
     return backlog < own_ns * calls_per_ns
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.capacity import ONE_SLOT, Needs, explain_misfit
+from zlb.core.devices import DeviceAccount
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
@@ -86,6 +87,10 @@ class CallAttempt:
     """Whether `Quarantine` may delay its failure."""
     wait_ns: int = limits.NO_PEER_NS_MAX
     """How long it waits when the peers that suit it are gone."""
+    awaits_newcomer: bool = False
+    """Whether it waits that long also if no peer has ever suited it."""
+    kept_peer: NodeId | None = None
+    """While it waits for GPUs: the peer whose devices later batches leave to it."""
     taken_at: int = 0
     started_at: int = 0
     """When it was sent to its present peer."""
@@ -139,6 +144,8 @@ class PeerSession:
         """In the order sent. Presumably the first ones are running, as many as fit."""
         self.used_slots = self.used_memory = self.calls = 0
         """The sums over `attempts`."""
+        self.devices = DeviceAccount(map(str, range(opened.status.gpus)))
+        """What `attempts` take of its GPUs. The peer makes its own choice, among all programs."""
         self.has_advanced = False
         """Whether an attempt has left, so that others may have started. Whoever acts on that resets it."""
         self.times: dict[int, CallTimes] = {}
@@ -209,19 +216,26 @@ class PeerSession:
         return (
             self.used_slots + share.slots <= self.slots
             and self.used_memory + share.memory <= self.status.memory
+            and (not share.gpus or bool(share.devices))
         )
 
-    def explain_misfit(self, cores: int, memory: int, has_files: bool) -> str:
+    def explain_misfit(self, needs: Needs, has_files: bool) -> str:
         """Return why this peer can never run a call with these options; empty if it can."""
-        if not self.status.slots_max:
-            feature = "cores=" if cores else "a call with files" if has_files else ""
+        status = self.status
+        if (needs.gpus or needs.labels) and not (status.gpus or status.labels):  # newer ones have their names
+            return f"{'gpus' if needs.gpus else 'labels'}= needs zlb 0.4.0 or newer there"
+        if not status.slots_max:
+            feature = "cores=" if needs.slots else "a call with files" if has_files else ""
             return feature and f"{feature} needs zlb 0.3.0 or newer there"
-        return explain_misfit(Needs(cores, memory), self.status.slots_max, self.status.memory)
+        return explain_misfit(needs, status.slots_max, status.memory, status.gpus, status.labels)
 
     def _find_share(self, batch: CallBatch) -> Needs:
+        share = ONE_SLOT
         if (batch.cores or batch.memory or batch.slots_percent) and self.status.slots_max:
-            return find_needs(self.status.slots_max, batch.cores, batch.slots_percent, batch.memory)
-        return ONE_SLOT
+            share = find_needs(self.status.slots_max, batch.cores, batch.slots_percent, batch.memory)
+        if batch.gpus:
+            share = share._replace(gpus=batch.gpus, devices=self.devices.choose(batch.gpus))
+        return share
 
     @property
     def prefetch_ns(self) -> int:
@@ -240,7 +254,8 @@ class PeerSession:
             self._send_blobs(now, attempt.setup_blobs, setup.blobs)
             self.channel.put(setup, len(repr(setup)))
         size = len(batch.tail) + self._send_blobs(now, attempt.blobs, batch.function)
-        self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs))
+        label_bytes = len(repr(batch.labels)) if batch.labels else 0
+        self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs) + label_bytes)
         attempt.sent_at = now if self.used_slots < self.slots else 0
         attempt.weight_ns = batch.cost_ns and batch.cost_ns + NS_PER_BYTE * size
         attempt.is_recalled = attempt.is_interrupted = False
@@ -261,6 +276,8 @@ class PeerSession:
         self.calls += sign * attempt.calls
         if share.memory:
             self.used_memory += sign * share.memory
+        if share.gpus:
+            self.devices.add(share.devices, share.gpus, sign)
         if attempt.weight_ns:
             self._weight_ns += sign * attempt.weight_ns
         else:

@@ -24,6 +24,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from zlb.core import limits
+from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
 from zlb.core.events import FunctionsAnswered
 from zlb.core.ids import NodeId, find_machine
@@ -42,7 +43,7 @@ from zlb.protocols.calls.events import (
     ResultsDropped,
     SendToLegacy,
 )
-from zlb.protocols.calls.placement import is_straggler, list_suitable, rank
+from zlb.protocols.calls.placement import is_straggler, list_suitable, list_with_devices, rank
 from zlb.protocols.calls.quarantine import Quarantine
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.protocols.calls.volunteer import VolunteerViolation, clean_text
@@ -321,7 +322,7 @@ class CallScheduler(Core):
             for attempt in list_movable(now, session, overtakes):
                 if thief := self._find_thief(now, attempt, thieves):
                     free[thief] -= attempt.share.slots
-                    if free[thief] <= 0:
+                    if free[thief] <= 0 or attempt.share.gpus:
                         thieves.remove(thief)
                 elif legacy_room > 0 and not attempt.needs:
                     legacy_room -= 1
@@ -504,6 +505,7 @@ class CallScheduler(Core):
                 if (
                     attempt.batch.function_key not in session.unloadable
                     and not attempt.reused
+                    and not (attempt.batch.labels and session.explain_misfit(attempt.batch.needs, False))
                     and (session.node, attempt.name) not in self._quarantine.suspects
                     and (attempt.eligibility is None or attempt.eligibility.admits(session))
                     and not (session.times and self._is_straggler(now, session, sessions, attempt))
@@ -522,17 +524,24 @@ class CallScheduler(Core):
             self._drained_at = now
         return attempt
 
-    def may_fit_later(self, now: int, cores: int, memory: int) -> bool:
+    def may_fit_later(self, now: int, needs: Needs) -> bool:
         """Return whether a peer that suits these options may still be found, or return. For any thread."""
-        return self.expects_peers(now) or self._absences.has_fitting(cores, memory)
+        return self.expects_peers(now) or self._absences.has_fitting(needs)
 
-    def explain_misfit(self, cores: int, memory: int, has_files: bool = False) -> str:
+    def holds_back(self, needs: Needs) -> bool:
+        """Return whether a batch with these needs waits here for a reason that would hold for the next one too."""
+        return any(
+            attempt.batch.needs == needs and not (attempt.history or attempt.failures or attempt.eligibility)
+            for attempt in self.unplaced.values()
+        )
+
+    def explain_misfit(self, needs: Needs, has_files: bool = False) -> str:
         """Return why no known peer can ever run a call with these options; empty if one can. For any thread."""
         reasons = {
-            node: session.explain_misfit(cores, memory, has_files)
-            for node, session in list(self.sessions.items())
+            node: session.explain_misfit(needs, has_files) for node, session in list(self.sessions.items())
         }
-        if not (reasons and all(reasons.values())) or (self.legacy_slots and not (cores or has_files)):
+        suits_legacy = self.legacy_slots and not (needs.slots or needs.gpus or needs.labels or has_files)
+        if not (reasons and all(reasons.values())) or suits_legacy:
             return ""
         named = [f"{node}: {why}" for node, why in reasons.items()]
         more = f"; and {len(named) - MISFITS_NAMED} more" if len(named) > MISFITS_NAMED else ""
@@ -587,7 +596,8 @@ class CallScheduler(Core):
         else:
             suitable = list_suitable(now, self.sessions.values(), attempt)
         suits_legacy = bool(self.legacy_slots) and not attempt.needs
-        if session := self._choose(now, list(filter(_get_has_room, suitable)), suitable, attempt):
+        ready = list_with_devices(suitable, attempt, self.unplaced.values()) if batch.gpus else suitable
+        if session := self._choose(now, list(filter(_get_has_room, ready)), suitable, attempt):
             if session.can_start(attempt):
                 self._emit(AttemptStarted(batch.number))
             if batch.memory and not session.status.slots_max:
@@ -600,7 +610,7 @@ class CallScheduler(Core):
             self._emit(AttemptStarted(batch.number))
             self._emit(SendToLegacy(batch.number))
         elif session := self._choose(
-            now, [busy for busy in suitable if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
+            now, [busy for busy in ready if 0 < batch.cost_ns <= busy.prefetch_ns], suitable, attempt
         ):
             session.send(now, attempt)
         elif suitable or suits_legacy or self.expects_peers(now) or self._absences.list_awaited(now, attempt):
@@ -609,7 +619,9 @@ class CallScheduler(Core):
             return self._place(now, attempt)
         elif attempt.failures:
             self._emit(AttemptEnded(*attempt.failures[-1]))
-        elif why := self.explain_misfit(batch.cores, batch.memory, attempt.has_files):
+        elif why := self.explain_misfit(batch.needs, attempt.has_files):
+            if self._absences.expects_newcomer(now, attempt):
+                return False
             self._end(attempt, NotRun(why))
         elif attempt.eligibility and (self.sessions or self._expelled or attempt.eligibility.needs_trust):
             self._end(attempt, NO_ELIGIBLE_PEER)
@@ -688,4 +700,6 @@ class CallScheduler(Core):
                 awaited := self._absences.list_awaited(now, attempt)
             ) and not self._quarantine.list_suitable(now, attempt, may_probe=False):
                 reasons.append(f"{', '.join(awaited)}: no other peer suits them, and they wait {limit}")
+            elif attempt.awaits_newcomer and (why := self.explain_misfit(attempt.batch.needs)):
+                reasons.append(f"another peer, {limit}, because of what a call asks for: {why}")
         return reasons

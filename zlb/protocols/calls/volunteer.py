@@ -100,7 +100,8 @@ class VolunteerFilter:
         elif isinstance(outcome, NotRun):
             outcome = NotRun(clean_text(outcome.why))
         attempt = self._attempts.get(ended.number)
-        return BatchEnded(ended.number, outcome, ended.expired and bool(attempt and attempt.batch.timeout_ns))
+        expired = ended.expired and bool(attempt and attempt.batch.timeout_ns)
+        return BatchEnded(ended.number, outcome, expired, ended.devices)
 
     def _name_blob(self, blob: int) -> None:
         if not blob or blob in self._named or len(self._named) >= limits.VOLUNTEER_BLOBS_MAX:

@@ -8,7 +8,8 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @typedef {object} Snapshot
  * @property {{node: string, name: string, state: string, idle_reason: string, slots: ?number, speed: ?number,
  *   trust: ?number, version: ?string, browser: boolean, load_history: number[], endpoint: ?string, cpu: ?number,
- *   memory_used: ?number, memory_total: ?number, call_speed: ?number, host: ?string}[]} peers
+ *   memory_used: ?number, memory_total: ?number, call_speed: ?number, host: ?string,
+ *   gpus: {name: string, used: number}[]}[]} peers
  * @property {import("./jobs.js").Job[]} jobs
  * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
  *   last_error: string}[]} calls
@@ -71,6 +72,12 @@ function drawPeers({ peers }) {
   const rows = peers.filter((peer) =>
     `${namePeer(peer)} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
   );
+  const devices = rows.flatMap((peer) => peer.gpus.map((gpu) => ({ ...peer, gpu })));
+  table(find("#gpus"), "GPUs", devices, [
+    { title: "Peer", value: namePeer, style: "peer" },
+    { title: "GPU", value: ({ gpu }) => gpu.name, style: "clip", hint: ({ gpu }) => gpu.name },
+    { title: "Taken by calls", value: ({ gpu }) => format.percent(gpu.used), style: "number" },
+  ]);
   table(find("#peers"), "Peers", rows, [
     { title: "Peer", value: namePeer, style: "peer", hint: (peer) => peer.endpoint ?? "" },
     {

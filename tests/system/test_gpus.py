@@ -1,0 +1,69 @@
+"""Finding GPUs, with stand-ins for the vendors' tools."""
+
+import sys
+
+import pytest
+
+from zlb.drivers.system.gpus import CUDA, GPU_VARIABLES, HIP, ORDINAL, ROCR, Gpus, find_gpus
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the stand-ins are shell scripts")
+NVIDIA = {
+    "nvidia-smi": """GPU 0: NVIDIA A100-SXM4-40GB (UUID: GPU-aa11-0)
+  MIG 3g.20gb     Device  0: (UUID: MIG-cc33-0)
+  MIG 3g.20gb     Device  1: (UUID: MIG-GPU-aa11-0/2/0)
+GPU 1: Tesla T4 (UUID: GPU-bb22-0)"""
+}
+AMD = {
+    "rocminfo": "".join(
+        f"Agent\n  Device Type:             {kind}   \n" for kind in ("CPU", "GPU", "DSP", "GPU")
+    )
+}
+INSTANCES = "MIG-cc33-0", "MIG-GPU-aa11-0/2/0"
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    def install(tools, variables, exit_code=0):
+        for name in GPU_VARIABLES:
+            monkeypatch.delenv(name, raising=False)
+        for name, value in (variables | {"PATH": str(tmp_path)}).items():
+            monkeypatch.setenv(name, value)
+        for name, output in tools.items():
+            (tmp_path / name).write_text(f"#!/bin/sh\necho '{output}'\nexit {exit_code}\n")
+            (tmp_path / name).chmod(0o755)
+
+    return install
+
+
+@pytest.mark.parametrize(
+    ("tools", "variables", "wanted", "names", "narrowed"),
+    [
+        (NVIDIA, {}, None, (*INSTANCES, "GPU-bb22-0"), (CUDA,)),
+        (NVIDIA, {}, ["0"], INSTANCES, (CUDA,)),
+        (NVIDIA, {}, ["GPU-bb", "1"], ("GPU-bb22-0",), (CUDA,)),
+        (NVIDIA, {CUDA: "3,2,3,-1,1"}, None, ("3", "2"), (CUDA,)),
+        (NVIDIA, {CUDA: "3,2"}, ["2"], ("2",), (CUDA,)),
+        (NVIDIA, {CUDA: ""}, None, (), (CUDA,)),
+        (NVIDIA, {CUDA: "NoDevFiles"}, None, (), (CUDA,)),
+        (AMD, {}, None, ("0", "1"), (ROCR,)),
+        (AMD, {ROCR: "2,GPU-DEADBEEF"}, None, ("2", "GPU-DEADBEEF"), (ROCR,)),
+        (AMD, {ROCR: "2,3", HIP: "1", CUDA: "0,1"}, None, ("1",), (CUDA, HIP)),
+        (AMD, dict.fromkeys((ROCR, CUDA, ORDINAL), "0,1"), None, ("0", "1"), (CUDA, ORDINAL)),
+    ],
+)
+def test_devices_come_from_the_variables_or_else_the_tool(install, tools, variables, wanted, names, narrowed):
+    install(tools, variables)
+    assert find_gpus(wanted) == Gpus(names, narrowed)
+
+
+@pytest.mark.parametrize("word", ["2", "MIG-", ""])
+def test_a_missing_or_ambiguous_device_is_refused(install, word):
+    install(NVIDIA, {})
+    with pytest.raises(ValueError, match="does not name a GPU of this machine, which has 0, 1"):
+        find_gpus([word])
+
+
+def test_a_failing_tool_is_reported(install, caplog):
+    install(NVIDIA, {}, exit_code=9)
+    assert not find_gpus().names
+    assert "the GPUs that nvidia-smi lists are not used" in caplog.text

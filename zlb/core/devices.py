@@ -1,0 +1,75 @@
+"""How much of each of a machine's GPUs is taken, and the labels by which calls choose machines.
+
+An *amount* of GPUs is an integer, so that shares add up exactly. It is either part of one device, or whole devices.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+from zlb.core.limits import DEVICES_MAX, LABELS_MAX
+
+WHOLE_DEVICE = 10_000
+SHARE_MIN = 0.01
+LABEL = re.compile(r"[\w.:=+-]{1,64}", re.ASCII)
+
+
+def read_gpus(gpus: object) -> float:
+    """Return the option `gpus`, or raise `ValueError`."""
+    try:
+        is_valid = SHARE_MIN <= gpus < 1 or gpus in range(DEVICES_MAX + 1)  # type: ignore[operator]
+    except TypeError:
+        is_valid = False
+    if not is_valid:
+        rule = f"a whole number up to {DEVICES_MAX}, or a share of one device from {SHARE_MIN} to 1"
+        raise ValueError(f"gpus must be {rule}, not {gpus!r}")
+    return float(gpus)  # type: ignore[arg-type]
+
+
+def read_labels(labels: Iterable[str] | str) -> tuple[str, ...]:
+    """Return labels in lower case, as host names are compared. Raise `ValueError`."""
+    given = list(labels) if isinstance(labels, Iterable) and not isinstance(labels, str) else [labels]
+    for label in given:
+        if not (isinstance(label, str) and LABEL.fullmatch(label)):
+            raise ValueError(f"a label must have 1 to 64 letters, digits or any of ._:=+-, not {label!r}")
+    if len(given) > LABELS_MAX:
+        raise ValueError(f"there can be at most {LABELS_MAX} labels, not {len(given)}")
+    return tuple(sorted({label.lower() for label in given}))
+
+
+def list_name_labels(host: str, member: str = "") -> tuple[str, ...]:
+    """Return the labels that a machine has without asking: its host name, also without the domain, and its name."""
+    return read_labels(filter(LABEL.fullmatch, (host, host.partition(".")[0], member)))
+
+
+def to_amount(gpus: float) -> int:
+    """It rounds down, so that three calls with `gpus=1/3` fit one device."""
+    return int(gpus * WHOLE_DEVICE)
+
+
+def find_share(amount: int) -> int:
+    """Return how much of each of its devices an amount takes."""
+    return min(amount, WHOLE_DEVICE)
+
+
+class DeviceAccount:
+    def __init__(self, names: Iterable[str] = ()) -> None:
+        self.used = dict.fromkeys(names, 0)
+
+    def copy(self) -> DeviceAccount:
+        account = DeviceAccount()
+        account.used = self.used.copy()
+        return account
+
+    def choose(self, amount: int) -> tuple[str, ...]:
+        """Return the devices for an amount; none if it does not fit now. Shares are packed, to keep devices whole."""
+        share = find_share(amount)
+        count = -(-amount // share)
+        fitting = [name for name, used in self.used.items() if used + share <= WHOLE_DEVICE]
+        fitting.sort(key=self.used.__getitem__, reverse=True)
+        return tuple(fitting[:count]) if len(fitting) >= count else ()
+
+    def add(self, devices: Sequence[str], amount: int, sign: int = 1) -> None:
+        for name in devices:
+            self.used[name] += sign * find_share(amount)

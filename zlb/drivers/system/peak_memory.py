@@ -1,0 +1,59 @@
+"""Measures the peak resident memory of one batch of calls, in its worker."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from subprocess import Popen
+
+RUSAGE_BYTES = 1 if sys.platform == "darwin" else 1024
+RESET_PEAK = b"5"
+"""For `/proc/PID/clear_refs`."""
+
+
+class PeakMeter:
+    """Measures from its creation on.
+
+    The system keeps only the peak of a process's life. Linux can reset it. Elsewhere it is known only if it has risen.
+    """
+
+    def __init__(self) -> None:
+        self.command_peak = 0
+        """Of the largest process of a command. It is at least what the worker had when it started the command."""
+        self._is_reset = False
+        if sys.platform == "linux":
+            with suppress(OSError), open("/proc/self/clear_refs", "wb", buffering=0) as file:
+                self._is_reset = file.write(RESET_PEAK) > 0
+        self._own_before, self._children_before = _read_peaks()
+
+    def wait(self, process: Popen[bytes]) -> int:
+        """Like `process.wait`, and note the command's peak."""
+        if sys.platform != "win32" and process.returncode is None:
+            _, status, usage = os.wait4(process.pid, 0)
+            process.returncode = os.waitstatus_to_exitcode(status)
+            self.command_peak = max(self.command_peak, usage.ru_maxrss * RUSAGE_BYTES)
+        return process.wait()
+
+    def read(self) -> int:
+        """Return the bytes of the largest process: this one, or a child that has ended. 0 means unknown."""
+        own, children = _read_peaks()
+        if not (self._is_reset or own > self._own_before):
+            return 0
+        return max(own, children if children > self._children_before else 0)
+
+
+def _read_peaks() -> tuple[int, int]:
+    """Return the peak of this process, and that of the largest child that it has waited for."""
+    if sys.platform == "win32":
+        return 0, 0
+    import resource
+
+    own = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * RUSAGE_BYTES
+    if sys.platform == "linux":  # there the figure above includes the process that has started this one
+        with suppress(OSError), open("/proc/self/status", "rb") as file:
+            own = 1024 * sum(int(line.split()[1]) for line in file if line.startswith(b"VmHWM:"))
+    return own, resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * RUSAGE_BYTES
