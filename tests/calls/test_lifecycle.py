@@ -33,7 +33,8 @@ class ManualRunner:
     def __init__(self):
         self.stopped, self.is_closed = [], False
         self.queue = CallQueue(
-            self._start, Mock(capture=lambda *_: NO_PROGRAM, extend=lambda *_: NO_PROGRAM, setup=RunSetup())
+            self._start,
+            Mock(capture=lambda *_: NO_PROGRAM, extend=lambda *_: NO_PROGRAM, setup=RunSetup(), places={}),
         )
 
     def _start(self, feed, on_output):
