@@ -5,6 +5,8 @@ import dataclasses
 import os
 import pickle
 import socket
+import subprocess
+import sys
 from concurrent.futures import CancelledError
 from pathlib import Path
 
@@ -18,6 +20,13 @@ from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.inert_pickles import peek_errors
 
 pytestmark = pytest.mark.slow
+SUBMITS_WITHOUT_RUNNER = """
+import os, zlb, zlb.jobs.submission, tuning
+zlb.jobs.submission.start_runner = lambda folder: None
+def read(x):
+    return os.environ["CALLED"], os.environ["SAME"], tuning.SCALE
+print(zlb.Grid(1).map(read, [1], detach=True, checkpoint="c.db").id)
+"""
 
 
 def detach(desk, *words):
@@ -191,3 +200,21 @@ def test_failures_are_found_without_loading_the_results(tmp_path):
         4: ("KeyError: 4\n",)
     }
     assert not (tmp_path / "sprung").exists()
+
+
+def test_map_warns_about_variables_that_differ_from_those_at_its_submission(desk):
+    """The runner starts late and in another environment, as after a reboot."""
+    Path("tuning.py").write_text("import os\nSCALE = os.environ['IMPORTED']\nUNUSED = SCALE * 2\n")
+    Path("submit.py").write_text(SUBMITS_WITHOUT_RUNNER)
+
+    def run(value, *words):
+        environment = desk.environment | {"SAME": "1", "CALLED": value, "IMPORTED": value}
+        return subprocess.run(
+            [sys.executable, *words], env=environment, capture_output=True, text=True, check=True
+        )
+
+    job = run("early", "submit.py").stdout.strip()
+    warnings = run("late", "-c", f"import zlb; zlb.Grid().job({job!r}).result()").stderr
+    assert "variable CALLED" in warnings and "tuning.SCALE has another value" in warnings
+    assert "SAME" not in warnings and "UNUSED" not in warnings
+    assert "CALLED" in run("early", "submit.py").stderr  # the checkpoint remembers it

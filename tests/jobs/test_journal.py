@@ -192,3 +192,22 @@ def test_other_file_is_not_read_as_a_checkpoint(desk, content):
     Path("x.db").write_bytes(content)
     assert "cannot be read" in desk("logs", "x.db", code=2).err
     assert Path("x.db").read_bytes() == content
+
+
+def test_end_is_not_published_before_the_results_are_committed(desk, monkeypatch):
+    commit, states = store.ResultStore.commit, []
+
+    def commit_slowly(self, is_last=False):
+        if is_last:
+            saves.clear()
+            wait_until(lambda: len(saves) > 2)
+            states.append(list_folders(desk.state_dir)[0].read_summary().state)
+        commit(self, is_last)
+
+    save, saves = recorder.JobRecorder._save, []
+    monkeypatch.setattr(recorder.JobRecorder, "_save", lambda self: (save(self), saves.append(1)))
+    monkeypatch.setattr(recorder, "TICK_S", 0.01)
+    monkeypatch.setattr(store.ResultStore, "commit", commit_slowly)
+    with zlb.Grid(1) as grid:
+        assert list(grid.map(abs, [-1], checkpoint="c.db")) == [1]
+    assert states == ["running"] and list_folders(desk.state_dir)[0].read_summary().state == "complete"

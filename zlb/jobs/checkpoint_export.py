@@ -18,7 +18,7 @@ from zlb.calls.map.checkpoint.code_versions import CodeVersion
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.calls.map.checkpoint.store import NewRow, ResultStore
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
-from zlb.calls.map.checkpoint.watched_inputs import describe_files
+from zlb.calls.map.checkpoint.watched_inputs import DIFFERED, ENVIRONMENT, VARIABLE, describe_files
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.program.digests import RowDigest
 from zlb.calls.worker.value_encoder import KEY_BYTES
@@ -103,6 +103,9 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
         with store.writing() as db:
             journal.add(db, ())
             journal.save_summary(db, summary)
+        if reports := collected.reports:
+            version.inputs |= {ENVIRONMENT + name: [digest] for name, digest in reports.environment.items()}
+            version.inputs |= {VARIABLE + name: [DIFFERED] for name in reports.differing}
         store.write_version(version)
         store.commit()
     return exported

@@ -10,6 +10,7 @@ import os
 import pickle
 import sqlite3
 from collections.abc import Iterable, Sequence
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,6 +18,7 @@ from msgspec import Struct
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.packing.blobs import Blob
+from zlb.calls.program.worker_reports import Expectations, LateReports
 from zlb.calls.worker.buffers import open_source
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import JobFolder
@@ -55,6 +57,8 @@ class SubmissionNote(Struct):
     """The directory by which peers prove that they share the submitter's."""
     is_complete: bool = False
     """Whether every item has succeeded and is here."""
+    expected: Expectations | None = None
+    """What the reports of the workers are compared with."""
 
 
 class SubmittedItem(NamedTuple):
@@ -165,6 +169,11 @@ class Collected:
             "UPDATE deliveries SET is_exported = 1 WHERE position = ?", zip(positions, strict=True)
         )
 
+    @cached_property
+    def reports(self) -> LateReports | None:
+        expected = self.read_note()[0].expected
+        return expected and LateReports(expected)
+
     def unpack(self, position: int) -> tuple[KeptDelivery, Unpacked]:
         """This loads pickles, and so may import the program's modules."""
         if self._unpacked is None or self._unpacked[0] != position:
@@ -180,6 +189,8 @@ class Collected:
             os.fspath(self.folder.path / kept.results_file) if kept.results_file else kept.results
         )
         if kept.is_packed:
+            if self.reports:  # another reader of the job in this process may have registered its own
+                self.reports.listen()
             return MapDelivery(
                 len(kept.numbers), Blob(data) if kept.has_buffers else bytes(data), kept.peer
             ).unpack()

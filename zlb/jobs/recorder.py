@@ -111,12 +111,15 @@ class JobRecorder:
             prune_records(self._folder.state_dir)
 
     def _save(self) -> None:
+        is_stored = self._has_ended.is_set()
         if self._writes_journal and self._journal.has_news:
             self._db = self._db or open_journal_file(self._folder.path / "journal.db")
             self._journal.write(self._db)
             _drop_oldest(self._db)
             self._db.commit()
-        self._folder.write_summary(self._journal.summarize())
+        summary = self._journal.summarize()
+        if summary.is_open or is_stored:  # whoever sees the end expects all results to be committed
+            self._folder.write_summary(summary)
 
     def _follow_control(self) -> None:
         control, earlier = self._folder.read_control(), self._control

@@ -147,7 +147,7 @@ class Submission:
             packer.pack_rows()
             packer.pack_plan(self._complete_rules(detached.rules))
             upload.finish()
-            collected.write_note(self._make_note(detached, checkpoint), 0)
+            collected.write_note(self._make_note(detached, checkpoint, queue.program), 0)
             collected.commit()
         counts = {"total": packer.total, "done": packer.resumed, "resumed": packer.resumed}
         progress = replace(self._summary.progress, name=packer.name, **counts)
@@ -197,7 +197,9 @@ class Submission:
             endpoints=None if follows_grid else target.endpoints, banned=tuple(read_bans(target.state_dir))
         )
 
-    def _make_note(self, detached: DetachedMap, checkpoint: MapCheckpoint) -> SubmissionNote:
+    def _make_note(
+        self, detached: DetachedMap, checkpoint: MapCheckpoint, program: ProgramTracker
+    ) -> SubmissionNote:
         options = detached.options
         spool = (
             f"{detached.checkpoint.absolute()}.output" if detached.checkpoint else self.folder.path / "output"
@@ -213,6 +215,7 @@ class Submission:
             detached.return_exceptions,
             detached.report,
             self.token,
+            expected=program.freeze_expectations(),
         )
 
     @contextmanager

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
 from types import ModuleType
 from typing import Any
@@ -58,6 +58,14 @@ class Doubts:
         with self._lock:
             self._texts.setdefault(variable, (topic, text))
             self._warn_about_reached(is_new=True)
+
+    def select_reached(self, variables: Collection[Variable]) -> list[Variable]:
+        with self._lock:
+            try:
+                self._walk_pickles()
+                return list(filter(self._walk.has_met, variables))
+            except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
+                return list(variables)
 
     def _warn_about_reached(self, is_new: bool = False) -> None:
         with self._lock:

@@ -28,7 +28,7 @@ from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.object_graph import ObjectGraph
 from zlb.calls.program.variable_changes import SET_UP, Comparison, Keys, format_variable
 from zlb.calls.program.watched_modules import WatchedModule, is_data
-from zlb.calls.program.worker_reports import WorkerReports
+from zlb.calls.program.worker_reports import ExpectedVariable, WorkerReports, explain_variable
 from zlb.calls.worker.imports import IMPORTED
 from zlb.calls.worker.module_digests import list_entries
 from zlb.calls.worker.module_variables import IN_PLACE, Change, ModuleChanges, Place, Variable
@@ -207,13 +207,19 @@ class ModuleWatcher:
         if variable is None or digest == expected or digest == self._expect_with_env(variable[0]).get(entry):
             return
         name = format_variable(variable, keys)
-        remedy = (
-            "To use yours, pass it as an argument, set it in Grid(initializer=...), or name the environment variable "
-            "that it comes from in env=. If it is meant to differ, compute it in a function."
-        )
-        self.doubts.add(
-            variable, name, f"{name} has another value on {where or 'a peer'}, and calls use that. {remedy}"
-        )
+        self.doubts.add(variable, name, explain_variable(name, where))
+
+    def list_expected(self) -> dict[str, ExpectedVariable]:
+        """Return what workers should report for the variables that calls can reach."""
+        variables = {variable for variable, _, _ in self._expected.values()}
+        reached = set(self.doubts.select_reached(variables)) if variables else set()
+        return {
+            entry: ExpectedVariable(
+                format_variable(variable, keys), digest, self._expect_with_env(variable[0]).get(entry, digest)
+            )
+            for entry, (variable, keys, digest) in self._expected.items()
+            if variable in reached
+        }
 
     def _expect_with_env(self, module: str) -> dict[str, str]:
         if module not in self._with_env and (env := self._reports.env.read_differing()):

@@ -23,7 +23,7 @@ from zlb.calls.packing.own_modules import (
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
 from zlb.calls.program.environment import NamedVariables, Values, prepend_variables
 from zlb.calls.program.module_state import ModuleWatcher
-from zlb.calls.program.worker_reports import WorkerReports
+from zlb.calls.program.worker_reports import Expectations, WorkerReports
 from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
 from zlb.calls.worker.module_digests import find_homes, read_variables
 from zlb.calls.worker.module_variables import ModuleChanges, Place
@@ -143,6 +143,10 @@ class ProgramTracker:
                 blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
                 self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
             return self._program
+
+    def freeze_expectations(self) -> Expectations:
+        with self._lock:
+            return Expectations.freeze(self.reports, self._watcher.list_expected())
 
     def extend(
         self, program: Program, arguments: PackedArguments | None = None, modules: Collection[str] = ()

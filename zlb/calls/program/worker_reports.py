@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import NamedTuple
 
 from zlb.calls.packing.pickled_calls import report_receivers, warn_once
 from zlb.calls.packing.resources import WORKER_VARIABLES
@@ -57,6 +58,67 @@ class WorkerReports:
             if os.environ.get(name) != value:
                 del self.agreeing[name]
                 _warn(name, "")
+
+
+class ExpectedVariable(NamedTuple):
+    name: str
+    digest: str
+    digest_with_env: str
+
+
+class Expectations(NamedTuple):
+    """What a program had when it detached a map. Only the submitter's machine stores this."""
+
+    address: str
+    environment: dict[str, str]
+    """A digest of each variable that was set."""
+    sent: list[str]
+    """The names of the environment variables that workers get from zlb."""
+    variables: dict[str, ExpectedVariable]
+
+    @classmethod
+    def freeze(cls, reports: WorkerReports, variables: dict[str, ExpectedVariable]) -> Expectations:
+        environment = {name: digest_text(value) for name, value in os.environ.items() if name.isascii()}
+        return cls(reports.address, environment, [*WORKER_VARIABLES, *reports.env.names], variables)
+
+
+class LateReports:
+    """Compares the reports in a detached map's results, in whichever process loads them."""
+
+    def __init__(self, expected: Expectations) -> None:
+        self._expected = expected
+        self.environment: dict[str, str] = {}
+        """As in `WorkerReports`."""
+        self.differing: set[str] = set()
+
+    def listen(self) -> None:
+        report_receivers[self._expected.address] = self
+
+    def receive(self, digests: dict[str, str], where: str) -> None:
+        for entry, digest in digests.items():
+            variable = self._expected.variables.get(entry)
+            if variable and digest not in (variable.digest, variable.digest_with_env):
+                self.differing.add(variable.name)
+                warn_once(variable.name, explain_variable(variable.name, where))
+            elif entry.startswith("$") and entry.isascii():
+                self._compare(entry[1:], digest, where)
+
+    def _compare(self, name: str, digest: str, where: str) -> None:
+        if name in self._expected.sent or len(self.environment) >= VARIABLES_MAX:
+            return
+        if digest == self._expected.environment.get(name, digest_text(None)):
+            self.environment.setdefault(name, digest)
+        else:
+            self.environment[name] = digest
+            _warn(name, where)
+
+
+def explain_variable(name: str, where: str) -> str:
+    return (
+        f"{name} has another value on {where or 'a peer'}, and calls use that. "
+        "To use yours, pass it as an argument, set it in Grid(initializer=...), or name the environment variable "
+        "that it comes from in env=. If it is meant to differ, compute it in a function."
+    )
 
 
 def _warn(name: str, where: str) -> None:

@@ -30,6 +30,7 @@ PACKAGE, FILE, ENVIRONMENT, VARIABLE = (
     "the environment variable ",
     "the variable ",
 )
+DIFFERED = "differed in a worker"
 _OWN_DEPENDENCIES = WORKER_PACKAGES | {"pyzmq", "cryptography", "click", "rich"}
 
 Records = dict[str, list[str]]
@@ -129,7 +130,7 @@ class WatchedInputs:
         doubtful = (
             name for name, variable in list(self._reports.differing.items()) if self._walk.has_met(variable)
         )
-        news: Records = {VARIABLE + name: ["differed in a worker"] for name in doubtful}
+        news: Records = {VARIABLE + name: [DIFFERED] for name in doubtful}
         for variable, digest in list(self._reports.environment.items()):
             if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
                 news[ENVIRONMENT + variable] = [digest]
