@@ -109,14 +109,14 @@ def test_job_that_does_not_fit_is_refused_and_leaves_nothing(desk):
 
 
 def test_results_that_do_not_fit_stop_the_job_and_are_not_dropped(desk):
-    desk.environment["ZLB_KEEPER_BYTES"] = "3000000"
-    words = "-j1", "-k", "--return", "{}", "head -c 2000000 /dev/zero >{}; echo {}", ":::", "a", "b"
+    desk.environment["ZLB_KEEPER_BYTES"] = "15000000"
+    words = "-j1", "-k", "--return", "{}", "head -c 8000000 /dev/zero >{}; echo {}", ":::", "a", "b"
     job, _ = detach(desk, *words)
     answer = desk("wait", job, code=6)
     assert answer.out == "a\n" and "zlb forget" in answer.err
     del desk.environment["ZLB_KEEPER_BYTES"]
     desk("retry", job)
-    assert desk("wait", job).out == "a\nb\n" and Path("b").stat().st_size == 2_000_000
+    assert desk("wait", job).out == "a\nb\n" and Path("b").stat().st_size == 8_000_000
 
 
 def test_map_takes_a_snapshot_of_its_arguments_and_files(desk):

@@ -340,7 +340,7 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
             state_dir = ctx.meta.get(STATE_DIR)
             if state_dir and os.path.exists(state_dir / GRID_FILE):  # the grid may have trackers elsewhere
                 return f". Name your grid's tracker with --tracker HOST:7101; only if it has none: {start}"
-            return f". Jobs are kept by trackers; to start one here: {start}"
+            return f". Searches are kept by trackers; to start one here: {start}"
         case NobodyAnswers(role="peer", endpoints=(types.DEFAULT_PEER,)):
             return f". To start one here: {suggest('peer')}"
     return ""
