@@ -94,7 +94,7 @@ def test_a_peer_tells_its_own_leaving_from_a_result_and_a_crash(before, end, aft
 
 
 def test_a_pause_interrupts_the_calls_of_an_older_submitter(monkeypatch):
-    monkeypatch.setattr(submitter, "RunOpen", lambda *fields, moves_frozen: RunOpen(*fields[:5]))
+    monkeypatch.setattr(submitter, "RunOpen", lambda *fields, **_: RunOpen(*fields[:5]))
     scenario = start(1, 40)
     stall(scenario, "pause", 1)
     assert scenario.calls[0].starts == 2
