@@ -15,10 +15,9 @@ import zlb
 from tests.support.grid_machines import GridMachines
 from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
+from zlb.calls.commands.endings import read_ending
 from zlb.calls.commands.execution import ShellCommand
-from zlb.calls.map.result_iterator import CallOutcome
 from zlb.calls.packing.volunteer_setup import WITHHELD
-from zlb.cli.output.run_report import _read_ending
 from zlb.core.endpoints import shown, with_key
 from zlb.drivers.curve import own_curve_key
 from zlb.membership.bans import list_bans
@@ -184,6 +183,14 @@ def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, vol
     assert not list_distrusted(volunteers)
 
 
+@pytest.mark.parametrize("verify", ["quorum:2", "spot:1"])
+def test_the_order_of_a_set_of_strings_gets_no_honest_volunteer_banned(open_grid, volunteers, verify):
+    with open_grid("ann", "bob") as grid:
+        orders = grid.options(verify=verify).map(lambda _: "".join(set("abcdefghijklmnop")), range(4))
+        assert len(set(orders)) == 1
+    assert not list_distrusted(volunteers)
+
+
 def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tmp_path):
     def hang(marker, seconds=ENOUGH_S):
         Path(marker).touch()
@@ -219,7 +226,7 @@ def test_a_command_of_an_old_submitter_runs_on_a_volunteer_and_a_forged_result_i
     command = ShellCommand("", "echo found", (), "")
     with open_grid("eve") as grid:
         assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
-    assert "not the output" in _read_ending(CallOutcome(0, ("text", 1), None, "eve", False)).error
+    assert "not the output" in read_ending(("text", 1), None).error
 
 
 def test_commands_run_on_volunteers_under_a_quorum(open_grid, volunteers, environment):

@@ -53,6 +53,8 @@ class RunSetup(CallItem, frozen=True, tag=1):
     """Packages to install, one PEP 508 requirement per line. Only those of the first set-up count."""
     files: BlobIds = ()
     """Files that all calls find in their working directory: a manifest, then the contents."""
+    fixes_hashes: bool = False
+    """Workers start with the same hash seed everywhere, so that honest machines iterate over a set in one order."""
 
     @property
     def blobs(self) -> BlobIds:

@@ -20,6 +20,7 @@ THREAD_VARIABLES = (
 CORES_VARIABLE = "ZLB_CORES"
 """The number of cores that a call may use, for grids that are created within calls."""
 DEPTH_VARIABLE = "ZLB_CALL_DEPTH"
+SEED_VARIABLE = "PYTHONHASHSEED"
 WORKER_VARIABLES = (*THREAD_VARIABLES, CORES_VARIABLE, DEPTH_VARIABLE)
 
 

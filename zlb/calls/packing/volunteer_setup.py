@@ -32,7 +32,7 @@ def ask_for_data(program: Program, for_volunteers: bool = False) -> Program:
         settings = intern(pickle.dumps(fields))
         # A value that refers to its own key would never be freed.
         variants[key] = (
-            replace(program.setup, settings=settings.id),
+            replace(program.setup, settings=settings.id, fixes_hashes=for_volunteers),
             None if settings is original else settings,
         )
     setup, changed = variants[key]

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Returned
-from zlb.calls.packing.resources import WORKER_VARIABLES
+from zlb.calls.packing.resources import SEED_VARIABLE, WORKER_VARIABLES
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.calls.worker import loop
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source
@@ -123,6 +123,8 @@ class ConfinedWorker(WorkerHandle):
                 )
             )
             variables = {name: environment[name] for name in WORKER_VARIABLES}
+            if SEED_VARIABLE in environment:
+                variables[SEED_VARIABLE] = environment[SEED_VARIABLE]
             process = subprocess.Popen(
                 line,
                 pass_fds=[*own, *descriptors],

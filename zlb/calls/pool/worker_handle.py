@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
-from zlb.calls.packing.resources import make_worker_environment
+from zlb.calls.packing.resources import SEED_VARIABLE, make_worker_environment
 from zlb.calls.pool.device_holders import kill_helpers
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
 from zlb.calls.worker import loop, start
@@ -82,6 +82,8 @@ class WorkerHandle(WorkerProcess):
         # Without -u, C libraries buffer their output until exit.
         command = [python or sys.executable, "-Pu", start.__file__]
         environment = make_worker_environment(slots, cores, setup.depth, python)
+        if setup.fixes_hashes:
+            environment[SEED_VARIABLE] = "0"
         super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)})
         self.generation, self._cores = setup.generation, cores
         self.batches: deque[Batch] = deque()
