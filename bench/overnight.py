@@ -178,6 +178,18 @@ def measure_file(size: int) -> dict[str, float]:
     }
 
 
+def print_figures(found: dict[str, list[dict[str, float]]]) -> None:
+    summary = common.summarize_rounds(found)
+    common.print_table(
+        ("", "median", "min", "max"),
+        [
+            (name, *(f"{value:,.{3 if value < 10 else 0}f}" for value in spread.values()))
+            for part in summary.values()
+            for name, spread in part.items()
+        ],
+    )
+
+
 @click.command(help=__doc__)
 @common.options(3, 5.0, "How long each map of 10 ms calls takes.")
 @click.argument(
@@ -224,15 +236,7 @@ def main(
                 os.environ["ZLB_STATE_DIR"] = os.environ["PARALLEL_HOME"] = directory
                 os.environ["XDG_CACHE_HOME"] = directory
                 figures.append(measures[part]())
-    summary = common.summarize_rounds(found)
-    common.print_table(
-        ("", "median", "min", "max"),
-        [
-            (name, *(f"{value:,.{3 if value < 10 else 0}f}" for value in spread.values()))
-            for part in summary.values()
-            for name, spread in part.items()
-        ],
-    )
+    print_figures(found)
     if save:
         common.record("overnight", {"items": items, "results": results, "megabytes": megabytes}, found)
 

@@ -2,10 +2,10 @@
 
 Three trackers and four peers each get a network namespace. Two peers and the users are behind NAT on slow links, and
 one of those peers loses its network for a minute. Where namespaces are not permitted, everything runs on loopback.
-Users submit searches to the trackers or directly to peers, and Python calls to the peers behind NAT. Meanwhile
-processes are killed, paused, stopped and started again: any of them, the leader, a coordinator, a client, all at once.
-The peers that run functions also rest, and some calls hide the interrupt that a stop sends them.
-After the first power cut one tracker and one peer are only paused, so that leaks have time to show.
+Users submit searches to the trackers or directly to peers, and Python calls to the peers behind NAT, which also keep
+detached jobs. Meanwhile processes are killed, paused, stopped and started again: any of them, the leader, a
+coordinator, a client, all at once. The peers that run functions also rest, and some calls hide the interrupt that a
+stop sends them. After the first power cut one tracker and one peer are only paused, so that leaks have time to show.
 
 Each job must bring exactly the known hits, test all of its range, and have a certificate that verifies. No process may
 end by itself, ignore SIGTERM, or print a traceback or a failed assertion. In the calm after the storm no process may
@@ -47,6 +47,8 @@ FUNCTION_PEERS = PEERS[2:]
 OUTAGE_S = 60
 LANES = "tracker", "tracker", "peer"
 """Where each user submits jobs, one after another."""
+PROGRAMS = {"calls": "Python programs", "jobs": "detached jobs"}
+"""The modules `storm_NAME`."""
 ACTS = {
     "kill": 30,
     "pause": 20,
@@ -279,10 +281,14 @@ class User:
             raise Fault(f"{self.name}: [{start}, {stop}): {hits}; {untested} integers untested; {done}")
 
 
-async def run_calls(storm: Storm, until_s: float) -> None:
+async def run_programs(storm: Storm, until_s: float) -> None:
+    await asyncio.gather(*(run_program(storm, name, until_s) for name in PROGRAMS))
+
+
+async def run_program(storm: Storm, name: str, until_s: float) -> None:
     """Run a Python program again and again, until it has succeeded after `until_s`."""
-    logbook, dice = storm.logbook, storm.dice("calls")
-    shell = Shell("calls", storm.user_site, logbook, module="storm_calls")
+    logbook, dice = storm.logbook, storm.dice(name)
+    shell = Shell(name, storm.user_site, logbook, module=f"storm_{name}")
     while True:
         began, events = logbook.elapsed_s(), Events()
         try:
@@ -290,12 +296,12 @@ async def run_calls(storm: Storm, until_s: float) -> None:
                 while not is_done(events):
                     events = await shell.run(str(dice.random()), *storm.options("tracker", dice)[1::2])
         except TimeoutError:
-            logbook.add_fault(Fault(f"calls: no end after {STUCK_S} s"))
+            logbook.add_fault(Fault(f"{name}: no end after {STUCK_S} s"))
         except Fault as fault:
             logbook.add_fault(fault)
         else:
-            logbook.counts["exact Python programs"] += 1
-            logbook.say(f"calls: exact, {logbook.elapsed_s() - began:.1f} s")
+            logbook.counts[f"exact {PROGRAMS[name]}"] += 1
+            logbook.say(f"{name}: exact, {logbook.elapsed_s() - began:.1f} s")
         if logbook.elapsed_s() >= until_s:
             return
 
@@ -341,7 +347,7 @@ async def run_storm(storm: Storm, seconds: float) -> None:
         keepers = [group.create_task(daemon.keep_running()) for daemon in storm.daemons.values()]
         await storm.wait_until_healed()
         logbook.say("the grid is up")
-        await asyncio.gather(run_calls(storm, 0), *(user.submit_job(0, SIZE // 2) for user in users))
+        await asyncio.gather(run_programs(storm, 0), *(user.submit_job(0, SIZE // 2) for user in users))
         await storm.wait_until_healed()
         before = storm.figures()
         until_s = max(seconds - CALM_S, logbook.elapsed_s() + seconds / 2)
@@ -349,7 +355,7 @@ async def run_storm(storm: Storm, seconds: float) -> None:
         await asyncio.gather(
             storm.rage(until_s),
             storm.cut_network(until_s),
-            run_calls(storm, until_s),
+            run_programs(storm, until_s),
             *(user.submit_jobs(until_s) for user in users),
         )
         logbook.say("the storm is over")

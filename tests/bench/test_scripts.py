@@ -23,6 +23,7 @@ NO_BENCHMARKS = {
     "slurm",
     "storm",
     "storm_calls",
+    "storm_jobs",
 }
 """Run by tests of their own, by other benchmarks, and by bin/check. `sklearn_search` needs downloads, `slurm` root."""
 NO_TIME = ("--seconds", "0")
@@ -39,6 +40,7 @@ PARTS = {
     "mining": ("--cores", "1", *NO_TIME),
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
+    "jobs": ("--items", "4", "--many", "40", *NO_TIME),
     "overnight": ("--items", "5", "--results", "20", "--megabytes", "2", *NO_TIME),
     "remote_calls": ("zlb",),
     "scale": (

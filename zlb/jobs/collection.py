@@ -28,6 +28,7 @@ from zlb.calls.packing.spool import Spool
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
+from zlb.core.ids import Endpoint
 from zlb.core.limits import JOB_PIECE_BYTES, RUNNER_CRASHES_MAX
 from zlb.core.timers import Backoff
 from zlb.drivers.system.locks import lock_file
@@ -140,7 +141,10 @@ class Collection:
         if self._calls is None:
             place, state_dir = (self.note.keeper_state_dir, self._folder.job), self._folder.state_dir
             if keeper := self._record.keeper:
-                self._calls = RemoteKeeperCalls(*place, keeper, find_grid_peers(state_dir), state_dir)
+                endpoints = dict.fromkeys(
+                    [*map(Endpoint, self._record.endpoints), *find_grid_peers(state_dir)]
+                )
+                self._calls = RemoteKeeperCalls(*place, keeper, list(endpoints), state_dir)
             else:
                 self._calls = KeeperCalls(os.fspath(state_dir), self._folder.job)
         return self._calls

@@ -55,6 +55,8 @@ class JobRecord(Struct, frozen=True):
     """An absolute path on the submitter."""
     keeper: str = ""
     """In the submitter's copy of a detached job: the fingerprint of its keeper, unless that is this machine."""
+    endpoints: tuple[str, ...] = ()
+    """In that copy too: the peers or trackers that the submitter was told to use. Its grid may not know them."""
 
     @property
     def is_detached(self) -> bool:

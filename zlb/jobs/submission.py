@@ -169,7 +169,8 @@ class Submission:
             return
         control = JobControl(grant=sign_grant(self.folder, offer.key))
         self.folder.change_control(lambda _: control)
-        self.folder.write_record(replace(record, keeper=find_machine(node)))
+        named = () if self._target.follows_grid else self._target.endpoints
+        self.folder.write_record(replace(record, keeper=find_machine(node), endpoints=named))
         self.calls.submit(keeper_disk.commit_job, replace(record, checkpoint=""), control).result()
         self._is_stored = True
         try:

@@ -1,0 +1,119 @@
+"""What journals and detaching cost, and whether a job of a million items stays cheap to keep and to ask about.
+
+All use two local slots, so the keeper is a background process. Commands are timed as whole processes, and a detached
+run from its submission until `zlb wait` has collected it.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import chdir, suppress
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import click
+import common
+import psutil
+from overnight import print_figures, time_call
+from remote_calls import burn
+
+import zlb
+from zlb.jobs.folder import JobFolder
+
+ZLB = sys.executable, "-m", "zlb"
+WITHOUT_JOURNAL = """import runpy, zlb.api.command_grid
+zlb.api.command_grid.CommandGrid._open_journal = lambda *_: None
+runpy.run_module("zlb", run_name="__main__")"""
+SAMPLE_S = 0.2
+
+
+def run(*command: str, lines: bytes = b"") -> str:
+    return subprocess.run(command, input=lines, check=True, stdout=subprocess.PIPE).stdout.decode().strip()
+
+
+def measure_commands(count: int) -> dict[str, float]:
+    lines = "".join(f"{number}\n" for number in range(count)).encode()
+    words = "run", "--quiet", "-j2", "true"
+    attached = time_call(partial(run, *ZLB, *words, lines=lines))
+    bare = time_call(partial(run, sys.executable, "-c", WITHOUT_JOURNAL, *words, lines=lines))
+
+    def detach() -> None:
+        run(*ZLB, "wait", "--quiet", run(*ZLB, words[0], "--detach", *words[1:], lines=lines))
+
+    return {
+        "trivial commands, items/s": count / attached,
+        "trivial commands, time with a journal / without": attached / bare,
+        "trivial commands, rate detached / attached": attached / time_call(detach),
+    }
+
+
+def measure_calls(seconds: float) -> dict[str, float]:
+    """A map has a journal only with a checkpoint, so both have one."""
+    items = [0.01 + number * 1e-9 for number in range(max(2, int(seconds * 200)))]
+    with zlb.Grid(2) as grid:
+        list(grid.map(burn, items[:20], checkpoint="warm.db"))
+        attached = time_call(lambda: list(grid.map(burn, items, checkpoint="with.db")))
+        with mock.patch.object(zlb.Grid, "_open_journal", return_value=None):
+            bare = time_call(lambda: list(grid.map(burn, items, checkpoint="without.db")))
+        detached = time_call(lambda: grid.map(burn, items, detach=True).result())
+    return {
+        "10 ms calls, time with a journal / without": attached / bare,
+        "10 ms calls, rate detached / attached": attached / detached,
+    }
+
+
+def measure_size(count: int) -> dict[str, float]:
+    figures = {}
+    for size in (count // 10, count):
+        job = zlb.Grid(2).map(abs, range(size), detach=True)
+        figures[f"{size:,} items, keeper's peak MB"] = watch_runner(job) / 1e6
+    for words in (("status",), ("logs", "--failed")):
+        figures[f"{count:,} items, zlb {' '.join(words)}, s"] = time_call(partial(run, *ZLB, *words, job.id))
+    folder = JobFolder.locate(Path(os.environ["ZLB_STATE_DIR"]), job.id)
+    figures[f"{count:,} items, bytes per item on disk"] = folder.measure() / count
+    assert sum(job) == sum(range(count))
+    return figures
+
+
+def watch_runner(job: zlb.DetachedJob) -> int:
+    """Wait for the job's end, and return the most memory that its runner was seen to use."""
+    peak = 0
+    while not job.done():
+        for child in psutil.Process().children():
+            with suppress(psutil.NoSuchProcess):
+                if "zlb.jobs.runner" in child.cmdline():
+                    peak = max(peak, child.memory_info().rss)
+        time.sleep(SAMPLE_S)
+    return peak
+
+
+@click.command(help=__doc__)
+@common.options(3, 15.0, "How long each map of 10 ms calls takes.")
+@click.argument("parts", nargs=-1, type=click.Choice(["commands", "calls", "size"]))
+@click.option("--items", default=20_000, show_default=True, help="Commands to run.")
+@click.option("--many", default=1_000_000, show_default=True, help="Items of the large job.")
+def main(rounds: int, seconds: float, save: bool, parts: Sequence[str], items: int, many: int) -> None:
+    measures = {
+        "commands": partial(measure_commands, items),
+        "calls": partial(measure_calls, seconds),
+        "size": partial(measure_size, many),
+    }
+    found: dict[str, list[dict[str, float]]] = {part: [] for part in parts or measures}
+    for _ in range(rounds):
+        for part, figures in found.items():
+            with tempfile.TemporaryDirectory() as directory, chdir(directory):
+                os.environ["ZLB_STATE_DIR"] = os.environ["XDG_CACHE_HOME"] = directory
+                figures.append(measures[part]())
+    print_figures(found)
+    if save:
+        common.record("jobs", {"items": items, "many": many, "seconds": seconds}, found)
+
+
+if __name__ == "__main__":
+    main()
