@@ -88,7 +88,7 @@ def test_help_is_grouped_and_whole() -> None:
     output = "json progress quiet verbose color no-color version help"
     for name in f"{options} {stop} {more} {output}".split():
         assert f"--{name}" in said
-    assert "[default: 0:2**32]" in re.sub(r"\s+", " ", said)
+    assert "[default: 0:2**32, or all strings" in re.sub(r"\s+", " ", said)
 
 
 COMMANDS = [group.get_command(CONTEXT, name) for name in group.list_commands(CONTEXT)]

@@ -12,9 +12,9 @@ from typing import TextIO
 
 import pytest
 
-from zlb.cli.commands.tracker import TrackerJournal
+from zlb.cli.commands.tracker import TrackerLog
 from zlb.cli.output import screen
-from zlb.cli.output.event_log import Journal
+from zlb.cli.output.event_log import EventLog
 from zlb.cli.output.screen import Screen
 from zlb.cli.output.writer import Writer
 from zlb.core.errors import ErrorCode, ZlbError
@@ -162,7 +162,7 @@ def test_signs_that_the_terminal_does_not_know_end_nothing(monkeypatch: pytest.M
 def test_a_journal_says_how_many_lines_nobody_read(use: Use) -> None:
     stream, reader = stopped_terminal(use)
     total = OUTPUT_LINES_MAX + 500
-    with Journal(as_json=False, quiet=False, verbose=False) as journal:
+    with EventLog(as_json=False, quiet=False, verbose=False) as journal:
         for number in range(total):
             journal.write("event", f"line {number}")
         termios.tcflow(stream, termios.TCOON)
@@ -225,7 +225,7 @@ def test_after_a_second_interrupt_nobody_waits_for_a_stopped_terminal(use: Use) 
 
 def test_a_quiet_tracker_still_warns_and_repeats_no_refusal(capfd: pytest.CaptureFixture[str]) -> None:
     refusal = NeighbourRefused("b", ErrorCode.DENIED, "no")
-    with TrackerJournal(as_json=False, quiet=True, verbose=False) as journal:
+    with TrackerLog(as_json=False, quiet=True, verbose=False) as journal:
         for event in (RoleChanged("leader", 1, None), Notice("two clusters"), refusal, refusal):
             journal.on_event(event)
     assert capfd.readouterr() == ("", "two clusters\nb refused: no\n")

@@ -8,7 +8,7 @@
  collected                                     runner ── MapCalls ── calls, under the grant ──► any peers
      ▲                                              │
      │                                              ▼
- collection ◄─ calls of keeper_disk ────────── kept_results, with the journal
+ collection ◄─ calls of keeper_disk ────────── keeper_store, with the journal
  lookup ◄───── JOB_REQUEST, JOB_REPLY ───────► keeper_service
 ```
 

@@ -40,9 +40,9 @@ from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.kept_results import KeptResults
+from zlb.jobs.keeper_store import KeeperStore
 from zlb.jobs.recorder import JobRecorder
-from zlb.jobs.stored_map import MapReader, StoredRow
+from zlb.jobs.stored_map import MapReader, StoredItem
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.job_messages import JobGrant
 
@@ -75,8 +75,8 @@ class _Round:
         self._first = folder.read_record().first_summary
         self._reader = MapReader(folder.path)
         self._rules = self._reader.plan.rules
-        self._store = KeptResults(folder, number, self._first.kind == "commands")
-        self._rows: dict[int, StoredRow] = {}
+        self._store = KeeperStore(folder, number, self._first.kind == "commands")
+        self._rows: dict[int, StoredItem] = {}
         """Those that the map is reading, by the number of their call."""
         self._summary = self._resume_summary()
         read_ending = (
@@ -204,7 +204,7 @@ class _Round:
 class _NoticeHandler(logging.Handler):
     """Keeps the warnings that an attached run would have printed, for whoever collects the job."""
 
-    def __init__(self, store: KeptResults) -> None:
+    def __init__(self, store: KeeperStore) -> None:
         super().__init__(logging.WARNING)
         self._store = store
 

@@ -46,7 +46,7 @@ class BlobPlace(NamedTuple):
     object from "put", or other "data"."""
 
 
-class StoredRow(NamedTuple):
+class StoredItem(NamedTuple):
     number: int
     text: str
     """For the journal."""
@@ -96,7 +96,7 @@ class MapWriter:
         append(ROWS, b"")
 
     def add_plain(self, number: int, text: str, row: tuple[Any, ...]) -> None:
-        self._append(ROWS, pickle.dumps(tuple(StoredRow(number, text, row)), 5))
+        self._append(ROWS, pickle.dumps(tuple(StoredItem(number, text, row)), 5))
 
     def add_packed(
         self,
@@ -108,7 +108,7 @@ class MapWriter:
     ) -> None:
         """Raise `OSError` if one of the user's files has changed meanwhile."""
         head, buffers = self._add_blobs(arguments.head), self._add_blobs(arguments.buffers)
-        row = StoredRow(number, text, None, head, arguments.tail, buffers, self._add_blobs(files), outputs)
+        row = StoredItem(number, text, None, head, arguments.tail, buffers, self._add_blobs(files), outputs)
         self._append(ROWS, pickle.dumps(tuple(row), 5))
 
     def finish(
@@ -182,12 +182,12 @@ class MapReader:
         (fields["settings"],) = fields["settings"]
         return Program(RunSetup(**fields), blobs, self.plan.needs)
 
-    def list_rows(self) -> Iterator[StoredRow]:
+    def list_rows(self) -> Iterator[StoredItem]:
         with (self._folder / ROWS).open("rb") as file:
             while file.peek(1):
-                yield StoredRow(*pickle.load(file))
+                yield StoredItem(*pickle.load(file))
 
-    def open_row(self, stored: StoredRow) -> Row:
+    def open_row(self, stored: StoredItem) -> Row:
         if stored.plain is not None:
             return stored.plain
         files = None

@@ -136,7 +136,7 @@ class Submission:
         with self._explain_errors():
             self.folder.make()
             self._has_begun = True
-            upload = _Upload(
+            upload = _JobUpload(
                 self.calls, self.calls.submit(keeper_disk.begin_job).result(), self._explain_errors
             )
         with ExitStack() as stack:
@@ -361,7 +361,7 @@ def _holds_shared(row: Sequence[object]) -> bool:
     return any(type(value) is Shared or (type(value) is tuple and _holds_shared(value)) for value in row)
 
 
-class _Upload:
+class _JobUpload:
     """Gathers what is appended to the job's files into calls, of which a few are under way at once."""
 
     def __init__(

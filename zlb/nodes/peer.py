@@ -50,6 +50,7 @@ from zlb.core.work import (
     SearchRange,
     cannot_check,
 )
+from zlb.nodes.linked_node import TimedCore
 from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
@@ -183,8 +184,7 @@ class Peer(MonitoredNode):
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
         self.keeper = Keeper()
-        working = self.worker, self.tasks, self.data, self.calls, self.keeper
-        self.parts = *working, self.coordinators, self.registration, self.tracker_client
+        self.parts = self._list_parts()
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
         self._refuse_functions = refuse_functions
         self._run_ids = run_ids
@@ -197,6 +197,10 @@ class Peer(MonitoredNode):
         """The ask that takes us off the roster."""
         self._busy_at: int | None = None
         """When there was something to do last, or we started."""
+
+    def _list_parts(self) -> tuple[TimedCore, ...]:
+        working = self.worker, self.tasks, self.data, self.calls, self.keeper
+        return *working, self.coordinators, self.registration, self.tracker_client
 
     def deadline(self) -> int:
         if self._others_due_at is not None:

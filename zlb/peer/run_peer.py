@@ -156,6 +156,17 @@ def publish_beside(listen: Endpoint) -> Endpoint | None:
         raise ZlbError(str(error), ExitCode.USAGE) from None
 
 
+def _list_dialled(options: PeerOptions) -> tuple[Endpoint, ...]:
+    trackers = resolve_all(options.trackers) if options.trackers else ()
+    remembered = options.grid.record.peers if options.grid else ()
+    return *options.peers, *trackers, *map(Endpoint, remembered)
+
+
+def _recall_contacts(state: State) -> tuple[Endpoint, ...]:
+    known = state.contacts()
+    return known.trackers + known.coordinators
+
+
 def _run_as(
     me: Identity,
     options: PeerOptions,
@@ -172,8 +183,7 @@ def _run_as(
     sandbox = open_sandbox(options, state.path)
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    dialled = options.peers + (resolve_all(options.trackers) if options.trackers else ())
-    dialled += tuple(map(Endpoint, options.grid.record.peers if options.grid else ()))
+    dialled = _list_dialled(options)
     beside = options.grid.record.local if options.grid else ""  # this machine's latest peer may still run
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
@@ -182,9 +192,8 @@ def _run_as(
     )
     assert bus.listen is not None
     slots = options.slots or count_cores()
-    known = state.contacts()
     own = options.grid.note_peer(bus.listen) if options.grid is not None else bus.listen
-    hints = known.trackers + known.coordinators if options.trackers else ()
+    hints = _recall_contacts(state) if options.trackers else ()
     hints += (Endpoint(beside),) if beside not in ("", own) else ()
     taken = False
 

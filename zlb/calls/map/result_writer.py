@@ -20,7 +20,7 @@ from zlb.core.errors import ExitCode, ZlbError
 COMMIT_S = 0.5
 
 
-class Arrival(NamedTuple):
+class FinishedCalls(NamedTuple):
     first: int
     delivery: MapDelivery
     outputs: Sequence[str]
@@ -38,12 +38,12 @@ class ResultWriter(ABC):
         self.name = name
         self.on_written: Callable[[], None] = lambda: None
         """Called when all results are stored, before the last commit."""
-        self._arrivals: SimpleQueue[Arrival | None] = SimpleQueue()
+        self._arrivals: SimpleQueue[FinishedCalls | None] = SimpleQueue()
         self._lock = threading.RLock()
         self._is_finishing = False
 
     @abstractmethod
-    def _store_arrival(self, arrival: Arrival) -> None:
+    def _store_arrival(self, arrival: FinishedCalls) -> None:
         """Add results to the open transaction, and pass them to `_deliver` whatever happens."""
 
     @abstractmethod
@@ -65,7 +65,7 @@ class ResultWriter(ABC):
         """Store results, and then deliver them."""
         with self._lock:
             if not self._is_finishing:
-                self._arrivals.put(Arrival(first, delivery, outputs, shared))
+                self._arrivals.put(FinishedCalls(first, delivery, outputs, shared))
                 return
         self._deliver(first, delivery)
 

@@ -20,7 +20,7 @@ from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.options.invocation import suggest
 from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.options.simd import simd_option
-from zlb.cli.output.event_log import Journal
+from zlb.cli.output.event_log import EventLog
 from zlb.core import humanize
 from zlb.core.config import BALANCING_POLICY
 from zlb.core.devices import read_labels
@@ -336,7 +336,7 @@ def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> N
 
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
     with (
-        PeerJournal(output["json"], output["quiet"], output["verbose"], is_alone) as journal,
+        PeerLog(output["json"], output["quiet"], output["verbose"], is_alone) as journal,
         shared.log_lines(journal.say, output["quiet"] or output["json"]),
         State(state_dir, options.trackers, options.lending.share) as state,
         stop_on_signals() as stop,
@@ -348,7 +348,7 @@ def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> N
         journal.bye()
 
 
-class PeerJournal(Journal):
+class PeerLog(EventLog):
     """A peer's life. One that `is_alone` when it starts also says how others find it."""
 
     def __init__(self, as_json: bool, quiet: bool, verbose: bool, is_alone: bool) -> None:

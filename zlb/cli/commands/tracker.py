@@ -14,7 +14,7 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
-from zlb.cli.output.event_log import Journal
+from zlb.cli.output.event_log import EventLog
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, NeighbourLost, NeighbourUp, Notice, RoleChanged
@@ -133,7 +133,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
         insecure=given["insecure"],
     )
     with (
-        TrackerJournal(given["json"], given["quiet"], given["verbose"]) as journal,
+        TrackerLog(given["json"], given["quiet"], given["verbose"]) as journal,
         shared.log_lines(journal.say, given["quiet"] or given["json"]),
         stop_on_signals() as stop,
     ):
@@ -194,7 +194,7 @@ for each in (*tracker_members.ALL, *tracker_history.ALIASES):
     tracker.add_command(each)
 
 
-class TrackerJournal(Journal):
+class TrackerLog(EventLog):
     """A tracker's life: who leads, above all. Clients come and go every moment: that only with `verbose`."""
 
     _me = ""

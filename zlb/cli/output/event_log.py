@@ -16,7 +16,7 @@ from zlb.core.limits import OUTPUT_LAST_NS
 from zlb.core.refusals import RefusalFilter
 
 
-class Journal:
+class EventLog:
     """What peers and trackers have in common: who comes and goes, who is refused, notices.
 
     Writing never blocks. While the reader stalls, lines beyond `OUTPUT_LINES_MAX` are dropped, and later counted.

@@ -19,7 +19,7 @@ from zlb.calls.map.checkpoint.store import NewRow, ResultStore, StoredRow
 from zlb.calls.map.checkpoint.stored_outputs import check_output, describe_output
 from zlb.calls.map.checkpoint.watched_inputs import WatchedInputs, describe_files, find_changed_file
 from zlb.calls.map.input_reader import StoredResult
-from zlb.calls.map.result_writer import Arrival, ResultWriter
+from zlb.calls.map.result_writer import FinishedCalls, ResultWriter
 from zlb.calls.packing.output_files import sync_outputs
 from zlb.calls.program.digests import FUNCTION, RowDigest
 from zlb.calls.program.program_tracker import ProgramTracker
@@ -225,7 +225,7 @@ class MapCheckpoint(ResultWriter):
         if is_last and self._is_handed_over:
             raise ZlbError(f"a newer map of this program has taken over {self.name}", ExitCode.USAGE)
 
-    def _store_arrival(self, arrival: Arrival) -> None:
+    def _store_arrival(self, arrival: FinishedCalls) -> None:
         first, delivery, outputs, shared = arrival
         unpacked = delivery.unpack()
         try:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.journal_tables import open_journal_file, read_summary
 from zlb.calls.map.journal import Journal
-from zlb.calls.map.result_writer import Arrival, ResultWriter
+from zlb.calls.map.result_writer import FinishedCalls, ResultWriter
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.output_files import Written, split_outputs, sync_outputs
 from zlb.calls.packing.spool import SPOOLED_NAME
@@ -38,7 +38,7 @@ MEASURE_S = 60.0
 """How often the room is measured again, which other jobs use too."""
 
 
-class KeptResults(ResultWriter):
+class KeeperStore(ResultWriter):
     """For one round of a job: its first run, or a retry. Set `journal` before it starts."""
 
     journal: Journal
@@ -106,7 +106,7 @@ class KeptResults(ResultWriter):
             raise OSError(errno.ENOSPC, f"{explain_full(self._room)}, and then use zlb retry")
         self._room -= size
 
-    def _store_arrival(self, arrival: Arrival) -> None:
+    def _store_arrival(self, arrival: FinishedCalls) -> None:
         first, delivery, outputs, _ = arrival
         seen = Unpacked([None] * delivery.calls, {})
         try:
