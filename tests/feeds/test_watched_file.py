@@ -147,6 +147,19 @@ def test_a_generator_is_waited_for_as_long_as_it_writes_also_after_a_sensor(
     assert watcher.watch(1) == [b"x" * 40]
 
 
+@needs_leases
+@with_leases
+@pytest.mark.parametrize("beginning", [b"%03d", b"same%.0a"])
+def test_a_generator_in_a_loop_is_not_taken_for_a_sensor(watcher: Watcher, beginning: bytes) -> None:
+    for number in range(20):
+        with watcher.path.open("wb", buffering=0) as file:
+            file.write(beginning % number)
+            assert watcher.watch(1.5) == []
+            file.write(b" whole")
+    assert watcher.file.is_overdue(watcher.now)
+    assert watcher.watch(1) == [beginning % 19 + b" whole"]
+
+
 def test_a_change_that_keeps_size_and_time_is_read_with_a_newer_time(watcher: Watcher) -> None:
     modified_ns = watcher.path.stat().st_mtime_ns
     watcher.path.write_bytes(b"other")

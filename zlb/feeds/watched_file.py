@@ -9,8 +9,9 @@ Some writers never close their file. They differ from `generate` in what they do
     a sensor    replaces the content again and again; `generate` replaces it once, and then only adds to it
     a log       adds to the content without replacing it first
 
-Once a writer is known to be one of these, it is no longer waited for. Contents are compared, not modification times,
-which do not change under /proc and /sys, or reliably with a writer that has mapped the file.
+Once a writer is known to be one of these, it is no longer waited for. That knowledge ends when the file is closed, or
+`generate` in a loop would pass for a sensor. Contents are compared, not modification times, which do not change under
+/proc and /sys, or reliably with a writer that has mapped the file.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS, SECOND
+from zlb.drivers.system.close_watch import CloseWatch
 from zlb.drivers.system.locks import is_open_for_writing
 
 QUIET_NS = 500 * MS
@@ -46,6 +48,7 @@ class WatchedFile:
 
     def __init__(self, path: Path, bytes_max: int = FEED_VALUE_BYTES_MAX) -> None:
         self._path, self._bytes_max = path, bytes_max
+        self._closes = CloseWatch(path)
         self._seen: _Snapshot | None = None
         self._returned: _Snapshot | None = None
         self._changed_at = 0
@@ -67,10 +70,12 @@ class WatchedFile:
         found = self._read(wall_ns)
         if found is None:
             return None
+        if self._closes.was_closed() and found.has_writer:
+            self._forget_writer()
+            self._changed_at = now  # the next writer may have come just as far as the last one had
         self._note_change(found, now, wall_ns)
         if found.has_writer is False:
-            self._replacements = 0
-            self._is_kept_open = False
+            self._forget_writer()
         if self._is_returned(found.content):
             self._returned, self._pending_since = found, None
             return None
@@ -101,6 +106,10 @@ class WatchedFile:
         if not is_regular or len(content) != min(before.st_size, self._bytes_max + 1):
             return _Snapshot(content, wall_ns, before.st_ino, has_writer, is_generated=True)
         return _Snapshot(content, before.st_mtime_ns, before.st_ino, has_writer, is_generated=False)
+
+    def _forget_writer(self) -> None:
+        self._replacements = 0
+        self._is_kept_open = False
 
     def _is_returned(self, content: bytes) -> bool:
         return self._returned is not None and content == self._returned.content
