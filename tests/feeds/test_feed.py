@@ -1,6 +1,7 @@
 """Feeds over real sockets: nodes in this process, and `zlb feed` in processes of its own."""
 
 import asyncio
+import itertools
 import json
 import os
 import re
@@ -8,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -113,9 +115,27 @@ def test_who_publishes_a_name_later_elsewhere_is_told_so(
         second.run()
 
 
-def test_a_feed_that_is_not_there_is_missed_in_one_line(
-    options: FeedOptions, publisher: FeedPublisher
+def test_a_follower_waits_for_a_publisher_that_starts_just_after_it(
+    options: FeedOptions, monkeypatch
 ) -> None:
+    monkeypatch.setattr("zlb.feeds.feed.FIND_S", 30)
+    with ExitStack() as stack:
+
+        def start_publisher(*_: object) -> tuple[()]:
+            if next(looks) == 1:
+                stack.enter_context(FeedPublisher(options)).publish(b"late")
+            return ()
+
+        looks = itertools.count()
+        monkeypatch.setattr("zlb.feeds.feed.find_servers", start_publisher)
+        with FeedFollower(options) as follower:
+            assert next(iter(follower)).value == b"late"
+
+
+def test_a_feed_that_is_not_there_is_missed_in_one_line(
+    options: FeedOptions, publisher: FeedPublisher, monkeypatch
+) -> None:
+    monkeypatch.setattr("zlb.feeds.feed.FIND_S", 0)
     with pytest.raises(ZlbError, match="this machine publishes no feed called x: give a node that has it"):
         FeedFollower(replace(options, feed="x"))
     assert publisher.endpoint is not None

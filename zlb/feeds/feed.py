@@ -62,6 +62,9 @@ from zlb.wire import values
 from zlb.wire.feed_messages import Subscription
 
 ANY_LOCAL_PORT = Endpoint("tcp://127.0.0.1:*")
+FIND_S = 3.0
+"""How long a follower waits for a local feed to appear, since both are often started together."""
+FIND_PAUSE_S = 0.1
 VALUE = "value"
 """The one key of a packed update: `zlb.wire.values` packs maps."""
 
@@ -277,6 +280,31 @@ class FeedReplica(_FeedProcess):
         self._record.release()
 
 
+def _find_locally(options: FeedOptions, is_pushed: bool) -> tuple[Endpoint, ...]:
+    """Return where the feed's servers on this machine listen, or where its publisher listened last."""
+    if is_pushed:
+        return find_servers(options.feed, options.state_dir)
+    known = FeedRecord(options.feed, options.state_dir).read()
+    return () if known is None else (known[1],)
+
+
+def _wait_for_local_feed(options: FeedOptions) -> tuple[tuple[Endpoint, ...], bool]:
+    """Return the feed's endpoints on this machine, and whether they push. Raise `ZlbError` after `FIND_S`."""
+    deadline = time.monotonic() + FIND_S
+    while True:
+        if options.is_pushed is not False and (servers := _find_locally(options, is_pushed=True)):
+            return servers, True
+        if publisher := _find_locally(options, is_pushed=False):
+            return publisher, False
+        if time.monotonic() >= deadline:
+            text = (
+                f"this machine publishes no feed called {options.feed}: give a node that has it with --peer, "
+                f"or in Python as feed({options.feed!r}, 'tcp://HOST:PORT')"
+            )
+            raise ZlbError(text, ExitCode.UNREACHABLE)
+        time.sleep(FIND_PAUSE_S)
+
+
 class FeedFollower(_FeedProcess):
     """Follows one feed, and serves others with it. Iterate over it for each new value, as a `FeedUpdated`.
 
@@ -286,28 +314,13 @@ class FeedFollower(_FeedProcess):
     def __init__(self, options: FeedOptions, on_event: OnEvent = lambda event: None) -> None:
         super().__init__(options, on_event)
         peers, is_pushed = options.peers, options.is_pushed
-        if not peers and is_pushed is not False:
-            peers = self._find_locally(is_pushed=True)
-            is_pushed = bool(peers)
-        peers = peers or self._find_locally(is_pushed=False)
         if not peers:
-            text = (
-                f"this machine publishes no feed called {options.feed}: give a node that has it with --peer, "
-                f"or in Python as feed({options.feed!r}, 'tcp://HOST:PORT')"
-            )
-            raise ZlbError(text, ExitCode.UNREACHABLE)
+            peers, is_pushed = _wait_for_local_feed(options)
         self.node = self._subscribe(peers) if is_pushed else self._join_tree(peers)
         self._unread: deque[FeedUpdated] = deque(maxlen=FEED_UNREAD_MAX)
         self._ended = False
         self._wake: Callable[[], object] = lambda: None
         """Tells the iterator to look."""
-
-    def _find_locally(self, is_pushed: bool) -> tuple[Endpoint, ...]:
-        """Return where the feed's servers on this machine listen, or where its publisher listened last."""
-        if is_pushed:
-            return find_servers(self.options.feed, self.options.state_dir)
-        known = FeedRecord(self.options.feed, self.options.state_dir).read()
-        return () if known is None else (known[1],)
 
     def _join_tree(self, peers: tuple[Endpoint, ...]) -> FeedNode:
         options, listen = self.options, self.options.listen
@@ -366,7 +379,7 @@ class FeedFollower(_FeedProcess):
                 self._unread.append(event)
                 self._wake()
             case FeedDetached() if not self.options.peers:  # it may have restarted at another port
-                found = self._find_locally(isinstance(self.node, PushSinkNode))
+                found = _find_locally(self.options, isinstance(self.node, PushSinkNode))
                 self.reactor.call(lambda now: self.node.on_found(now, found))
             case FeedMissing(_, why):
                 self.fail(why, ExitCode.UNREACHABLE)
@@ -418,6 +431,8 @@ class Feed:
                 yield read_value(update)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
+        if not self.options.peers:
+            await asyncio.to_thread(_wait_for_local_feed, self.options)  # without blocking the event loop
         with FeedFollower(self.options) as follower:
             async for update in follower:
                 yield read_value(update)
