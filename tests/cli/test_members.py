@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from click.shell_completion import ShellComplete
 from click.testing import Result
 
@@ -86,6 +87,11 @@ def test_status_without_a_leader(call: Call, tracked: Any, down: str, why: str) 
     assert "leader   nobody, term 3\n" in result.stdout
     assert json.loads(call("tracker", "status", "--json").stdout)["why"] == why
     assert call("tracker", "remove", "b").stderr == f"zlb tracker remove: {why}\n"
+
+
+def test_status_gives_the_reason_of_a_tracker_that_has_one(call: Call, tracked: Any) -> None:
+    tracked.states = [replace(state(""), why_no_leader="no majority: a, b started with an empty log")]
+    assert call("tracker", "status").stderr.endswith(": no majority: a, b started with an empty log\n")
 
 
 def test_add(call: Call, tracked: Any) -> None:

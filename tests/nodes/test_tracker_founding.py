@@ -167,3 +167,9 @@ def test_two_trackers_that_lost_their_logs_found_no_cluster_with_or_without_the_
     assert not start(room, a="abc", b="abc").leader
     assert not start(room, c="abc").leader
     assert all("--new-cluster-from" in notices(room, name) for name in "abc")
+
+
+def test_the_state_of_a_tracker_says_that_lost_disks_prevent_an_election() -> None:
+    assert found("abc").tell("c").why_no_leader == ""
+    room = start(found("abc", lost="ab"), a="abc", b="abc")
+    assert "a, b started with an empty log" in room.tell("c").why_no_leader

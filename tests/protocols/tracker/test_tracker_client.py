@@ -503,6 +503,17 @@ def test_a_reason_is_said_once_and_another_one_again() -> None:
     assert bench.told[-1] == NoTracker("y")
 
 
+def test_trackers_that_give_different_reasons_are_quoted_once_each() -> None:
+    bench = Bench()
+    bench.up(A, B)
+    number = bench.ask()
+    bench.tick()
+    for src, why in [(A, b"x"), (B, b"y")] * 3:
+        bench.reply(src, number, AskOutcome.NOT_LEADER, why)
+        bench.next()
+    assert bench.told == [NoTracker("x"), NoTracker("y")]
+
+
 def test_deadlines_lie_never_in_the_past_for_long() -> None:
     bench = Bench()
     bench.up(A, B)

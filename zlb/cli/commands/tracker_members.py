@@ -259,7 +259,9 @@ def _list_voters(state: TrackerState) -> str:
 
 
 def _explain_missing_leader(state: TrackerState) -> str:
-    """As a tracker itself says it."""
+    """Return the tracker's own explanation, or for an older tracker what its links show."""
+    if state.why_no_leader:
+        return humanize.text(state.why_no_leader)
     voters = [member for member in state.members if member.votes]
     if not voters:
         return f"{state.node} is not a member of the cluster yet"

@@ -79,6 +79,8 @@ class TrackerState(Struct, frozen=True, array_like=True):
     """Asks it has not answered yet."""
     cluster_id: str = ""
     """Empty while it has no log."""
+    why_no_leader: str = ""
+    """Empty if there is a leader, and from trackers before 0.4.0."""
 
 
 def unpack_state(payload: bytes) -> TrackerState:

@@ -83,6 +83,8 @@ class TrackerClient(Core):
         """Commands of our session, the first of them is asked."""
         self._opening = 0
         self._why = ""
+        self._whys: dict[NodeId | None, str] = {}
+        """The last explanation of each tracker. They are asked in turn, and may word the same trouble differently."""
 
     @property
     def trackers(self) -> list[NodeId]:
@@ -252,7 +254,7 @@ class TrackerClient(Core):
                 continue
             if outcome is AskOutcome.NOT_LEADER and known in (None, src):
                 self._try_last(src)
-                self._report_no_tracker(reply.payload.decode(errors="replace"))
+                self._report_no_tracker(reply.payload.decode(errors="replace"), src)
             if not moved:  # after a moment only: two may be wrong about each other
                 self._ask_again(waiting, now + ELSEWHERE_NS)
         return self.flush()
@@ -331,8 +333,12 @@ class TrackerClient(Core):
         number, payload = self._once[0]
         self._ask(now, number, AskKind.COMMAND, command(self._session, self._sequence, payload))
 
-    def _report_no_tracker(self, why: str) -> None:
-        if why != self._why:
+    def _report_no_tracker(self, why: str, src: NodeId | None = None) -> None:
+        if src is None or not self._why:
+            self._whys.clear()
+        is_repeated = why in (self._why, self._whys.get(src))
+        self._whys[src] = why
+        if not is_repeated:
             self._why = why
             self._emit(NoTracker(why))
 

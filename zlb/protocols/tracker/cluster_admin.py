@@ -167,6 +167,7 @@ class ClusterAdmin(Core):
             jobs=len(self.registry.jobs),
             waiting=waiting,
             cluster_id=self.neighbours.cluster.id,
+            why_no_leader="" if replica.known_leader else self.why_no_leader(),
         )
 
     def endpoint_of(self, node: NodeId) -> str:

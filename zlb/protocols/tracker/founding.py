@@ -53,12 +53,11 @@ class Difference(NamedTuple):
 def compare_lists(me: str, ours: Founders, other: str, theirs: Founders) -> Difference:
     """Compare the lists of `me` and `other`, ignoring their order."""
     parts, is_conflict = [], ours.keys() != theirs.keys()
-    for node in sorted({*ours, *theirs}):
-        if node not in ours or node not in theirs:
-            parts.append(
-                f"{me if node in ours else other} lists {node} but {other if node in ours else me} does not"
-            )
-            continue
+    if only_ours := sorted(ours.keys() - theirs.keys()):
+        parts.append(f"{me} lists {', '.join(only_ours)} but {other} does not")
+    if only_theirs := sorted(theirs.keys() - ours.keys()):
+        parts.append(f"{other} lists {', '.join(only_theirs)} but {me} does not")
+    for node in sorted(ours.keys() & theirs.keys()):
         # Keys are optional in a list, and the transport verifies them.
         here, there = endpoints.shown(ours[node]), endpoints.shown(theirs[node])
         if here and there and here != there:
