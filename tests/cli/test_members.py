@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 from click.shell_completion import ShellComplete
 from click.testing import Result
+from msgspec.structs import replace
 
 from zlb.cli.commands import tracker_members
 from zlb.cli.main import zlb
