@@ -3,13 +3,13 @@
 import random
 
 from zlb.core.effects import Effect, Emit, Send
-from zlb.core.events import FalseResult, Stopped, TaskEnded
+from zlb.core.events import FalseResult, Notice, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.work import Oracle, SearchRange, Task
 from zlb.nodes.task_submitter import TaskSubmitter
 from zlb.protocols.balancing.task_queue import FALSE_RESULTS_MAX
-from zlb.wire.balancing_messages import TaskResult, TasksDone, TasksMove
+from zlb.wire.balancing_messages import TaskResult, TasksDone, TasksMove, TasksMoved
 from zlb.wire.messages import LoadUpdate, Welcome
 
 P, AT = NodeId("p"), Endpoint("tcp://127.0.0.1:1")
@@ -48,6 +48,19 @@ def test_a_result_is_passed_on_once_and_ends_it() -> None:
     found = events(node.on_message(1, P, result((7, b"seven"))))
     assert found == [TaskEnded("t", ((7, b"seven"),), "", P, 5), Stopped()]
     assert events(node.on_message(2, P, result((7, b"seven")))) == []
+
+
+def test_a_peer_that_answers_but_never_finishes_its_task_is_named_once() -> None:
+    node = submitter()
+    link(node)
+    said = []
+    for second in range(1, 100):
+        node.on_message(second * SECOND, P, LoadUpdate(P, 1, second + 1, *LOAD, 1))
+        node.on_message(second * SECOND, P, TasksMoved(("t",), (), 0))
+        told = events(node.on_tick(second * SECOND))
+        said += [(second, event.text) for event in told if isinstance(event, Notice)]
+    ((second, text),) = said
+    assert second == 30 and "1 to p" in text
 
 
 def test_tasks_go_only_to_peers_with_slots() -> None:

@@ -6,11 +6,12 @@ import random
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 
+from zlb.core import humanize
 from zlb.core.config import QUIET_LINKS, BalancingConfig
 from zlb.core.effects import Effect
-from zlb.core.events import Event, LoadHeard, NeighbourLost, Stopped, TaskEnded
+from zlb.core.events import Event, LoadHeard, NeighbourLost, Notice, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import TASKS_PER_MESSAGE_MAX, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
+from zlb.core.limits import SECOND, TASKS_PER_MESSAGE_MAX, TASKS_WINDOW, TASKS_WINDOW_PER_SLOT
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Task
@@ -21,6 +22,8 @@ from zlb.protocols.membership.links import Links
 from zlb.wire.messages import LoadUpdate
 
 POLICY = "two-choices+trust"
+QUIET_NS = 30 * SECOND
+"""After this time without a result the user is told who has the tasks. It doubles each time, as tasks may be long."""
 
 
 class TaskSubmitter(LinkedNode):
@@ -52,6 +55,7 @@ class TaskSubmitter(LinkedNode):
         self._slots: Counter[NodeId] = Counter()
         self._connect_ns = connect_ns
         self._give_up_at = NEVER
+        self._quiet_ns = QUIET_NS
         self._stopped = False
 
     def deadline(self) -> int:
@@ -60,6 +64,7 @@ class TaskSubmitter(LinkedNode):
     def on_start(self, now: int) -> list[Effect]:
         """Call the peers."""
         self._give_up_at = now + self._connect_ns
+        self.timers.set("quiet", now + self._quiet_ns)
         self._absorb(now, self.neighbours.on_start(now))
         self._settle(now)
         return self.flush()
@@ -87,6 +92,16 @@ class TaskSubmitter(LinkedNode):
         effects = self.queue.on_message(now, src, message)
         self._absorb(now, effects or [])
 
+    def _on_timer(self, now: int, name: str) -> None:
+        """A stuck kernel cannot be told from a long task, so it is only reported."""
+        given = self.queue.count_given()
+        if given:
+            holders = ", ".join(f"{count} to {node}" for node, count in given.most_common(3))
+            quiet = humanize.seconds(self._quiet_ns / SECOND)
+            text = f"no result for {quiet}; open tasks were given: {holders}"
+            self._emit(Notice(f"{text}. If a peer is stuck, stop it, and its tasks run elsewhere"))
+        self._quiet_ns *= 2
+
     def _fill_window(self, now: int) -> None:
         """Move tasks from the backlog to the queue once there is room for a full message of them."""
         queued = len(self._tasks) - len(self._backlog)
@@ -101,12 +116,14 @@ class TaskSubmitter(LinkedNode):
         if not self._tasks and not self._stopped:
             self._stopped = True
             self._give_up_at = NEVER
+            self.timers.cancel("quiet")
             self._absorb(now, self.neighbours.on_stop(now))
             self._emit(Stopped())
 
     def _on_event(self, now: int, event: Event) -> None:
         if isinstance(event, TaskEnded):
             self._tasks.pop(event.task, None)
+            self.timers.set("quiet", now + self._quiet_ns)
         elif isinstance(event, NeighbourLost):
             del self._slots[event.node]
             self._absorb(now, self.queue.on_lost(now, event.node))
