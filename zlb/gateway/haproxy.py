@@ -1,6 +1,9 @@
 """Controls an HAProxy through its runtime API: it forwards requests, and `Router` sets the weights of its servers.
 
 HAProxy only sees its own requests. Weights tell it what those of other balancers and the servers' machines add.
+
+Weights follow only sustained load. Reacting to each long request helps `random(2)` but hurts `leastconn`, which already
+sees it.
 """
 
 from __future__ import annotations

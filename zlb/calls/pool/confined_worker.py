@@ -3,6 +3,8 @@
 So each reply is checked before `WorkerHandle` sees it, and a worker that breaks the protocol is killed. No file is
 shared for writing. Large inputs are hard links in the run's own directory, which is mounted read-only. Large results
 follow their reply in the pipe, and the peer writes them to a file of its own.
+
+That costs a copy, but the peer never opens or removes a path that untrusted code could have replaced by a link.
 """
 
 from __future__ import annotations

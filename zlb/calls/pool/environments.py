@@ -6,6 +6,8 @@ package index, whether interpreters are downloaded, and all other options come f
 
 For a sandboxed run, uv takes only wheels from that index, so it runs no code of the packages, and it can write only the
 new environment. Its interpreter is never started outside the sandbox afterwards, because `.pth` files would run.
+
+Installations bypass uv's download cache, which has no size limit.
 """
 
 from __future__ import annotations

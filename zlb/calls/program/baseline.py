@@ -1,6 +1,9 @@
 """Finds out what the program's modules are like right after their import, by importing them in another process.
 
 This process may have imported them long ago, and their source cannot tell what they computed then.
+
+A local worker cannot do this import: it may be busy, its initializer has run, and `submit` must know at once what to
+pickle.
 """
 
 from __future__ import annotations

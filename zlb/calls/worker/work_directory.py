@@ -6,6 +6,9 @@ differs afterwards is what it wrote. The same holds on the submitter's own machi
 everywhere. The directory's parents are private too, so names that begin with `..` work like any other.
 
 A list of files is a manifest followed by the blobs that it points into; `calls/input_files.py` makes it.
+
+Even a huge input is copied once, because a hard link would let a call change the original. Existing outputs are not
+sent: that would cost a transfer, and programs such as `xz` refuse to overwrite them.
 """
 
 from __future__ import annotations

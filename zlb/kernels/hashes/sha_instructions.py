@@ -3,6 +3,9 @@
 Here a vector holds four words of one message (a quad), not one word of many messages. Each round instruction needs the
 result of the previous one, which takes about four cycles, but a CPU can start one every cycle or two. So several
 messages (streams) take turns, four rounds at a time, and each schedule runs one quad ahead of its rounds.
+
+This module orders the instructions, because LLVM's own order spills the working variables of four streams. LLVM still
+allocates the registers: assembly would need a version for each message layout and calling convention.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ longer a batch has run, the longer it waits:
     for a slot that other calls want     ten times as long, so that moving wastes little
 
 Whatever is still on a silent peer after `RUN_GRACE_NS` is lost, because the peer forgets it then too.
+
+A stalled batch is given up instead of raced against its repeat, because two live copies would write the same files.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A coinbase has to spend the whole reward at once, but cannot hold dust or any number of outputs. What a volunteer cannot
 be paid now goes to the operator and stays owed. Later blocks pay it first from the operator's share, and then from the
 largest payout, whose shortfall is carried forward in turn.
+
+Advancing that amount to the largest volunteers would need no trust in the operator, but they could keep the advance by
+changing their address.
 """
 
 from __future__ import annotations
