@@ -69,5 +69,6 @@ def test_words_of_a_list(root: Path, environment: dict[str, str], tmp_path: Path
 
 
 def test_every_example_is_tested(root: Path) -> None:
-    # eight above, hashcash.sh, those of test_example_*.py and test_clusters.py, the unit in tests/cli/test_service.py
-    assert len(list((root / "examples").iterdir())) == 14
+    # eight above, hashcash.sh, those of test_example_*.py and test_clusters.py,
+    # the unit in tests/cli/test_service.py, and crc32 in tests/kernels/test_kernel_manual.py
+    assert len(list((root / "examples").iterdir())) == 15

@@ -2,8 +2,11 @@
 
 import os
 import re
+import runpy
+import shutil
 import subprocess
 import sys
+import tomllib
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -42,7 +45,7 @@ def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixt
 
 
 def test_kernel_of_ones_own(root: Path) -> None:
-    kernel = example(root, "class Crc32Kernel")["CRC32"]
+    kernel = runpy.run_path(str(root / "examples/crc32/crc_kernel.py"))["CRC32"]
     params, flag = {"difficulty": 6}, np.zeros(1, np.uint8)
     found = kernel.prepare(params).search(0, 5000, flag, 10**6)
     assert found.stopped_at == 5000
@@ -56,11 +59,13 @@ def test_kernel_of_ones_own(root: Path) -> None:
 
 
 def test_a_kernel_of_ones_own_is_submitted_to(root: Path, tmp_path: Path) -> None:
-    (tmp_path / "crc_kernel.py").write_text(block(root, "python", "class Crc32Kernel"))
+    shutil.copy(root / "examples/crc32/crc_kernel.py", tmp_path)
+    declaration = block(root, "toml", "crc32 = ")
+    assert declaration in (root / "examples/crc32/pyproject.toml").read_text()
     info = tmp_path / "crc-1.0.dist-info"
     info.mkdir()
-    points = block(root, "ini", "crc32 = ").split("zlb.kernels =\n")[1].strip()
-    (info / "entry_points.txt").write_text(f"[zlb.kernels]\n{points}\n")
+    target = tomllib.loads(declaration)["project"]["entry-points"]["zlb.kernels"]["crc32"]
+    (info / "entry_points.txt").write_text(f"[zlb.kernels]\ncrc32 = {target}\n")
     (info / "METADATA").write_text("Metadata-Version: 2.1\nName: crc\nVersion: 1.0\n")
 
     job = ("--algo", "crc32", "--difficulty", "12", "--range", ":100k", "--lowest")

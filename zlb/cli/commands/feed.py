@@ -85,7 +85,7 @@ def _children_option(function: shared.Function) -> shared.Function:
         type=click.IntRange(0, FEED_CHILDREN_MAX),
         metavar="K",
         default=FeedConfig().children_max,
-        help="Fan-out: serve at most K followers directly; they relay to the rest.",
+        help="Fan-out: serve at most K followers directly; they forward to the rest.",
     )(function)
 
 
@@ -235,7 +235,7 @@ def serve(
     help="Poll at a random phase, phase-locked to the parent, or by long polling.",
 )
 @_place_options(
-    "Endpoint on which this follower relays the feed.",
+    "Endpoint on which this follower forwards the feed.",
     "A node of the feed: its source, or another follower; repeatable.",
     "a free local port; none if --peer is remote",
 )

@@ -86,7 +86,7 @@ def _target_options(function: shared.Function) -> shared.Function:
     "--rpc", heading=SOLO, type=ServerUrlType(RPC_SCHEMES), help="The node: http://[USER:PASSWORD@]HOST:PORT."
 )
 @option("--cookie", type=click.Path(path_type=Path), metavar="FILE", help="The node's .cookie file.")
-@option("--address", type=PayoutAddressType(), help="Address that receives what is not paid to volunteers.")
+@option("--address", type=PayoutAddressType(), help="Address that receives what is not paid to peers.")
 @option("--blocks", type=types.CountType(), help="Stop after this many accepted blocks.")
 @option("--every", type=types.DurationType(), help="Mine one block per interval (regtest and signet).")
 @option(
@@ -148,7 +148,7 @@ def _target_options(function: shared.Function) -> shared.Function:
 )
 @click.pass_context
 def mine(ctx: click.Context, /, **given: Any) -> None:
-    """Mine Bitcoin blocks for a node and pay volunteers in the coinbase, or work for a Stratum pool.
+    """Mine Bitcoin blocks for a node and pay peers in the coinbase, or work for a Stratum pool.
 
     Each accepted block is a line on stdout: its height, a tab, and its hash. CPUs earn nothing on the main network.
     """

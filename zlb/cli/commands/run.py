@@ -207,7 +207,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--volunteers",
     heading=WHERE,
     is_flag=True,
-    help="Also run on workers and guests of the grid, which see the command and its files.",
+    help="Also run on the grid's untrusted machines, which see the command and its files.",
 )
 @shared.option(
     "--verify",

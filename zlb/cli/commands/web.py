@@ -57,9 +57,7 @@ SERVER, LENDING = "Server", "Browser volunteers"
     "--token", envvar="ZLB_WEB_TOKEN", show_envvar=True, show_default="random", help="A fixed access token."
 )
 @option("--json", is_flag=True, help="Print the links as a JSON object.")
-@option(
-    "--lend", heading=LENDING, is_flag=True, help="Print a link and QR code for browsers to join as workers."
-)
+@option("--lend", heading=LENDING, is_flag=True, help="Print a link and QR code for browsers to volunteer.")
 @option("--offer", multiple=True, metavar="JOB", help="Offer only this job, or 'mining'; repeatable.")
 @option(
     "--expires", type=types.DurationType(), default="24h", show_default=True, help="Lifetime of the link."
