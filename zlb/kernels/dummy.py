@@ -3,6 +3,13 @@
     {"seconds": 0.001, "every": 1000, "fail": [17]}
 
 So all results are known before the search. `spin` keeps a core busy during that time, `sleep` only waits.
+
+`seconds` is 1e-12 to 86400, and 1e-6 by default. These parameters simulate faults; lists hold up to 10,000 integers:
+
+    slow    {"from": N, "factor": F}: integers from N on take F times as long
+    fail    these integers raise an error, which loses the earlier integers of their slice
+    hang    these integers block until they are stopped
+    crash   these integers kill the peer (exit code 70) if it has ZLB_MAY_CRASH=1, and otherwise fail
 """
 
 from __future__ import annotations
