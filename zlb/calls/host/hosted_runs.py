@@ -212,7 +212,7 @@ def _update_blobs(run: _RunResources, change: SmallBlob | BlobPiece | BlobNearby
         try:
             if isinstance(change, BlobNearby):
                 if confinement:  # the location could be that of another program's data
-                    raise PermissionError("a sandboxed run cannot take blobs from other processes")
+                    raise PermissionError("a sandboxed session cannot take blobs from other processes")
                 run.blobs[change.blob] = link_file_blob(change.location)
                 return
             if not change.offset:

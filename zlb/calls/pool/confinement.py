@@ -41,12 +41,12 @@ class Confinement:
         quota = self.sandbox.limits.disk
         needed = size + sum(self._stored.copy().values())
         if needed > quota:
-            raise OSError(f"the data of sandboxed runs would exceed the limit of {quota:,} bytes")
+            raise OSError(f"the data of sandboxed calls would exceed the limit of {quota:,} bytes")
         # All blobs count, because those that are still arriving have not taken their space yet.
         free = shutil.disk_usage(scratch_directory()).free
         if needed > free * limits.SANDBOX_FREE_SPACE_SHARE:
             raise OSError(
-                f"the data of sandboxed runs would take too much of the {free:,} free bytes in TMPDIR"
+                f"the data of sandboxed calls would take too much of the {free:,} free bytes in TMPDIR"
             )
         blob = create_file_blob(size)
         self._stored[blob.id] = max(size, limits.SANDBOX_BLOB_BYTES_MIN)

@@ -89,7 +89,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
     "is_open",
     heading=GRID,
     is_flag=True,
-    help="Let anyone join as a worker whose results are checked; only members submit jobs.",
+    help="Let anyone compute as a guest whose results are checked; only members submit jobs.",
 )
 @shared.listen_options(GRID, "Where other machines reach this one.", default=types.DEFAULT_OPEN_PEER)
 @_invitation_options("submitter")

@@ -190,7 +190,7 @@ On SIGUSR1 it first lets running functions and commands finish.
 )
 @click.pass_context
 def peer(ctx: click.Context, /, **given: Any) -> None:
-    """Run a peer, which executes searches, tasks and Python functions.
+    """Run a peer, which executes commands, Python functions, searches and tasks.
 
     It logs jobs, connections and errors until you press Ctrl-C.
     """
