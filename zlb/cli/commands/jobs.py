@@ -8,7 +8,8 @@ from __future__ import annotations
 import heapq
 import shutil
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,14 +21,17 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import OutputOptions, option
 from zlb.cli.options.completion import JobType
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core import humanize
+from zlb.core.endpoints import is_relayed
+from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import PRIORITY_MAX
 
 if TYPE_CHECKING:
     from zlb.core.job_summary import JobAction
+    from zlb.nodes.observer import PeerWatched
     from zlb.protocols.tracker.commands import Command
-    from zlb.protocols.tracker.queries import JobLine
+    from zlb.protocols.tracker.queries import JobLine, PeerLine
     from zlb.tracker.tracker_client import Trackers
 
 Endpoints = tuple[Endpoint, ...]
@@ -80,20 +84,56 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
 @shared.command("peers")
 @shared.tracker_question_options(AT, "One JSON object per peer.")
 def peers(tracker: Endpoints, json: bool) -> None:
-    """List registered peers with their hash rate, load, round-trip time and coordinated jobs."""
+    """List peers with their hash rate, load, round-trip time and coordinated jobs.
+
+    They are those that the trackers have registered, or without a tracker those that answer in this machine's grid.
+    """
     from zlb.cli.output import tables
+    from zlb.membership.addresses import locate_peers
+    from zlb.membership.grid_membership import find_grid
     from zlb.membership.peer_status import survey
 
-    with open_trackers(tracker) as trackers:
-        lines = trackers.list_peers()
-    listening = [Endpoint(line.endpoint) for line in lines if line.endpoint]
-    seen = {peer.node: peer for peer in survey(listening, trackers.state_dir)}
+    state_dir = shared.chosen_state_dir()
+    grid = find_grid(state_dir)
+    lines: Sequence[PeerLine | PeerWatched]
+    if (
+        grid
+        and not find_running_trackers()
+        and (entries := tuple(dict.fromkeys(locate_peers(grid) + grid.peers)))
+    ):
+        lines = _watch_peers(entries)
+    else:
+        with open_trackers(tracker) as trackers:
+            lines = trackers.list_peers()
+    listening = [Endpoint(line.endpoint) for line in lines if line.endpoint and not is_relayed(line.endpoint)]
+    seen = {peer.node: peer for peer in survey(listening, state_dir)}
     if json:
         _echo([tables.peer_json(line, seen.get(NodeId(line.node))) for line in lines])
     elif lines:
         _print_table(tables.peers_lines(lines, seen))
     else:
         click.echo("no peers", err=True)
+
+
+def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
+    """Return the peers at `entries`, and those that they name. Raise `ZlbError` if there are none."""
+    from zlb.drivers.state_dir import State
+    from zlb.membership.watch_grid import watch_grid
+
+    state_dir = shared.chosen_state_dir()
+    if State(state_dir).find_trackers():
+        click.echo("no tracker answers; asking the grid's peers instead", err=True)
+    with watch_grid(entries, state_dir, polls=True) as watch:
+        if not watch.wait_for_peers(threading.Event()):
+            raise (
+                ZlbError(watch.refusal, ExitCode.UNREACHABLE)
+                if watch.refusal
+                else NobodyAnswers("peer", entries)
+            )
+        seen = watch.observe()
+    if seen.hidden:
+        click.echo(f"{humanize.count(len(seen.hidden), 'other peer')} cannot be reached from here", err=True)
+    return seen.peers
 
 
 @shared.command("status")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
 from zlb.api.status_fields import format_submitted, job_fields, roster_fields
@@ -12,6 +12,7 @@ from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
+from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import CreditLine, JobLine, PeerLine
@@ -49,20 +50,21 @@ def _describe_status(line: JobLine, failed: int) -> str:
     return f"{failed:,} failed" if line.status == "failed" else f"{line.status.value}, {failed:,} failed"
 
 
-def peers_lines(lines: list[PeerLine], seen: Mapping[NodeId, PeerSeen]) -> list[str]:
-    """A table. `seen` are those that have answered, by name."""
-    rows = [
-        (
-            humanize.shorten(line.node),
-            str(line.slots),
-            *(_state(seen.get(NodeId(line.node))) if line.endpoint else [NOTHING] * 3),
-            humanize.seconds(line.member_ns / SECOND),
-            humanize.shorten(humanize.text(line.endpoint)) or NOTHING,
-            " ".join(line.jobs) or NOTHING,
-        )
-        for line in lines
-    ]
-    return humanize.table(PEER_HEAD, rows)
+def peers_lines(lines: Sequence[PeerLine | PeerWatched], seen: Mapping[NodeId, PeerSeen]) -> list[str]:
+    """A table of the trackers' roster, or of peers that were found without it. `seen` are those that have answered."""
+    return humanize.table(PEER_HEAD, [_peer_row(line, seen.get(NodeId(line.node))) for line in lines])
+
+
+def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str, ...]:
+    if isinstance(line, PeerWatched):
+        slots, member_for, jobs = line.load.slots, NOTHING, line.coordinates
+        away = humanize.seconds(seen.rtt_ns / SECOND) if seen else NOTHING
+        state = humanize.rate(line.load.total_rate), line.load.describe(), away
+    else:
+        slots, member_for, jobs = line.slots, humanize.seconds(line.member_ns / SECOND), line.jobs
+        state = _state(seen) if line.endpoint else (NOTHING, NOTHING, NOTHING)
+    endpoint = humanize.shorten(humanize.text(line.endpoint)) or NOTHING
+    return humanize.shorten(line.node), str(slots), *state, member_for, endpoint, " ".join(jobs) or NOTHING
 
 
 def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
@@ -141,9 +143,14 @@ def job_json(line: JobLine, request: SearchRequest | None = None) -> str:
     return as_json(fields)
 
 
-def peer_json(line: PeerLine, seen: PeerSeen | None) -> str:
-    """A peer as one JSON object."""
-    return as_json({"event": "peer"} | seen_fields(seen) | roster_fields(line))
+def peer_json(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> str:
+    """A peer as one JSON object. Only the trackers know for how long it has been a member."""
+    fields = {"event": "peer"} | seen_fields(seen)
+    if isinstance(line, PeerLine):
+        return as_json(fields | roster_fields(line))
+    listed = PeerLine(line.node, line.endpoint, line.load.slots, 0, line.coordinates)
+    known = {"member_s": None, "hashrate": line.load.total_rate, "load_s": line.load.left_ns / SECOND}
+    return as_json(fields | roster_fields(listed) | known)
 
 
 def _age_ns(line: JobLine, now_ns: int) -> int:
