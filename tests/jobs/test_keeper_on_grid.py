@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -17,7 +18,7 @@ from tests.support.internet import Internet, explain_unavailable
 from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.jobs.control import sign_grant
-from zlb.jobs.folder import JobFolder
+from zlb.jobs.folder import JobFolder, list_folders
 from zlb.membership.signing_key import own_key
 from zlb.protocols.membership.admission import GridRole
 from zlb.wire.call_messages import RunOpen
@@ -34,6 +35,24 @@ if len(sys.argv) == 1:
     print(zlb.Grid().map(train, [0.1, 1, 10], detach=True, keeper="keeper").id)
 else:
     assert zlb.Grid().job(sys.argv[1]).result() == [train(c) for c in (0.1, 1, 10)]
+"""
+DASHBOARD = """
+import http.client, json, subprocess, sys, time
+def ask(method, path):
+    connection = http.client.HTTPConnection("127.0.0.1", 8700)
+    connection.request(method, f"/api/jobs/{sys.argv[1]}{path}", headers={"X-Zlb-Token": token})
+    response = connection.getresponse()
+    return f"{response.status} {response.read().decode()}"
+with subprocess.Popen([sys.executable, "-m", "zlb", "web", "--json"], stdout=subprocess.PIPE) as web:
+    try:
+        token = json.loads(web.stdout.readline())["url"].rpartition("=")[2]
+        deadline = time.monotonic() + 60
+        while '"keeper":"keeper-host"' not in ask("GET", ""):
+            assert time.monotonic() < deadline
+            time.sleep(0.2)
+        print(ask("GET", "/items?show=failed"), ask("POST", "/cancel"), sep="\\n")
+    finally:
+        web.terminate()
 """
 
 
@@ -117,6 +136,35 @@ def lab(tmp_path_factory, environment):
 
 
 @pytest.mark.slow
+def test_peers_are_listed_without_a_tracker(lab):
+    peers = lab.zlb("laptop", "peers", "--json").events
+    assert sorted((peer["slots"], peer["member_s"]) for peer in peers) == [(1, None), (2, None), (2, None)]
+    assert all(peer["hashrate"] is not None and peer["jobs"] == [] for peer in peers)
+    assert len(lab.zlb("laptop", "peers").out.splitlines()) == 4
+
+
+@pytest.mark.slow
+def test_owner_controls_an_attached_run_only_through_a_peer_on_its_machine(lab):
+    def start(name):
+        words = "run", "--workdir", "...", "sleep {}", ":::", "600"
+        ended, state_dir = threads.submit(lab.zlb, name, *words, code=6), lab.machines[name].state_dir
+        lab.wait_until(
+            lambda: any(one.exists() and one.read_summary().running for one in list_folders(state_dir))
+        )
+        return list_folders(state_dir)[0].job, ended
+
+    with ThreadPoolExecutor() as threads:
+        job, ended = start("worker")
+        assert "only the job's submitter" in lab.zlb("laptop", "cancel", job, code=6).err
+        lab.zlb("owner", "cancel", job)
+        assert "cancelled" in ended.result().err
+        job, ended = start("laptop")
+        assert f"Run zlb pause {job} on that machine" in lab.zlb("owner", "pause", job, code=6).err
+        lab.zlb("laptop", "cancel", job)
+        assert "cancelled" in ended.result().err
+
+
+@pytest.mark.slow
 def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     pytest.importorskip("sklearn")
     names, ran, gate = [f"{number}.log" for number in range(200)], lab.root / "ran", lab.root / "gate"
@@ -158,6 +206,8 @@ def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     for refused in ("logs", "retry"):
         assert "only the job's submitter" in lab.zlb("worker", refused, job, code=6).err
 
+    check_dashboards(lab, job)
+
     ran.unlink()
     (lab.root / "fixed").touch()
     lab.zlb("laptop", "retry", job)
@@ -174,6 +224,13 @@ def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     lab.python("laptop", "sweep.py", sweep)
     assert {job, sweep} <= {line["job"] for line in lab.zlb("owner", "jobs", "--json").events}
     check_lost_keeper(lab)
+
+
+def check_dashboards(lab, job):
+    """Each has the rights of its machine, whoever has its token."""
+    for name, expected in ("owner", ['200 {"items":[{', "409 r-"]), ("worker", ["409 only the job"] * 2):
+        lines = lab.python(name, "-c", DASHBOARD, job).out.splitlines()
+        assert [line[: len(start)] for line, start in zip(lines, expected, strict=True)] == expected, lines
 
 
 def check_lost_keeper(lab):

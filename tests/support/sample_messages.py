@@ -232,7 +232,7 @@ SAMPLES: list[Message] = [
     transport.CircuitAck(9, 68),
     c.RunOpen(b"s" * 16, b"k" * 32, "3.11", b"x" * 64, grant=GRANT),
     j.JobRequest(1, j.ListRuns()),
-    j.JobRequest(2, j.ReadAttempts("r-222222", 7, "failed")),
+    j.JobRequest(2, j.ReadAttempts("r-222222", 7, "failed", j.PageQuery(50, "disk"))),
     j.JobRequest(3, j.ControlRun("r-222222", "retry", GRANT)),
     j.JobRequest(4, j.AskToKeep(b"k" * 32, "3.11")),
     j.JobReply(1, jobs=(JobSummary("r-222222", "commands", CallProgress("xz", "running", 9, 2, 1, 0, 0.5, 4, 1)),)),

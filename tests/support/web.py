@@ -2,6 +2,8 @@
 
 import json
 import ssl
+import subprocess
+import sys
 import time
 from http.client import HTTPConnection, HTTPSConnection
 from typing import NamedTuple
@@ -10,6 +12,13 @@ from urllib.parse import urlsplit
 from tests.support.processes import ENOUGH_S, Process, pause
 
 HOSTILE = '<img src=x onerror="document.title=1">'
+
+
+def detach_failing_run(environment, folder):
+    """Start 60 commands on this machine, and return their job. That for `HOSTILE` fails until `fixed` exists."""
+    command = "case {} in *img*) test -e fixed || { echo cannot read {} >&2; exit 3; };; esac"
+    words = sys.executable, "-m", "zlb", "run", "--detach", command, ":::", HOSTILE, *map(str, range(59))
+    return subprocess.check_output(words, env=environment, cwd=folder, text=True, timeout=ENOUGH_S).strip()
 
 
 class Response(NamedTuple):

@@ -16,7 +16,7 @@ from bench import bitcoind
 from bench.browsers import CHROMIUM, LAN_NAME, open_chromium
 from bench.rivals import free_ports
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
-from tests.support.web import HOSTILE, WebServer
+from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.registry import HASHES
@@ -88,6 +88,14 @@ def press(page, name):
     page.get_by_role("button", name=name, exact=True).press("Enter")
 
 
+def audit(page, scheme, width):
+    page.emulate_media(color_scheme=scheme)
+    page.set_viewport_size({"width": width, "height": 800})
+    violations = page.evaluate("axe.run({preload: false}).then(result => result.violations)")
+    assert not [found for found in violations if found["impact"] in ("serious", "critical")]
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
+
+
 def lend(page):
     page.get_by_label("Cores").select_option("1")
     press(page, "Start")
@@ -120,7 +128,8 @@ def test_a_program_is_a_job_and_its_texts_stay_text(grid, visit, environment):
     with Grid(native.endpoint, state_dir=environment["ZLB_STATE_DIR"]) as executor:
         list(executor.map(fail_once, range(1200), return_exceptions=True, progress=f"sweep {HOSTILE}"))
     card = page.locator(".job", has_text=f"sweep {HOSTILE}")
-    expect(card.locator(".state")).to_have_text("complete")
+    expect(card.locator(".state")).to_have_text("failed")
+    expect(page).to_have_title(re.compile("^1 failed"))
     card.evaluate("card => card.open = true")
     expect(card.locator(".facts")).to_contain_text("Done1,200 of 1,200Failed1")
     expect(card.locator(".failure pre")).to_contain_text(
@@ -129,6 +138,35 @@ def test_a_program_is_a_job_and_its_texts_stay_text(grid, visit, environment):
     expect(card.locator(".lane")).to_have_text(f"{native.node} 1.20 k")
     expect(page.locator("#peers")).to_contain_text("GiB")
     assert page.locator("img[src=x]").count() == 0
+
+
+def test_a_detached_run_shows_its_failures_and_is_retried(grid, visit, environment, tmp_path):
+    _, server = grid
+    job = detach_failing_run(environment, tmp_path)
+    server.wait_for("jobs", job=job, status="failed")
+    viewer = visit(f"{server.url.partition('#')[0]}?job={job}")
+    expect(viewer.locator("#items-note")).to_contain_text("need the token")
+    expect(viewer.get_by_role("button", name="Retry")).to_be_hidden()
+
+    page = visit(server.url, AXE.read_text() if AXE.exists() else "")
+    card = page.locator(".job", has_text=job)
+    expect(page.locator("link[rel=icon]")).to_have_attribute("href", "static/icon-failed.svg")
+    card.get_by_role("link", name="Show failures").click()
+    expect(page.locator(".item .name")).to_have_text([HOSTILE])
+    expect(page.locator(".item .errors pre")).to_have_text(f"cannot read {HOSTILE}")
+    assert page.locator("img[src=x]").count() == 0
+    if AXE.exists():
+        audit(page, "dark", 360)
+    page.get_by_label("Show", exact=True).select_option("all")
+    expect(page.locator(".item")).to_have_count(50)
+    press(page, "Next")
+    expect(page.locator(".item")).to_have_count(10)
+    page.get_by_label("Search items").fill("IMG")
+    expect(page.locator(".item .name")).to_have_text([HOSTILE])
+    (tmp_path / "fixed").touch()
+    press(page, "Retry")
+    expect(page.locator(".job .state")).to_have_text("complete")
+    expect(page.locator("link[rel=icon]")).to_have_attribute("href", "static/icon.svg")
 
 
 def test_pause_resume_and_cancel(server, visit):
@@ -301,24 +339,17 @@ def test_replacing_the_link_dismisses_its_volunteers(server, visit):
 @pytest.mark.skipif(not AXE.exists(), reason="axe-core is missing: npm install --prefix .ci/js")
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 360)])
 def test_no_serious_accessibility_findings_and_no_overflow(server, visit, scheme, width):
-    def audit(page):
-        page.emulate_media(color_scheme=scheme)
-        page.set_viewport_size({"width": width, "height": 800})
-        violations = page.evaluate("axe.run({preload: false}).then(result => result.violations)")
-        assert not [found for found in violations if found["impact"] in ("serious", "critical")]
-        assert page.evaluate("document.documentElement.scrollWidth") <= width
-
     server.submit(**ENDLESS, name="long" * 25)
     page = visit(server.url, AXE.read_text())
     expect(page.locator(".map").first).to_be_visible()
-    audit(page)
+    audit(page, scheme, width)
     for dialog in ("New search", "Invite browsers"):
         press(page, dialog)
-        audit(page)
+        audit(page, scheme, width)
         page.keyboard.press("Escape")
     page = visit(server.lend_url, AXE.read_text())
     expect(page.get_by_role("button")).to_be_visible()
-    audit(page)
+    audit(page, scheme, width)
 
 
 def test_webassembly_agrees_with_hashlib(server, visit):

@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.releases import open_releases
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
-from tests.support.web import HOSTILE, WebServer
+from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid, __version__
 from zlb.core.limits import WEB_MESSAGE_BYTES_MAX
 from zlb.drivers.system import sockets
@@ -57,6 +57,27 @@ def talk(server, *texts):
             return "closed"
 
     return asyncio.run(asyncio.wait_for(run(), ENOUGH_S))
+
+
+def test_items_and_retry_of_a_detached_run_need_the_token(server, environment, tmp_path):
+    job = detach_failing_run(environment, tmp_path)
+    row = server.wait_for("jobs", job=job, status="failed")
+    assert (row["kind"], row["done"], row["calls"]["failed"], row["managed"]) == ("commands", "60", 1, True)
+    assert "onerror" not in server.request("/api/jobs").text + server.request(f"/api/jobs/{job}").text
+    items = f"/api/jobs/{job}/items"
+    for token in ("", server.lend_token):
+        assert server.request(items, token=token).status == 403
+        assert server.request(f"/api/jobs/{job}/retry", {}, token).status == 403
+    for query in ("show=some", "after=-1", f"after={2**63}", "text=" + "x" * 600, "limit=5"):
+        assert server.request(f"{items}?{query}", token=server.token).status == 400
+    (failure,) = server.call(f"{items}?show=failed")["items"]
+    assert (failure["number"], failure["item"], failure["stderr"]) == (1, HOSTILE, f"cannot read {HOSTILE}\n")
+    refused = server.request(f"/api/jobs/{job}/cancel", {}, server.token)
+    assert refused.status == 409 and "has already ended" in refused.text
+    (tmp_path / "fixed").touch()
+    server.call(f"/api/jobs/{job}/retry", {})
+    server.wait_for("jobs", job=job, status="complete")
+    assert [item["status"] for item in server.call(f"{items}?text=img")["items"]] == ["retried", "succeeded"]
 
 
 @pytest.mark.parametrize("path", ["/api/peers", "/api/jobs", "/api/session", "/metrics", "/healthz"])
@@ -142,9 +163,11 @@ def test_python_calls_and_their_failures_are_counted(grid, environment, monkeypa
         assert len(list(executor.map(abs, range(100)))) == 100
         assert executor.submit(json.loads, "").exception()
     assert "JSONDecodeError: Expecting" in server.wait_for("calls", done=100, failed=1)["last_error"]
-    mapped = server.wait_for("jobs", kernel="python", status="complete", done="100", size="100")
+    mapped = server.wait_for(
+        "jobs", kernel="python", managed=False, status="complete", done="100", size="100"
+    )
     assert (mapped["calls"]["function"], mapped["calls"]["failed"], mapped["eta_s"]) == ("abs", 0, None)
-    submitted = server.wait_for("jobs", kernel="python", status="failed", done="1")["calls"]
+    submitted = server.wait_for("jobs", kernel="python", managed=False, status="failed", done="1")["calls"]
     assert submitted["function"] == "loads" and "in raw_decode" in submitted["traceback"]
     assert 'zlb_grid_calls_total{outcome="failed"} 1.0' in server.request("/metrics").text
 

@@ -10,7 +10,12 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from zlb.core.call_progress import CallProgress
-from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX, RUNNING_ITEMS_MAX
+from zlb.core.limits import (
+    ATTEMPTS_PER_PAGE_MAX,
+    FAILURE_GROUPS_MAX,
+    JOURNAL_TEXT_BYTES_MAX,
+    RUNNING_ITEMS_MAX,
+)
 from zlb.core.message import Count, Name, NodeOrNone, Text
 
 JobKind = Literal["map", "commands"]
@@ -49,6 +54,20 @@ class Attempt(Struct, array_like=True, frozen=True, gc=False):
     """The GPUs that it was given."""
     position: Count = 0
     """Its place in the journal, from 1. It is 0 until it has been read from there."""
+
+
+class PageQuery(Struct, array_like=True, frozen=True, gc=False):
+    """Narrows a page of a journal."""
+
+    size: Annotated[int, Meta(ge=1, le=ATTEMPTS_PER_PAGE_MAX)] = ATTEMPTS_PER_PAGE_MAX
+    text: Text = ""
+    """What the item, its failure or its output must contain, ignoring the case of ASCII letters.
+
+    Only the next `JOURNAL_SEARCH_SPAN` positions are searched, so an empty page need not be the last one.
+    """
+
+
+WHOLE_PAGE = PageQuery()
 
 
 class RunningItem(Struct, array_like=True, frozen=True, gc=False):

@@ -666,6 +666,8 @@ JOB_RECORDS_BYTES_MAX = 1 << 30
 JOURNAL_PAGE_BYTES_MAX = 256 * 1024
 ATTEMPTS_PER_PAGE_MAX = 2_000
 """A page of a journal is one message, which takes two seconds at 1 Mbit/s."""
+JOURNAL_SEARCH_SPAN = 20_000
+"""The attempts that one request searches for a text. Its keeper and the journal's writer wait meanwhile."""
 JOBS_LISTED_MAX = 64
 """The jobs that a peer lists in one message. Each takes up to 10 KiB."""
 RUNNING_ITEMS_MAX = 32

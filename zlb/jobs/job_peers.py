@@ -54,6 +54,11 @@ class JobPeers:
     def close(self) -> None:
         self._thread.join()
 
+    def dial(self, endpoints: Sequence[Endpoint]) -> None:
+        """Also link with these peers, which the others may not have named."""
+        for endpoint in endpoints:
+            self._reactor.call(partial(self._node.try_dialling, endpoint=endpoint))
+
     def discover(self, machine: str = "") -> list[NodeId]:
         """Return the peers that can be found; with `machine` only its peers, as soon as there is one."""
         began = changed = time.monotonic()

@@ -130,7 +130,7 @@ class KeeperService:
                 case ReadAttempts():
                     from zlb.jobs.local_run import FolderRun
 
-                    page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only)
+                    page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only, ask.query)
                     return JobReply(number, attempts=tuple(page))
                 case ControlRun():
                     control_job(self._open(event, ask.job), ask.action, ask.grant)

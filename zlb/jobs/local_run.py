@@ -15,7 +15,7 @@ from zlb.calls.map.checkpoint.journal_tables import (
     read_summary,
 )
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import control_job, start_runner
 from zlb.jobs.folder import ENDED_EARLY, JobFolder
 from zlb.wire.job_messages import AttemptFilter
@@ -29,7 +29,7 @@ class JobView(Protocol):
 
     def read_summary(self) -> JobSummary: ...
 
-    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         """Return the next page of the journal; nothing at its present end."""
 
     def control(self, action: JobAction) -> None: ...
@@ -45,12 +45,12 @@ class FolderRun:
     def read_summary(self) -> JobSummary:
         return self._folder.read_summary()
 
-    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         path = self._folder.find_journal()
         if path.parent == self._folder.path and not path.exists():  # nothing has ended yet
             return []
         with open_to_read(path) as db:
-            return read_attempts(db, self._folder.job, after, only) if db and has_journal(db) else []
+            return read_attempts(db, self._folder.job, after, only, query) if db and has_journal(db) else []
 
     def control(self, action: JobAction) -> None:
         control_job(self._folder, action)
@@ -80,9 +80,9 @@ class CheckpointRun:
             return replace(summary, state="failed", detail=ENDED_EARLY, running=())
         return summary
 
-    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         with open_to_read(self._path) as db:
-            return read_attempts(db, "", after, only) if db and has_journal(db) else []
+            return read_attempts(db, "", after, only, query) if db and has_journal(db) else []
 
     def control(self, action: JobAction) -> None:
         raise ZlbError(f"name the job instead of its checkpoint: {self.read_summary().job}", ExitCode.USAGE)

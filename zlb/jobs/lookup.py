@@ -15,7 +15,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
 from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
 from zlb.jobs.local_run import FolderRun, JobView
@@ -58,10 +58,10 @@ class RunFinder:
 
         return JobPeers(endpoints, self._state_dir)
 
-    def list_jobs(self) -> list[JobSummary]:
-        """Return all jobs, the oldest first."""
+    def list_jobs(self, with_reported: bool = True) -> list[JobSummary]:
+        """Return all jobs, the oldest first. `with_reported` includes those that only their programs report."""
         replies = self._ask_all("")
-        found = {summary.job: summary for summary, _ in _list_programs(replies)}
+        found = {summary.job: summary for summary, _ in _list_programs(replies) if with_reported}
         found |= {summary.job: summary for reply in replies.values() for summary in reply.jobs}
         kept = {summary.job for reply in replies.values() for summary in reply.jobs}
         for folder in list_folders(self._state_dir):
@@ -127,8 +127,8 @@ class PeerRun:
             return summary
         raise ZlbError(f"{self._job}: {NO_SUCH_JOB} any more on the machine that had it", ExitCode.FAILED)
 
-    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
-        return list(self._ask(ReadAttempts(self._job, after, only)).attempts)
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
+        return list(self._ask(ReadAttempts(self._job, after, only, query)).attempts)
 
     def control(self, action: JobAction) -> None:
         self._ask(ControlRun(self._job, action))
@@ -180,7 +180,10 @@ class KeptRun(PeerRun):
 
 
 class ProgramRun(PeerRun):
-    """A map of a program on another machine, which only reports its progress to the peer `node`."""
+    """A map of a program on another machine, which only reports its progress to the peer `node`.
+
+    Orders reach a program through its job's folder. A peer on its machine would have answered for that, as a `PeerRun`.
+    """
 
     def read_summary(self) -> JobSummary:
         assert self._node is not None
@@ -189,9 +192,25 @@ class ProgramRun(PeerRun):
                 return summary
         raise ZlbError(f"no peer reports {self._job} any more", ExitCode.FAILED)
 
-    def read_attempts(self, after: int, only: AttemptFilter) -> list[Attempt]:
-        if not JOB_ID.fullmatch(self._job):
-            why = "only zlb run, and maps with a checkpoint or detach=True, keep a journal"
-        else:
-            why = f"its journal is on {humanize.text(self.read_summary().submitter)}, which runs no peer: ask there"
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
+        why = "only zlb run, and maps with a checkpoint or detach=True, keep a journal"
+        if JOB_ID.fullmatch(self._job):
+            why = self._refer_to_its_machine("logs")
         raise ZlbError(f"the items of {self._job} cannot be shown: {why}", ExitCode.FAILED)
+
+    def control(self, action: JobAction) -> None:
+        if JOB_ID.fullmatch(self._job):
+            why = self._refer_to_its_machine(action)
+        else:
+            summary = self.read_summary()
+            why = "only zlb run, and maps with a checkpoint or detach=True, take orders"
+            if summary.is_open:
+                why += f". To stop it, interrupt {humanize.text(summary.script)} on {humanize.text(summary.submitter)}"
+        raise ZlbError(f"cannot {action} {self._job} from here: {why}", ExitCode.FAILED)
+
+    def _refer_to_its_machine(self, command: str) -> str:
+        machine = humanize.text(self.read_summary().submitter)
+        return (
+            f"its program is on {machine}, where no peer answers for it. "
+            f"Run zlb {command} {self._job} on that machine, or start zlb peer there"
+        )

@@ -2,7 +2,8 @@
 
 ```
  DashboardNode, trackers ─► grid_link ─► snapshot ─► routes ─► /api/…, /metrics
-                                                └──► live_feed ─ WebSocket ─► static/dashboard.js
+      journals, keepers ─► run_link ─────┘      └──► live_feed ─ WebSocket ─► static/dashboard.js
+                              └─► items ─► routes ─► static/items.js
                      runs ─► volunteers ─ WebSocket ─► static/lend.js ─► static/search.js
 ```
 """

@@ -137,6 +137,12 @@ class WebAccess:
                 headers={"WWW-Authenticate": "Bearer"},
             )
 
+    def require_token(self, request: web.Request) -> None:
+        if not _presents(request, self.token):
+            raise web.HTTPForbidden(
+                text="Items and their output need the token in the URL that zlb web printed."
+            )
+
     def explain_read_only(self, request: web.Request) -> str:
         if not _presents(request, self.token):
             return "Changes need the token in the URL that zlb web printed."

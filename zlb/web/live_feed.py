@@ -34,6 +34,7 @@ class LiveFeed:
         self.view = asdict(snapshot) | {
             "peers": [_steady_peer(peer, shown.get(peer["node"], peer)) for peer in snapshot.peers],
             "totals": {},
+            "reporters": [],
             "calls": _list_unexplained_calls(snapshot),
             "jobs": ended[-ENDED_DRAWN:] + [job for job in snapshot.jobs if job["status"] in OPEN],
             "older_jobs": len(ended[:-ENDED_DRAWN]),
@@ -61,7 +62,7 @@ def _steady_peer(peer: Row, shown: Row) -> Row:
 
 def _list_unexplained_calls(snapshot: GridSnapshot) -> list[Row]:
     """Return the peers' own counts for programs that have no job, because they or their peers are of an old release."""
-    with_job = {job["coordinator"] for job in snapshot.jobs if job["calls"]}
+    with_job = set(snapshot.reporters)
     return [row for row in snapshot.calls if row["submitter"] not in with_job and row["done"] + row["failed"]]
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from importlib.resources import files
 from pathlib import PurePath
+from typing import cast
 
 import msgspec
 import segno
@@ -14,14 +16,17 @@ from aiohttp.typedefs import Handler
 from prometheus_client import generate_latest
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_summary import JobAction
 from zlb.core.limits import BROWSER_SLOTS_MAX, WEB_MESSAGE_BYTES_MAX, WEB_VIEWERS_MAX
 from zlb.kernels.hashes.registry import HASHES
 from zlb.nodes.dashboard import MINING
 from zlb.protocols.tracker.commands import Status
 from zlb.web.access import SECURITY_HEADERS, LendingLink, WebAccess, open_websocket, read_body
 from zlb.web.grid_link import GridLink
+from zlb.web.items import ItemsForm, read_items
 from zlb.web.live_feed import LiveFeed
 from zlb.web.metrics import SnapshotCollector
+from zlb.web.run_link import RunLink
 from zlb.web.searches import SearchForm
 from zlb.web.snapshot import Row, SnapshotBuilder, hit_fields
 from zlb.web.volunteers import VolunteerRuns
@@ -38,6 +43,7 @@ class WebApp:
         self, grid: GridLink, access: WebAccess, owner: str, origin: str, link: LendingLink | None
     ) -> None:
         self.grid, self.access, self.owner, self.origin, self.link = grid, access, owner, origin, link
+        self.runs = RunLink(grid.target)
         self.volunteers = VolunteerRuns(grid)
         self.viewers: dict[web.WebSocketResponse, asyncio.Event] = {}
         self._snapshots = SnapshotBuilder()
@@ -72,11 +78,13 @@ class WebApp:
             web.get("/healthz", self._get_health),
             web.get("/metrics", self._get_metrics),
             web.get("/api/{table:peers|jobs|calls|trackers|mining|credit}", self._get_table),
+            web.get("/api/jobs/{job}", self._get_job),
             web.get("/api/jobs/{job}/hits", self._get_hits),
+            web.get("/api/jobs/{job}/items", self._get_items),
             web.get("/api/session", self._get_session),
             web.get("/api/live", self._stream),
             web.post("/api/jobs", self._submit),
-            web.post("/api/jobs/{job}/{action:pause|resume|cancel|offer|withdraw}", self._change_job),
+            web.post("/api/jobs/{job}/{action:pause|resume|cancel|retry|offer|withdraw}", self._change_job),
             web.post("/api/lending/{action:renew|revoke}", self._change_link),
             web.get("/lend/info", self._get_lending_info),
             web.get("/lend/programs/{name}", self._get_program),
@@ -84,7 +92,9 @@ class WebApp:
         ]
 
     async def refresh(self) -> None:
-        self._snapshots.update(await self.grid.observe(), self.grid.tracked, self.grid.hosted)
+        seen = await self.grid.observe()
+        self.runs.notice(seen)
+        self._snapshots.update(seen, self.grid.tracked, self.grid.hosted, self.runs.summaries)
         self._feed.update(self._snapshots.latest, self.grid.make_examples())
         for changed in self.viewers.values():
             changed.set()
@@ -151,6 +161,16 @@ class WebApp:
     async def _get_table(self, request: web.Request) -> web.Response:
         return _json(getattr(self._snapshots.latest, request.match_info["table"]))
 
+    async def _get_job(self, request: web.Request) -> web.Response:
+        return _json(self._find_job(request))
+
+    async def _get_items(self, request: web.Request) -> web.Response:
+        self.access.require_token(request)
+        job, form = self._find_job(request), ItemsForm.parse(request.query)
+        if not job["calls"]:
+            raise ZlbError("a search has hits, not items", ExitCode.FAILED)
+        return _json(await self.runs.ask(job["job"], partial(read_items, form)))
+
     async def _get_hits(self, request: web.Request) -> web.Response:
         job = self._find_job(request)["job"]
         return _json(hit_fields(await self.grid.fetch_hits(job), await self.grid.fetch_goal(job)))
@@ -200,7 +220,12 @@ class WebApp:
 
     async def _change_job(self, request: web.Request) -> web.Response:
         job, action = self._find_job(request), request.match_info["action"]
-        if action in STEERING:
+        if job["calls"] and action in (*STEERING, "retry"):
+            await self.runs.ask(job["job"], lambda run: run.control(cast("JobAction", action)))
+            self.runs.expect_change()
+        elif action == "retry":
+            raise ZlbError("a search repeats failed work by itself", ExitCode.FAILED)
+        elif action in STEERING:
             await self.grid.steer(job["job"], STEERING[action])
             await self.grid.poll_trackers()
         else:

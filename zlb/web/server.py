@@ -104,6 +104,7 @@ async def _serve(
     async with AsyncExitStack() as stack:
         app.grid.start(app.volunteers, app.volunteers.on_event, request_stop)
         stack.callback(app.grid.close)
+        stack.callback(app.runs.close)
         await app.refresh()
         runner = web.AppRunner(
             app.build(),
@@ -118,9 +119,8 @@ async def _serve(
         await web.SockSite(runner, listener, ssl_context=tls.context if tls else None).start()
         on_start(f"{local}/#token={app.access.token}", app)
         async with asyncio.TaskGroup() as group:
-            tasks = [
-                group.create_task(repeat(step, REFRESH_S)) for step in (app.refresh, app.grid.poll_trackers)
-            ]
+            steps = app.refresh, app.grid.poll_trackers, app.runs.poll
+            tasks = [group.create_task(repeat(step, REFRESH_S)) for step in steps]
             if tls is not None:
                 tasks.append(group.create_task(repeat(lambda: _reload(tls), RELOAD_S)))
             await stopping.wait()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -14,18 +14,20 @@ from zlb.api.status_fields import (
     host_fields,
     job_fields,
     peer_fields,
-    program_fields,
     roster_fields,
+    summary_fields,
     usage_fields,
 )
 from zlb.core import humanize
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.ids import NodeId
+from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.program_board import ProgramJob
+from zlb.protocols.jobs.access import hide_items
 from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
@@ -58,6 +60,8 @@ class GridSnapshot(Struct):
     totals: dict[str, int] = {}
     problem: str = ""
     may_poll: bool = True
+    reporters: list[str] = []
+    """The programs that report their progress."""
 
 
 class Trend:
@@ -141,12 +145,18 @@ class SnapshotBuilder:
         self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
         self._sample_at = 0
 
-    def update(self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]) -> None:
+    def update(
+        self,
+        seen: Observation,
+        tracked: TrackerPoll,
+        hosted: Mapping[str, HostedSearch],
+        runs: Sequence[JobSummary],
+    ) -> None:
         is_sample = seen.at >= self._sample_at
         self._absorb_reports(seen)
         self._totals.update(seen.nodes)
         peers = self._list_peers(seen, tracked, is_sample)
-        jobs = self._list_jobs(seen, tracked, hosted)
+        jobs = self._list_jobs(seen, tracked, hosted, runs)
         if is_sample:
             self._sample_at = seen.at + SECOND * 3 // 4
             self._throughput.append(sum(peer["speed"] or 0 for peer in peers))
@@ -181,6 +191,7 @@ class SnapshotBuilder:
             throughput=list(self._throughput),
             call_throughput=list(self._call_throughput),
             may_poll=seen.may_poll,
+            reporters=[job.line.coordinator for job in seen.programs],
             totals=dict(self._totals.grid),
             problem=tracked.error or ("" if has_peers or tracked.state else "no peer answers"),
         )
@@ -272,7 +283,11 @@ class SnapshotBuilder:
         return {"calls_done": totals["done"], "calls_failed": totals["failed"], "call_speed": speed}
 
     def _list_jobs(
-        self, seen: Observation, tracked: TrackerPoll, hosted: Mapping[str, HostedSearch]
+        self,
+        seen: Observation,
+        tracked: TrackerPoll,
+        hosted: Mapping[str, HostedSearch],
+        runs: Sequence[JobSummary],
     ) -> list[Row]:
         known: dict[str, tuple[JobLine, Hits, JobGoal, bool]] = {}
         for job, picture in self._pictures.items():
@@ -291,20 +306,37 @@ class SnapshotBuilder:
             goal = tracked.goals.get(line.job, JobGoal())
             known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), goal, True
         rows = [(entry[0].submitted_wall_ns, self._describe_job(seen, *entry)) for entry in known.values()]
-        rows += [(job.line.submitted_wall_ns, self._describe_program(job)) for job in seen.programs]
+        # Each runner of a detached job reports as a program of its own. Only the latest one counts.
+        by_age = sorted(seen.programs, key=lambda job: (job.line.status in OPEN, job.line.elapsed_ns))
+        reports = {job.line.job: job for job in by_age}
+        for summary in runs:
+            row = self._describe_run(hide_items(summary), reports.pop(summary.job, None), is_managed=True)
+            rows.append((summary.progress.began_wall_ns, row))
+        for report in reports.values():
+            row = self._describe_run(report.summarize(), report, is_managed=False)
+            rows.append((report.line.submitted_wall_ns, row))
         return [row for _, row in sorted(rows, key=lambda entry: entry[0])]
 
-    def _describe_program(self, job: ProgramJob) -> Row:
-        row: Row = program_fields(job) | {
-            "last_hits": [],
-            "goal": "",
-            "managed": False,
-            "offered": None,
-            "map": None,
-        }
+    def _describe_run(self, summary: JobSummary, report: ProgramJob | None, is_managed: bool) -> Row:
+        """All viewers get this, so it names no item. The last traceback is the one that its program reports."""
+        if report is not None:
+            is_newer = (
+                summary.state == report.line.status == "running"
+                and report.progress.done >= summary.progress.done
+            )
+            progress = report.progress if is_newer else summary.progress
+            last_error = report.progress.last_error if progress.failed else ""
+            progress = replace(progress, last_error=last_error, error_peer=report.progress.error_peer)
+            detail = summary.detail or (report.line.detail if is_newer else "")
+            summary = replace(summary, progress=progress, detail=detail)
+        row = summary_fields(summary)
+        del row["running"], row["failures"]
+        row |= {"last_hits": [], "goal": "", "managed": is_managed, "offered": None, "map": None}
+        if report is not None:
+            row["coordinator"] = report.line.coordinator
         for lane in row["calls"]["timeline"]:
             lane["name"] = self._name(lane["node"])
-        row["calls"]["error_peer"] = self._name(job.progress.error_peer) or None
+        row["calls"]["error_peer"] = self._name(summary.progress.error_peer) or None
         return row
 
     def _describe_job(
@@ -351,12 +383,13 @@ class SnapshotBuilder:
 
     def _log_program(self, old: Row | None, job: Row) -> None:
         calls, status = job["calls"], job["status"]
-        if calls["failed"] and not (old and old["calls"]["failed"]):
+        is_history = old is None and status not in OPEN and not calls["traceback"]
+        if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
             error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]
-            self._log("bad", f"{job['name']}: first failure: {error}")
+            self._log("bad", f"{job['name']}: first failure: {error}".removesuffix(": "))
         is_notable = status != "complete" or job["elapsed_s"] >= LOGGED_MAP_S
         if old and old["status"] in OPEN and status not in OPEN and is_notable:
-            self._log(LEVELS.get(status, "info"), f"{job['name']}: {status}")
+            self._log("bad" if calls["failed"] else LEVELS.get(status, "info"), f"{job['name']}: {status}")
 
     def _forget_old(self, seen: Observation) -> None:
         over = {job: picture for job, picture in self._pictures.items() if job not in seen.jobs}

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
 from zlb.wire.status_messages import ProgramStatus
@@ -51,6 +51,7 @@ class ReadAttempts(JobAsk, frozen=True, tag=2):
     job: Name
     after: Count = 0
     only: AttemptFilter = "all"
+    query: PageQuery = WHOLE_PAGE
 
 
 class ControlRun(JobAsk, frozen=True, tag=3):

@@ -228,9 +228,9 @@ def _draw_programs(jobs: list[ProgramJob], width: int, room: int) -> list[Text]:
         if job.line.status in OPEN:
             details = _draw_timeline(job.progress, width)[: max(0, room - len(details))] + details
         room -= len(details)
-        title = _line(humanize.text(job.line.name), "bold").append(
-            f"  {job.line.status.value}", "not bold dim"
-        )
+        is_bad = job.progress.failed or job.line.status == "failed"
+        title = _line(humanize.text(job.line.name), "bold")
+        title.append(f"  {job.line.status.value}", "not bold red" if is_bad else "not bold dim")
         lines = [_line(""), title, _draw_progress(job, width), *details, *lines]
     return lines
 
@@ -240,7 +240,8 @@ def _draw_progress(job: ProgramJob, width: int) -> Text:
     columns = min(BAR_COLUMNS, width - len(facts) - 3)
     if (total := job.progress.total) and columns > 0:
         filled = min(job.progress.done, total) * columns // total
-        line.append("━" * filled, "cyan").append("─" * (columns - filled), "dim").append(" ")
+        line.append("━" * filled, "red" if job.progress.failed else "cyan")
+        line.append("─" * (columns - filled), "dim").append(" ")
     return line.append(facts)
 
 

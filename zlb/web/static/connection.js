@@ -9,7 +9,7 @@ const given = /token=([\w-]+)/.exec(location.hash)?.[1];
 if (given) {
   sessionStorage.setItem(KEY, given);
   // A lending link is meant to be bookmarked and passed on. The dashboard's token should not be on the screen.
-  if (!location.pathname.endsWith("/lend")) history.replaceState(null, "", location.pathname);
+  if (!location.pathname.endsWith("/lend")) history.replaceState(null, "", location.pathname + location.search);
 }
 addEventListener("hashchange", () => location.reload());
 const token = sessionStorage.getItem(KEY) ?? "none";

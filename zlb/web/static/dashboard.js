@@ -1,6 +1,8 @@
 // The dashboard's connection and dialogs.
 
 import { applyPatch, connect, explain, RETRY_MS, request } from "./connection.js";
+import { drawJobPage, PAGE_JOB } from "./items.js";
+import { drawTab } from "./jobs.js";
 import { draw } from "./panels.js";
 import { find, findInput, resize, show } from "./widgets.js";
 
@@ -15,7 +17,13 @@ let canChange = false;
 
 function redraw() {
   find("#open-search").toggleAttribute("disabled", !canChange);
-  if (snapshot && !document.hidden) draw(snapshot, canChange);
+  if (!snapshot) return;
+  if (PAGE_JOB) {
+    drawJobPage(canChange);
+    return;
+  }
+  drawTab(snapshot.jobs);
+  if (!document.hidden) draw(snapshot, canChange);
 }
 
 async function start() {
@@ -50,7 +58,6 @@ function onLost(reason) {
 /** @param {Session} session */
 function applySession({ owner, read_only, kernels, lending }) {
   canChange = !read_only;
-  document.title = `${owner} · zlb`;
   show(find("#owner"), owner);
   show(find("#read-only"), read_only && `Read-only. ${read_only}`);
   resize(find("[name=kernel]"), kernels.length, "option").forEach((option, index) => {

@@ -57,6 +57,12 @@ export function duration(seconds) {
   return days < 730 ? `${days.toFixed(0)} days` : `${count(days / 365)} years`;
 }
 
+/** @param {number} seconds of one item, which may be very few */
+export function itemDuration(seconds) {
+  if (seconds >= 0.9995) return duration(seconds);
+  return seconds < 0.001 ? "<1 ms" : `${(seconds * 1000).toFixed(0)} ms`;
+}
+
 /** @param {number} seconds since 1970 */
 export function time(seconds) {
   const when = new Date(seconds * 1000);

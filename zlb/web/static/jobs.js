@@ -11,7 +11,7 @@ import { find, resize, show, table, tint } from "./widgets.js";
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
- *   calls: ?import("./programs.js").Calls}} Job
+ *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string}} Job
  */
 
 // As in protocols/scheduling/range_map.py.
@@ -27,11 +27,35 @@ const selfOpened = new Set();
 /** @param {Job} job */
 export const isOpen = (job) => job.status === "running" || job.status === "paused";
 
+/** @type {Job[]} Ended jobs that the live feed leaves out, as they were when the user asked for them. */
+let older = [];
+
 /**
- * @param {Job[]} jobs the ended ones first, each kind by age
+ * Say in the tab's title and icon whether an open job has failures, or the newest one that has ended.
+ * @param {Job[]} jobs as for `drawJobs`
+ */
+export function drawTab(jobs) {
+  const current = [...jobs.filter((job) => !isOpen(job)).slice(-1), ...jobs.filter(isOpen)];
+  const items = current.reduce((sum, job) => sum + (job.calls?.failed ?? 0), 0);
+  const isBad = items > 0 || current.some((job) => job.status === "failed");
+  const warning = items ? `${format.exact(items)} failed` : isBad && "Failed";
+  document.title = [warning, find("#owner").textContent, "zlb"].filter(Boolean).join(" · ");
+  const icon = isBad ? "static/icon-failed.svg" : "static/icon.svg";
+  if (find("link[rel=icon]").getAttribute("href") !== icon) find("link[rel=icon]").setAttribute("href", icon);
+}
+
+/**
+ * @param {Job[]} live the ended ones first, each kind by age
+ * @param {number} olderCount
  * @param {boolean} canChange
  */
-export function drawJobs(jobs, canChange) {
+export function drawJobs(live, olderCount, canChange) {
+  const liveIds = new Set(live.map((job) => job.job));
+  const jobs = [...older.filter((job) => !liveIds.has(job.job)), ...live];
+  const missing = olderCount - (jobs.length - live.length);
+  find("#older").hidden = !(missing > 0);
+  show(find("#older button"), `Show ${missing} older`);
+  find("#older button").onclick = () => loadOlder().then(() => drawJobs(live, olderCount, canChange));
   const shown = [...jobs].reverse();
   const ids = new Set(shown.map((job) => job.job));
   for (const [id, card] of cards) {
@@ -57,11 +81,19 @@ export function drawJobs(jobs, canChange) {
   }
 }
 
+async function loadOlder() {
+  try {
+    older = (await request("api/jobs")).filter((/** @type {Job} */ job) => !isOpen(job));
+  } catch (error) {
+    show(find("#problem"), explain(error));
+  }
+}
+
 /**
  * @param {Job} job
  * @param {boolean} isExpanded
  */
-function addCard(job, isExpanded) {
+export function addCard(job, isExpanded) {
   const template = /** @type {HTMLTemplateElement} */ (find("#job"));
   const card = /** @type {HTMLDetailsElement} */ (find("details", template.content).cloneNode(true));
   card.open = isExpanded;
@@ -76,13 +108,14 @@ function addCard(job, isExpanded) {
  * @param {Job} job
  * @param {boolean} canChange
  */
-function drawJob(card, job, canChange) {
+export function drawJob(card, job, canChange) {
   const share = Number(job.done) / Number(job.size); // not finite if a program's total is unknown
   show(find(".title", card), job.name || job.job);
   const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
   if (job.calls?.failed) show(find(".answer", card), `${format.exact(job.calls.failed)} failed`, "answer bad");
   else show(find(".answer", card), answer ? (answer.text ?? answer.n) : "", "answer");
   show(find(".state", card), job.status, `state ${job.status}`);
+  card.classList.toggle("troubled", Boolean(job.calls?.failed));
   show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
   if (!card.open) return;
   show(find(".goal", card), job.goal && `Looks for ${job.goal}`);
@@ -106,7 +139,18 @@ function drawJob(card, job, canChange) {
   ]);
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
   const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
-  show(find(".about", card), `${job.job} · ${job.kernel}${control}`);
+  const about = [
+    job.job,
+    job.kind ?? job.kernel,
+    job.submitter && `from ${job.submitter}`,
+    job.keeper && `kept by ${job.keeper}`,
+  ];
+  show(find(".about", card), about.filter(Boolean).join(" · ") + control);
+  const link = Object.assign(find(".items-link", card), {
+    hidden: !(job.calls && job.managed),
+    href: `?job=${encodeURIComponent(job.job)}`,
+  });
+  show(link, job.calls?.failed ? "Show failures" : "Show items");
   bindButtons(card, job, canChange);
 }
 
@@ -174,8 +218,11 @@ function bindButtons(card, job, canChange) {
     request(`${path}/${isPaused ? "resume" : "pause"}`, {}),
   );
   bind(".cancel", canSteer, "Cancel", async () => {
-    if (confirm(`Cancel ${job.name || job.job}? It cannot be resumed.`)) await request(`${path}/cancel`, {});
+    const warning = job.keeper ? "" : " It cannot be resumed.";
+    if (confirm(`Cancel ${job.name || job.job}?${warning}`)) await request(`${path}/cancel`, {});
   });
+  const isUnfinished = isOpen(job) ? Boolean(job.calls?.failed) : job.status !== "complete";
+  bind(".retry", canChange && Boolean(job.keeper) && isUnfinished, "Retry", () => request(`${path}/retry`, {}));
   bind(".offer", canChange && job.offered !== null, job.offered ? "Withdraw from browsers" : "Offer to browsers", () =>
     request(`${path}/${job.offered ? "withdraw" : "offer"}`, {}),
   );

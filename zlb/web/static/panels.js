@@ -38,7 +38,7 @@ export function draw(snapshot, canChange) {
   find("#limited").hidden = snapshot.may_poll;
   drawSummary(snapshot);
   drawPeers(snapshot);
-  drawJobs(snapshot.jobs, canChange);
+  drawJobs(snapshot.jobs, snapshot.older_jobs, canChange);
   drawHints(snapshot);
   drawCalls(snapshot);
   drawMining(snapshot);
@@ -105,8 +105,7 @@ function drawPeers({ peers }) {
 }
 
 /** @param {Snapshot} snapshot */
-function drawHints({ older_jobs, examples }) {
-  show(find("#older"), older_jobs ? `Older jobs not shown: ${older_jobs}. See api/jobs for all of them.` : "");
+function drawHints({ examples }) {
   show(find("#submit-hint"), examples?.submit ?? "");
   show(find("#grid-hint"), examples?.grid ?? "");
 }

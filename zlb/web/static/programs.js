@@ -10,7 +10,7 @@ import { find, resize, show, tint } from "./widgets.js";
  */
 
 /** Python's markers under a line of code point nowhere once lines wrap. */
-const CARET_LINES = /^ +[~^]+\n/gm;
+export const CARET_LINES = /^ +[~^]+\n/gm;
 const COLUMNS_MIN = 20;
 /** The share of a lane's height that even one call gets. */
 const HEIGHT_MIN = 0.2;
@@ -28,7 +28,7 @@ export function listCallFacts(job, calls, isRunning) {
     ...(calls.resumed ? { "From checkpoint": format.exact(calls.resumed) } : {}),
     Rate: job.speed ? format.callRate(job.speed) : format.UNKNOWN,
     ...(isRunning ? { ETA: format.duration(job.eta_s) } : { Took: format.duration(job.elapsed_s) }),
-    Peers: String(calls.peers),
+    ...(calls.peers ? { Peers: String(calls.peers) } : {}),
   };
 }
 

@@ -20,8 +20,8 @@ from msgspec.structs import astuple
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
-from zlb.core.job_summary import Attempt, JobSummary
-from zlb.core.limits import ATTEMPTS_PER_PAGE_MAX, JOURNAL_PAGE_BYTES_MAX
+from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobSummary, PageQuery
+from zlb.core.limits import JOURNAL_PAGE_BYTES_MAX, JOURNAL_SEARCH_SPAN
 from zlb.drivers.system.private_files import create_file
 
 FORMAT = StoredFormat("map checkpoint", 2)
@@ -33,6 +33,9 @@ RELOCK_S = 0.15
 """A writer that has found its lock taken after a commit tries again within this time."""
 COLUMNS = ", ".join(Attempt.__struct_fields__[:-1])
 FAILED = "is_last AND cause != ''"
+HAS_TEXT = " OR ".join(
+    f"instr(lower({name}), lower(:text))" for name in ("item", "cause", "message", "output", "error")
+)
 JOURNAL_SCHEMA = (
     "CREATE TABLE jobs (job TEXT PRIMARY KEY, first INTEGER NOT NULL, summary BLOB NOT NULL)",
     f"CREATE TABLE attempts (position INTEGER PRIMARY KEY, {COLUMNS}, key BLOB, arguments BLOB, superseded_at INTEGER)",
@@ -126,7 +129,9 @@ def read_summary(db: sqlite3.Connection, job: str = "") -> JobSummary | None:
     return _decode_summary(row[0]) if row else None
 
 
-def read_attempts(db: sqlite3.Connection, job: str, after: int, only: str) -> list[Attempt]:
+def read_attempts(
+    db: sqlite3.Connection, job: str, after: int, only: str, query: PageQuery = WHOLE_PAGE
+) -> list[Attempt]:
     """Return the next page of a job's attempts, or without `job` of all. `only` is an `AttemptFilter`."""
     first, last = 1, 1 << 62
     if job:
@@ -138,11 +143,16 @@ def read_attempts(db: sqlite3.Connection, job: str, after: int, only: str) -> li
         "failed": f"{FAILED} AND coalesce(superseded_at > :last, 1)",
         "succeeded": "is_last AND cause = ''",
     }[only]
-    query = f"""SELECT {COLUMNS}, position FROM attempts WHERE position > :after AND position <= :last AND {condition}
-        ORDER BY position LIMIT {ATTEMPTS_PER_PAGE_MAX}"""
+    until = last
+    if query.text:
+        until = min(last, after + JOURNAL_SEARCH_SPAN)
+        condition += f" AND ({HAS_TEXT})"
+    select = f"""SELECT {COLUMNS}, position FROM attempts WHERE position > :after AND position <= :until AND {condition}
+        ORDER BY position LIMIT {query.size}"""
+    values = {"after": max(after, first - 1), "until": until, "last": last, "text": query.text}
     page: list[Attempt] = []
     size = 0
-    for row in db.execute(query, {"after": max(after, first - 1), "last": last}).fetchall():
+    for row in db.execute(select, values).fetchall():
         page.append(attempt := to_attempt(row))
         size += len(msgspec.msgpack.encode(attempt))
         if size > JOURNAL_PAGE_BYTES_MAX:

@@ -1,0 +1,99 @@
+"""Pages of a job's items, and how the dashboard merges a job's record with its program's report."""
+
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.programs import RUNNING, TRACEBACK, list_jobs, make_status, observe
+from zlb.calls.map.checkpoint import journal_tables
+from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
+from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, RunningItem
+from zlb.jobs.local_run import CheckpointRun
+from zlb.web import items
+from zlb.web.grid_link import TrackerPoll
+from zlb.web.items import PAGE_ITEMS, ItemsForm, read_items
+from zlb.web.live_feed import LiveFeed
+from zlb.web.snapshot import SnapshotBuilder
+
+JOB = "r-222222"
+COUNT = 1000
+SUMMARY = JobSummary(
+    JOB,
+    "map",
+    replace(RUNNING, job=JOB, last_error="secret"),
+    keeper="desk",
+    running=(RunningItem(1000, "secret-A", 0), RunningItem(1001, "secret-b", 0)),
+    failures=(FailureGroup("KeyError", 1, "secret", ""),),
+    attempts=COUNT,
+)
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory):
+    path = tmp_path_factory.mktemp("journal") / "journal.db"
+    attempts = [
+        Attempt(
+            n,
+            f"item {n}",
+            "raised",
+            True,
+            "Bad" * (n % 10 == 3),
+            output="Disk 100% full" * (n in (0, 99, 100, 999)),
+        )
+        for n in range(COUNT)
+    ]
+    with closing(open_journal_file(path)) as db:
+        writer = JournalWriter(JOB)
+        writer.add(db, [NewAttempt(attempt, b"", None) for attempt in attempts])
+        writer.save_summary(db, SUMMARY)
+        db.commit()
+    return CheckpointRun(path, path.parent)
+
+
+@pytest.mark.parametrize("search_s", [0, 60])
+@pytest.mark.parametrize(
+    ("show", "text", "numbers"),
+    [
+        ("all", "", range(COUNT)),
+        ("failed", "", range(3, COUNT, 10)),
+        ("all", "disk", [0, 99, 100, 999]),
+        ("all", "%", [0, 99, 100, 999]),
+        ("all", "item 9", [9, *range(90, 100), *range(900, 1000)]),
+        ("failed", "item 99", [993]),
+        ("all", "' OR 1", []),
+        ("running", "T-a", [1000]),
+    ],
+)
+def test_pages_have_each_matching_item_once(run, monkeypatch, search_s, show, text, numbers):
+    for module in (items, journal_tables):
+        monkeypatch.setattr(module, "JOURNAL_SEARCH_SPAN", 100)
+    monkeypatch.setattr(items, "SEARCH_S", search_s)
+    found, after = [], 0
+    while after is not None:
+        page = read_items(ItemsForm(show, text, after), run)
+        assert len(page["items"]) <= PAGE_ITEMS
+        found, after = found + page["items"], page["next"]
+    assert [item["number"] for item in found] == list(numbers)
+    assert all((item["status"] == "failed") == (item["number"] % 10 == 3) for item in found)
+
+
+def build(summaries, *statuses):
+    builder = SnapshotBuilder()
+    builder.update(observe([], programs=list_jobs(*statuses)), TrackerPoll(), {}, summaries)
+    return builder.latest
+
+
+def test_viewers_get_no_items_and_old_failures_are_no_news():
+    snapshot, feed = build([replace(SUMMARY, state="failed")]), LiveFeed()
+    feed.update(snapshot, {})
+    assert snapshot.jobs[0]["keeper"] == "desk" and not snapshot.events
+    assert b"secret" not in feed.encode_since({})
+
+
+@pytest.mark.parametrize(("state", "done"), [("running", "70"), ("paused", "40"), ("cancelled", "40")])
+def test_a_job_is_one_row_with_the_state_of_its_record_and_the_latest_report(state, done):
+    latest = make_status("g-2", job=JOB, done=70, last_error=TRACEBACK)
+    (row,) = build([replace(SUMMARY, state=state)], latest, make_status("g-1", "ended", job=JOB)).jobs
+    assert (row["status"], row["done"], row["coordinator"], row["managed"]) == (state, done, "g-2", True)
+    assert row["calls"]["traceback"] == TRACEBACK

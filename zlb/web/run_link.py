@@ -1,0 +1,114 @@
+"""The web server's access to maps and `zlb run` that have a journal: on this machine, and on the grid's peers.
+
+It uses the `RunFinder` of the job commands, and so has exactly their rights. That blocks, for many seconds if a peer is
+gone. Each question therefore gets a daemon thread, which holds up neither other questions nor the server's exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TypeVar
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import Endpoint
+from zlb.core.job_summary import JobSummary
+from zlb.jobs.folder import JOBS
+from zlb.jobs.local_run import JobView
+from zlb.jobs.lookup import RunFinder
+from zlb.membership.grid_target import GridTarget
+from zlb.nodes.dashboard import Observation
+
+T = TypeVar("T")
+BUSY_POLL_S, IDLE_POLL_S = 2, 30
+"""How often the peers are asked while a job is open, and while there is no sign of any change."""
+
+log = logging.getLogger(__name__)
+
+
+class RunLink:
+    """Use it from one event loop."""
+
+    def __init__(self, target: GridTarget) -> None:
+        self.summaries: Sequence[JobSummary] = ()
+        """The answer of the last `poll`. Those of this machine's own jobs name their items."""
+        self._folders = target.state_dir / JOBS
+        self._finder = RunFinder(target.state_dir, target.peers + target.trackers)
+        try:
+            self._peers = self._finder.peers
+        except ZlbError as error:  # peers with --insecure run only searches
+            log.debug("listing only this machine's maps and commands: %s", error)
+            self._peers = self._finder.peers = None
+        self._views: dict[str, JobView] = {}
+        """Finding a job asks all peers, so the result is kept until it fails."""
+        self._seen: Observation | None = None
+        self._signs: object = None
+        self._due_at = 0.0
+
+    def close(self) -> None:
+        self._finder.close()
+
+    def notice(self, seen: Observation) -> None:
+        self._seen = seen
+
+    async def poll(self) -> None:
+        """List the jobs again, if they may have changed."""
+        signs = self._list_signs()
+        if signs == self._signs and time.monotonic() < self._due_at:
+            return
+        self._signs = signs
+        if self._peers and self._seen:
+            self._peers.dial([Endpoint(peer.endpoint) for peer in self._seen.peers if peer.endpoint])
+        try:
+            self.summaries = await _run_in_thread(lambda: self._finder.list_jobs(with_reported=False))
+        except OSError as error:
+            log.warning("cannot list maps and commands: %s", error)
+        is_busy = any(summary.is_open for summary in self.summaries)
+        self._due_at = time.monotonic() + (BUSY_POLL_S if is_busy else IDLE_POLL_S)
+        listed = {summary.job for summary in self.summaries}
+        self._views = {job: view for job, view in self._views.items() if job in listed}
+
+    def _list_signs(self) -> object:
+        """Return what changes when a job begins or ends, or a keeper comes or goes. Looking at it costs nothing."""
+        changed_at = 0
+        with suppress(OSError):  # there has been no job yet
+            changed_at = self._folders.stat().st_mtime_ns
+        if self._seen is None:
+            return changed_at
+        reported = {(job.line.job, job.line.status) for job in self._seen.programs if job.progress.job}
+        return changed_at, reported, {peer.node for peer in self._seen.peers}
+
+    async def ask(self, job: str, question: Callable[[JobView], T]) -> T:
+        """Raise `ZlbError`, which may be the keeper's refusal."""
+        try:
+            view = self._views.pop(job, None) or await _run_in_thread(lambda: self._finder.find(job))
+            answer = await _run_in_thread(lambda: question(view))
+        except ZlbError:
+            raise
+        except OSError as error:
+            raise ZlbError(f"cannot use the job's folder: {error}", ExitCode.FAILED) from None
+        if job in (summary.job for summary in self.summaries):
+            self._views[job] = view
+        return answer
+
+    def expect_change(self) -> None:
+        self._signs = None
+
+
+async def _run_in_thread(work: Callable[[], T]) -> T:
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:  # noqa: BLE001 - it is raised in the waiting task
+            result.set_exception(error)
+
+    threading.Thread(target=run, name="zlb-runs", daemon=True).start()
+    return await asyncio.wrap_future(result)

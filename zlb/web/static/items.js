@@ -1,0 +1,162 @@
+// The page of one map or `zlb run`, at ?job=ID: its card, its failures by cause, and one page of its items.
+
+import { explain, request } from "./connection.js";
+import * as format from "./format.js";
+import { addCard, drawJob, drawTab } from "./jobs.js";
+import { CARET_LINES } from "./programs.js";
+import { find, findInput, resize, show, table } from "./widgets.js";
+
+/**
+ * @typedef {import("./jobs.js").Job} Job
+ * @typedef {{number: number, item: string, status: string, started: string, position?: number, error?: ?string,
+ *   peer_name?: ?string, duration_s?: number, peak_bytes?: ?number, devices?: ?string, stdout?: string,
+ *   stderr?: string}} Item a running one has only the first four
+ * @typedef {{items: Item[], next: ?number, failures: {cause: string, count: number, item: string}[]}} Page
+ */
+
+export const PAGE_JOB = new URLSearchParams(location.search).get("job");
+const PATH = `api/jobs/${encodeURIComponent(PAGE_JOB ?? "")}`;
+const TYPING_MS = 250;
+const EXPANDED_MAX = 5;
+/** As in core/limits.py. */
+const RUNNING_ITEMS_MAX = 32;
+
+/** @type {Job | undefined} */
+let job;
+/** @type {HTMLDetailsElement | undefined} */
+let card;
+/** Where each page up to the present one begins in the journal. */
+let starts = [0];
+/** The state of the job when its items were last read. They are read again when it has changed. */
+let readAt = "";
+/** Counts the readings of items, so that a slow answer cannot replace that to a later question. */
+let reading = 0;
+let isRefreshing = false;
+let isReading = false;
+
+/** @param {boolean} canChange */
+export async function drawJobPage(canChange) {
+  if (isRefreshing) return;
+  isRefreshing = true;
+  find("#job-page").hidden = false;
+  try {
+    drawCard(await request(PATH), canChange);
+    show(find("#job-problem"), "");
+  } catch (error) {
+    show(find("#job-problem"), explain(error));
+  }
+  isRefreshing = false;
+}
+
+/**
+ * @param {Job} latest
+ * @param {boolean} canChange
+ */
+function drawCard(latest, canChange) {
+  if (!job && latest.calls?.failed) findInput("#item-kind").value = "failed";
+  job = latest;
+  card ??= find("#one-job").appendChild(addCard(job, true));
+  find("#one-job").hidden = false;
+  find("#items-card").hidden = !job.calls;
+  drawJob(card, job, canChange);
+  drawTab([job]);
+  const state = `${job.status} ${job.done} ${job.elapsed_s}`;
+  // A search may read the whole journal, so only the user repeats it.
+  if (job.calls && state !== readAt && !isReading && !(readAt && findInput("#item-text").value)) {
+    readAt = state;
+    readItems();
+  }
+}
+
+async function readItems() {
+  const mine = ++reading;
+  const query = { show: findInput("#item-kind").value, text: findInput("#item-text").value };
+  isReading = true;
+  try {
+    /** @type {Page} */
+    let page = { items: [], next: starts[starts.length - 1], failures: [] };
+    while (!page.items.length && page.next !== null) {
+      if (query.text) show(find("#items-note"), `Searching from attempt ${format.exact(page.next + 1)}…`);
+      page = await request(`${PATH}/items?${new URLSearchParams({ ...query, after: String(page.next) })}`);
+      if (mine !== reading) return;
+    }
+    drawItems(page, query.show);
+  } catch (error) {
+    if (mine !== reading) return;
+    drawItems({ items: [], next: null, failures: [] }, query.show);
+    show(find("#items-note"), explain(error));
+  }
+  isReading = false;
+}
+
+/**
+ * @param {Page} page
+ * @param {string} kind
+ */
+function drawItems({ items, next, failures }, kind) {
+  find("#causes-card").hidden = !failures.length;
+  table(find("#causes"), "Failures by cause", failures, [
+    { title: "Items", value: (group) => format.exact(group.count), style: "number" },
+    { title: "Cause", value: (group) => group.cause, style: "bad" },
+    { title: "First item", value: (group) => group.item, style: "mono clip" },
+  ]);
+  const template = find(".item", /** @type {HTMLTemplateElement} */ (find("#item")).content);
+  resize(find("#items"), items.length, template).forEach((element, index) => {
+    drawItem(/** @type {HTMLDetailsElement} */ (element), items[index], kind === "failed" && index < EXPANDED_MAX);
+  });
+  const isCut = kind === "running" && items.length === RUNNING_ITEMS_MAX;
+  const note = isCut ? `These ${RUNNING_ITEMS_MAX} have been running the longest.` : "";
+  show(find("#items-note"), items.length ? note : "No item matches.");
+  find("#pager").hidden = next === null && starts.length === 1;
+  show(find("#page-number"), `Page ${format.exact(starts.length)}`);
+  find("#previous").toggleAttribute("disabled", starts.length === 1);
+  find("#next").toggleAttribute("disabled", next === null);
+  find("#next").onclick = () => next !== null && next !== starts.at(-1) && turnTo([...starts, next]);
+}
+
+/**
+ * @param {HTMLDetailsElement} element
+ * @param {Item} item
+ * @param {boolean} isExpanded
+ */
+function drawItem(element, item, isExpanded) {
+  const key = `${item.number} ${item.position}`;
+  if (element.dataset.key !== key) element.open = isExpanded;
+  element.dataset.key = key;
+  const started = Date.parse(item.started) / 1000;
+  const verdict = item.status === "retried" ? `run again after: ${item.error}` : (item.error ?? item.status);
+  show(find(".place", element), `#${item.number}`);
+  show(find(".name", element), item.item);
+  show(find(".verdict", element), verdict, `verdict clip ${item.status === "failed" ? "bad" : "muted"}`);
+  const seconds = item.duration_s ?? Math.max(0, Date.now() / 1000 - started);
+  show(find(".number", element), format.itemDuration(seconds));
+  const facts = [
+    started && `Started ${format.time(started)}`,
+    item.peer_name && `on ${item.peer_name}`,
+    item.devices && `GPU ${item.devices}`,
+    item.peak_bytes && `${format.exact(Math.ceil(item.peak_bytes / 2 ** 20))} MiB at most`,
+  ];
+  show(find(".about", element), facts.filter(Boolean).join(" · "));
+  const isMap = job?.kind === "map";
+  find(".output", element).hidden = !item.stdout;
+  show(find(".output pre", element), item.stdout ?? "");
+  find(".errors", element).hidden = !item.stderr;
+  find(".errors", element).classList.toggle("failure", item.status === "failed");
+  show(find(".errors figcaption", element), isMap ? "Traceback" : "Standard error");
+  show(find(".errors pre", element), (isMap ? item.stderr?.replace(CARET_LINES, "") : item.stderr) ?? "");
+}
+
+/** @param {number[]} pages */
+function turnTo(pages) {
+  starts = pages;
+  readItems();
+}
+
+let typing = 0;
+find("#back").setAttribute("href", location.pathname);
+find("#item-kind").onchange = () => turnTo([0]);
+find("#item-text").oninput = () => {
+  clearTimeout(typing);
+  typing = setTimeout(turnTo, TYPING_MS, [0]);
+};
+find("#previous").onclick = () => starts.length > 1 && turnTo(starts.slice(0, -1));
