@@ -21,7 +21,7 @@ from zlb.jobs.folder import ENDED_EARLY, JobFolder
 from zlb.wire.job_messages import AttemptFilter
 
 
-class JobView(Protocol):
+class RunView(Protocol):
     """Methods raise `ZlbError`, which says why where something makes no sense for this kind of job."""
 
     folder: JobFolder | None

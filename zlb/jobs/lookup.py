@@ -18,7 +18,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
 from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
-from zlb.jobs.local_run import FolderRun, JobView
+from zlb.jobs.local_run import FolderRun, RunView
 from zlb.membership.grid_target import find_target
 from zlb.nodes.program_board import ProgramBoard
 from zlb.wire.job_messages import NO_SUCH_JOB, AttemptFilter, ControlRun, JobReply, ListRuns, ReadAttempts
@@ -78,7 +78,7 @@ class RunFinder:
                 found[folder.job] = replace(summary, detail=KEEPER_SILENT) if summary.is_open else summary
         return sorted(found.values(), key=lambda summary: summary.progress.began_wall_ns)
 
-    def find(self, job: str) -> JobView:
+    def find(self, job: str) -> RunView:
         """Raise `ZlbError`."""
         if JOB_ID.fullmatch(job) and (folder := JobFolder.locate(self._state_dir, job)).exists():
             return KeptRun(self, folder) if folder.read_record().keeper else FolderRun(folder)

@@ -13,7 +13,7 @@ from zlb.api.status_fields import attempt_fields, summary_fields
 from zlb.core import humanize
 from zlb.core.job_summary import Attempt, JobSummary, PageQuery
 from zlb.core.limits import JOURNAL_SEARCH_SPAN, TEXT_BYTES_MAX
-from zlb.jobs.local_run import JobView
+from zlb.jobs.local_run import RunView
 from zlb.wire.job_messages import AttemptFilter
 
 PAGE_ITEMS = 50
@@ -32,7 +32,7 @@ class ItemsForm(Struct, forbid_unknown_fields=True):
         return msgspec.convert(dict(query), cls, strict=False)
 
 
-def read_items(form: ItemsForm, run: JobView) -> dict[str, Any]:
+def read_items(form: ItemsForm, run: RunView) -> dict[str, Any]:
     """Raise `ZlbError`, also if this machine may not read the items."""
     if form.show == "running":
         run.read_attempts(0, "all", PageQuery(1))  # a summary would leave the items out, instead of refusing
@@ -47,7 +47,7 @@ def read_items(form: ItemsForm, run: JobView) -> dict[str, Any]:
 
 
 def _read_ended(
-    run: JobView, summary: JobSummary, only: AttemptFilter, text: str, after: int
+    run: RunView, summary: JobSummary, only: AttemptFilter, text: str, after: int
 ) -> tuple[list[dict[str, Any]], int | None]:
     """Return the page, and the position after which the next one begins, if there may be one."""
     items: list[dict[str, Any]] = []

@@ -19,7 +19,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.folder import JOBS
-from zlb.jobs.local_run import JobView
+from zlb.jobs.local_run import RunView
 from zlb.jobs.lookup import RunFinder
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.dashboard import Observation
@@ -44,7 +44,7 @@ class RunLink:
         except ZlbError as error:  # peers with --insecure run only searches
             log.debug("listing only this machine's maps and commands: %s", error)
             self._peers = self._finder.peers = None
-        self._views: dict[str, JobView] = {}
+        self._views: dict[str, RunView] = {}
         """Finding a job asks all peers, so the result is kept until it fails."""
         self._seen: Observation | None = None
         self._signs: object = None
@@ -83,7 +83,7 @@ class RunLink:
         reported = {(job.line.job, job.line.status) for job in self._seen.programs if job.progress.job}
         return changed_at, reported, {peer.node for peer in self._seen.peers}
 
-    async def ask(self, job: str, question: Callable[[JobView], T]) -> T:
+    async def ask(self, job: str, question: Callable[[RunView], T]) -> T:
         """Raise `ZlbError`, which may be the keeper's refusal."""
         try:
             view = self._views.pop(job, None) or await _run_in_thread(lambda: self._finder.find(job))

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from zlb.core.job_summary import Attempt, JobAction, JobSummary
     from zlb.jobs.collection import Collection
     from zlb.jobs.folder import JobFolder
-    from zlb.jobs.local_run import JobView
+    from zlb.jobs.local_run import RunView
     from zlb.jobs.lookup import RunFinder
     from zlb.wire.job_messages import AttemptFilter
 
@@ -66,7 +66,7 @@ def open_finder(trackers: tuple[Endpoint, ...] = ()) -> Iterator[RunFinder]:
 
 
 @contextmanager
-def _open_run(job: JobId | Path) -> Iterator[JobView]:
+def _open_run(job: JobId | Path) -> Iterator[RunView]:
     from zlb.cli.commands.tracker_connection import find_running_trackers
     from zlb.jobs.local_run import CheckpointRun
 
@@ -265,7 +265,7 @@ def logs(
             click.echo(shared.as_json(attempt_fields(latest, first_number, before)))
 
 
-def _list_attempts(run: JobView, only: AttemptFilter, follows: bool) -> Iterator[Attempt]:
+def _list_attempts(run: RunView, only: AttemptFilter, follows: bool) -> Iterator[Attempt]:
     after = 0
     while True:
         is_last = not (follows and run.read_summary().is_open)
