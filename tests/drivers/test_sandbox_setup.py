@@ -71,6 +71,9 @@ def test_a_python_that_is_installed_below_tmp_passes_the_self_test(monkeypatch):
         Path(prefix, "lib").symlink_to(Path(sys.base_prefix, "lib"))
         python = shutil.copy(sys.executable, Path(prefix, "bin/python"))
         monkeypatch.setattr(sys, "executable", str(python))
+        monkeypatch.setattr(
+            bubblewrap, "list_python_paths", bubblewrap.list_python_paths.__wrapped__
+        )  # cached
         assert run_inside(Sandbox(), ["echo", "confined"]) == "confined\n"
 
 
