@@ -41,6 +41,8 @@ class RunFinder:
         self, state_dir: Path, endpoints: Sequence[Endpoint] = (), fallback: Sequence[Endpoint] = ()
     ) -> None:
         self._state_dir, self._named, self._fallback = state_dir, tuple(endpoints), tuple(fallback)
+        self._remembered: tuple[Endpoint, ...] = ()
+        """Those through which the job that was found had been submitted."""
         self.has_answers = False
         """Whether a peer has answered."""
 
@@ -51,7 +53,8 @@ class RunFinder:
     @cached_property
     def peers(self) -> JobPeers | None:
         """None if this machine knows of no peers."""
-        endpoints = self._named or find_target((), self._state_dir, 0).endpoints or self._fallback
+        found = self._named or find_target((), self._state_dir, 0).endpoints
+        endpoints = tuple(dict.fromkeys([*found, *self._remembered])) or self._fallback
         if not endpoints:
             return None
         from zlb.jobs.job_peers import JobPeers
@@ -81,7 +84,9 @@ class RunFinder:
     def find(self, job: str) -> RunView:
         """Raise `ZlbError`."""
         if JOB_ID.fullmatch(job) and (folder := JobFolder.locate(self._state_dir, job)).exists():
-            return KeptRun(self, folder) if folder.read_record().keeper else FolderRun(folder)
+            record = folder.read_record()
+            self._remembered = tuple(map(Endpoint, record.endpoints))
+            return KeptRun(self, folder) if record.keeper else FolderRun(folder)
         replies = self._ask_all(job)
         for node, reply in replies.items():
             if any(summary.job == job for summary in reply.jobs):
