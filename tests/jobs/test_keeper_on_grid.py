@@ -144,7 +144,7 @@ def test_peers_are_listed_without_a_tracker(lab):
 
 
 @pytest.mark.slow
-def test_owner_controls_an_attached_run_only_through_a_peer_on_its_machine(lab):
+def test_owner_controls_an_attached_run_with_or_without_a_peer_on_its_machine(lab):
     def start(name):
         words = "run", "--workdir", "...", "sleep {}", ":::", "600"
         ended, state_dir = threads.submit(lab.zlb, name, *words, code=6), lab.machines[name].state_dir
@@ -159,8 +159,12 @@ def test_owner_controls_an_attached_run_only_through_a_peer_on_its_machine(lab):
         lab.zlb("owner", "cancel", job)
         assert "cancelled" in ended.result().err
         job, ended = start("laptop")
-        assert f"Run zlb pause {job} on that machine" in lab.zlb("owner", "pause", job, code=6).err
-        lab.zlb("laptop", "cancel", job)
+        lab.wait_until(lambda: job in lab.zlb("owner", "jobs").out)
+        assert "only the job's submitter" in lab.zlb("worker", "cancel", job, code=6).err
+        assert f"Run zlb logs {job} on that machine" in lab.zlb("owner", "logs", job, code=6).err
+        lab.zlb("owner", "pause", job)
+        lab.wait_until(lambda: lab.zlb("owner", "status", job, "--json").events[0]["status"] == "paused")
+        lab.zlb("owner", "cancel", job)
         assert "cancelled" in ended.result().err
 
 

@@ -10,9 +10,12 @@ from tests.support.programs import list_jobs, make_status
 from zlb.calls.client.tally import ProgramTallies
 from zlb.core.limits import PROGRESS_PEERS_MAX, SECOND, STATUS_PROGRAMS_MAX
 from zlb.nodes.dashboard import DashboardNode, ReportedNode
+from zlb.protocols.calls import submitter
+from zlb.protocols.calls.events import OrderReceived
 from zlb.protocols.calls.progress import ProgressStore
 from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.web.totals import GridTotals
+from zlb.wire.call_messages import RunOrder
 from zlb.wire.capabilities import Capability
 from zlb.wire.status_messages import NodeStatus
 
@@ -105,6 +108,21 @@ def test_only_those_who_may_send_calls_see_programs(role, jobs):
     program.node("p0").neighbours.role_of = lambda node: role if node == "u" else LocalRole.SELF
     seen = program.after(10)
     assert list(seen.nodes) == ["p0"] and len(seen.programs) == jobs
+
+
+@pytest.mark.parametrize(("is_volunteer", "orders"), [(False, 1), (True, 0)])
+def test_a_program_takes_orders_from_its_peers_but_not_from_volunteers(monkeypatch, is_volunteer, orders):
+    program, order, received = WatchedProgram(peers=1), RunOrder("r-222222", "cancel"), []
+    monkeypatch.setattr(submitter, "OrderReceived", lambda got: received.append(got) or OrderReceived(got))
+    program.tally.job = order.job
+    program.after(10)
+    host = program.node("p0").calls
+    assert (host.find_program(order.job), host.find_program("r-333333")) == ("s", None)
+    if is_volunteer:
+        program.node("s").calls.volunteers.add("p0")
+    host.on_order(program.world.now, "s", order)  # the frame is lost, and sent again
+    program.after(30)
+    assert received == [order] * orders
 
 
 def test_a_guest_cannot_make_up_programs():

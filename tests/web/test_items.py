@@ -1,6 +1,7 @@
 """Pages of a job's items, and how the dashboard merges a job's record with its program's report."""
 
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -8,7 +9,8 @@ from msgspec.structs import replace
 from tests.support.programs import RUNNING, TRACEBACK, list_jobs, make_status, observe
 from zlb.calls.map.checkpoint import journal_tables
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
-from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, RunningItem
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
 from zlb.jobs.local_run import CheckpointRun
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
@@ -61,6 +63,7 @@ def run(tmp_path_factory):
         ("all", "%", [0, 99, 100, 999]),
         ("all", "item 9", [9, *range(90, 100), *range(900, 1000)]),
         ("failed", "item 99", [993]),
+        ("all", "item 100", [100]),
         ("all", "' OR 1", []),
         ("running", "T-a", [1000]),
     ],
@@ -76,6 +79,18 @@ def test_pages_have_each_matching_item_once(run, monkeypatch, search_s, show, te
         found, after = found + page["items"], page["next"]
     assert [item["number"] for item in found] == list(numbers)
     assert all((item["status"] == "failed") == (item["number"] % 10 == 3) for item in found)
+
+
+def test_one_request_searches_only_a_part_of_the_journal(run, monkeypatch):
+    monkeypatch.setattr(journal_tables, "JOURNAL_SEARCH_SPAN", 100)
+    assert [attempt.number for attempt in run.read_attempts(0, "all", PageQuery(text="disk"))] == [0, 99]
+
+
+@pytest.mark.parametrize("show", ["all", "failed", "running"])
+def test_a_keepers_refusal_is_not_shown_as_an_empty_page(run, monkeypatch, show):
+    monkeypatch.setattr(run, "read_attempts", Mock(side_effect=ZlbError("not yours", ExitCode.FAILED)))
+    with pytest.raises(ZlbError, match="not yours"):
+        read_items(ItemsForm(show), run)
 
 
 def build(summaries, *statuses):

@@ -542,6 +542,7 @@ class Grid(Executor):
         if target.endpoints:
             from zlb.calls.runners.peer_runner import CONNECT_S, UNNAMED_S, PeerRunner
             from zlb.core.grid_errors import Refused, Unreachable
+            from zlb.jobs.control import follow_order
 
             patience_s = CONNECT_S if target.is_named else UNNAMED_S
             try:
@@ -555,6 +556,7 @@ class Grid(Executor):
                     self._calls.tallies.report,
                     self._uses_volunteers,
                     wait_s=self._options.wait or 0,
+                    follow_order=partial(follow_order, target.state_dir),
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.

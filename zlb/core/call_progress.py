@@ -56,6 +56,7 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     timeline: Annotated[tuple[TimelineRow, ...], Meta(max_length=TIMELINE_PEERS_MAX + 1)] = ()
     job: Annotated[str, Meta(max_length=16, pattern=r"^[\w-]*\Z")] = ""
     """Its id, if it keeps a journal."""
+    is_paused: bool = False
 
     @property
     def eta_s(self) -> float | None:

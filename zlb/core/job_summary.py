@@ -22,7 +22,8 @@ JobKind = Literal["map", "commands"]
 JobState = Literal["running", "paused", "complete", "failed", "cancelled"]
 """The values of a search's status that apply. A job is complete only if all its items have succeeded."""
 OPEN_STATES = "running", "paused"
-JobAction = Literal["pause", "resume", "cancel", "retry", "forget"]
+RunAction = Literal["pause", "resume", "cancel"]
+JobAction = Literal[RunAction, "retry", "forget"]
 Tail = Annotated[str, Meta(max_length=JOURNAL_TEXT_BYTES_MAX)]
 
 

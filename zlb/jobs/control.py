@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sqlite3
 import subprocess
@@ -10,6 +11,7 @@ import threading
 import time
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -20,7 +22,10 @@ from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobControl, JobFolder
 from zlb.membership.signing_key import own_key
+from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import JobGrant
+
+log = logging.getLogger("zlb")
 
 
 def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
@@ -32,6 +37,14 @@ def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = N
         forget_copy(folder)
     else:
         folder.change_control(partial(_apply, action, summary, grant))
+
+
+def follow_order(state_dir: Path, order: RunOrder) -> None:
+    """Record a wish that a peer has passed on to the job's own process."""
+    try:
+        control_job(JobFolder.locate(state_dir, order.job), order.action)
+    except (OSError, ValueError, ZlbError) as error:
+        log.warning("cannot %s %s, as another machine has asked: %s", order.action, order.job, error)
 
 
 def _explain_refusal(folder: JobFolder, summary: JobSummary, action: JobAction) -> str:

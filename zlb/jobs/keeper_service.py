@@ -136,6 +136,8 @@ class KeeperService:
                     control_job(self._open(event, ask.job), ask.action, ask.grant)
                     self._reactor.call(self._peer.on_jobs_changed)
                     return JobReply(number)
+                case _:
+                    raise AssertionError(f"the peer's core answers {ask}")
         except (OSError, ZlbError) as error:
             return JobReply(
                 number, str(error).encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")

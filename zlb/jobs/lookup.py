@@ -21,10 +21,19 @@ from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
 from zlb.jobs.local_run import FolderRun, RunView
 from zlb.membership.grid_target import find_target
 from zlb.nodes.program_board import ProgramBoard
-from zlb.wire.job_messages import NO_SUCH_JOB, AttemptFilter, ControlRun, JobReply, ListRuns, ReadAttempts
+from zlb.wire.job_messages import (
+    NO_SUCH_JOB,
+    AttemptFilter,
+    ControlRun,
+    JobReply,
+    ListRuns,
+    OrderProgram,
+    ReadAttempts,
+)
 
 if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
+    from zlb.nodes.job_asker import Ask
 
 KEEPER_SILENT = "its keeper does not answer; this is its last known state"
 
@@ -123,7 +132,7 @@ class PeerRun:
     def __init__(self, finder: RunFinder, job: str, node: NodeId | None) -> None:
         self._finder, self._job, self._node = finder, job, node
 
-    def _ask(self, ask: ListRuns | ReadAttempts | ControlRun) -> JobReply:
+    def _ask(self, ask: Ask) -> JobReply:
         assert self._finder.peers is not None and self._node is not None
         return self._finder.peers.ask(self._node, ask)
 
@@ -146,7 +155,7 @@ class KeptRun(PeerRun):
         super().__init__(finder, folder.job, None)
         self.folder = self._folder = folder
 
-    def _ask(self, ask: ListRuns | ReadAttempts | ControlRun) -> JobReply:
+    def _ask(self, ask: Ask) -> JobReply:
         try:
             if self._node is None:
                 peers = self._finder.peers
@@ -187,7 +196,7 @@ class KeptRun(PeerRun):
 class ProgramRun(PeerRun):
     """A map of a program on another machine, which only reports its progress to the peer `node`.
 
-    Orders reach a program through its job's folder. A peer on its machine would have answered for that, as a `PeerRun`.
+    That peer passes orders on. The journal is out of reach, or a peer on its machine would have made it a `PeerRun`.
     """
 
     def read_summary(self) -> JobSummary:
@@ -204,14 +213,19 @@ class ProgramRun(PeerRun):
         raise ZlbError(f"the items of {self._job} cannot be shown: {why}", ExitCode.FAILED)
 
     def control(self, action: JobAction) -> None:
-        if JOB_ID.fullmatch(self._job):
-            why = self._refer_to_its_machine(action)
-        else:
-            summary = self.read_summary()
+        summary = self.read_summary()
+        if not JOB_ID.fullmatch(self._job):
             why = "only zlb run, and maps with a checkpoint or detach=True, take orders"
             if summary.is_open:
                 why += f". To stop it, interrupt {humanize.text(summary.script)} on {humanize.text(summary.submitter)}"
-        raise ZlbError(f"cannot {action} {self._job} from here: {why}", ExitCode.FAILED)
+        elif action == "retry" or action == "forget":
+            why = self._refer_to_its_machine(action)
+        elif not summary.is_open:
+            why = humanize.text(summary.detail) or f"it has already ended, as {summary.state}"
+        else:
+            self._ask(OrderProgram(self._job, action))
+            return
+        raise ZlbError(f"cannot {action} {self._job}: {why}", ExitCode.FAILED)
 
     def _refer_to_its_machine(self, command: str) -> str:
         machine = humanize.text(self.read_summary().submitter)

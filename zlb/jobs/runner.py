@@ -39,6 +39,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
+from zlb.jobs.control import follow_order
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_store import KeeperStore
 from zlb.jobs.recorder import JobRecorder
@@ -189,6 +190,7 @@ class _Round:
                     read_progress=self._queue.tallies.report,
                     uses_volunteers=rules.uses_volunteers,
                     delegation=Delegation(self._read_grant, frozenset(rules.banned)),
+                    follow_order=partial(follow_order, state_dir),
                 )
             except (Refused, Unreachable) as error:
                 self._folder.write_summary(

@@ -16,12 +16,20 @@ from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation
 from zlb.wire.capabilities import Capability
-from zlb.wire.job_messages import AskToKeep, ControlRun, JobReply, JobRequest, ListRuns, ReadAttempts
+from zlb.wire.job_messages import (
+    AskToKeep,
+    ControlRun,
+    JobReply,
+    JobRequest,
+    ListRuns,
+    OrderProgram,
+    ReadAttempts,
+)
 
 REPEAT_NS = 3 * SECOND
 """Longer than a full page of a journal takes at 1 Mbit/s."""
 
-Ask = ListRuns | ReadAttempts | ControlRun | AskToKeep
+Ask = ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram
 
 
 class JobAnswered(CallEvent, frozen=True):

@@ -56,6 +56,7 @@ from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.calls.peer import CallHost, Report
+from zlb.protocols.jobs.access import NOT_YOURS, Access, find_program_access
 from zlb.protocols.jobs.keeper import AnswerRequest, Keeper, KeptJob
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.link_quota import rank_endpoint
@@ -80,7 +81,7 @@ from zlb.wire.balancing_messages import (
     TasksMoved,
     TasksWanted,
 )
-from zlb.wire.call_messages import CALL_MESSAGES, CallFrame
+from zlb.wire.call_messages import CALL_MESSAGES, CallFrame, RunOrder
 from zlb.wire.function_messages import (
     KERNEL,
     DataAsk,
@@ -90,7 +91,7 @@ from zlb.wire.function_messages import (
     FunctionsAnswer,
     FunctionsAsk,
 )
-from zlb.wire.job_messages import JobReply, JobRequest
+from zlb.wire.job_messages import JobReply, JobRequest, OrderProgram
 from zlb.wire.messages import (
     ErrorReply,
     Hello,
@@ -435,6 +436,8 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
+            case JobRequest(number, OrderProgram() as ask):
+                self._send(src, JobReply(number, self._forward_order(now, src, ask)))
             case JobRequest() if self.keeps_jobs:
                 role = self.neighbours.role_of(src)
                 self._emit(AnswerRequest(src, role, message, self.calls.list_programs(now)))
@@ -453,6 +456,19 @@ class Peer(MonitoredNode):
                     part.on_progress(now, src, message)
             case _:
                 self._on_tracker(now, src, message)
+
+    def _forward_order(self, now: int, asker: NodeId, ask: OrderProgram) -> str:
+        """Return why the order was not passed on; empty if it was."""
+        links, program = self.neighbours, self.calls.find_program(ask.job)
+        if program is None:
+            return f"the program of {ask.job} does not answer: give the command on its machine"
+        access = find_program_access(
+            links.role_of(asker), asker, links.find_own_role(), program, links.role_of(program)
+        )
+        if access is not Access.CONTROL:
+            return NOT_YOURS
+        self._absorb(now, self.calls.on_order(now, program, RunOrder(ask.job, ask.action)))
+        return ""
 
     def _on_load_update(self, now: int, src: NodeId, message: LoadUpdate) -> None:
         hearsay = self.gossip.on_load_update(now, message)

@@ -95,6 +95,8 @@ def _describe(
         progress = replace(progress, elapsed_ns=progress.elapsed_ns + age_ns)
         if link == "silent":
             progress, detail = replace(progress, per_s=0.0), "the program does not answer"
+        elif progress.is_paused:
+            status, progress = Status.PAUSED, replace(progress, per_s=0.0)
         elif age_ns > STALLED_NS and age_ns * progress.per_s > STALLED_CALLS * SECOND:
             progress = replace(progress, per_s=0.0)
             detail = f"no call has ended for {humanize.seconds(age_ns / SECOND)}"

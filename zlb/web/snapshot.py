@@ -313,7 +313,7 @@ class SnapshotBuilder:
             row = self._describe_run(hide_items(summary), reports.pop(summary.job, None), is_managed=True)
             rows.append((summary.progress.began_wall_ns, row))
         for report in reports.values():
-            row = self._describe_run(report.summarize(), report, is_managed=False)
+            row = self._describe_run(report.summarize(), report, is_managed=bool(report.progress.job))
             rows.append((report.line.submitted_wall_ns, row))
         return [row for _, row in sorted(rows, key=lambda entry: entry[0])]
 

@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.capacity import Needs
+from zlb.core.job_summary import RunAction
 from zlb.core.message import Count, Message, Text
 from zlb.wire.function_messages import DataName, PublicKey
 from zlb.wire.job_messages import JobGrant
@@ -249,6 +250,13 @@ class BlobCached(CallItem, frozen=True, tag=30):
     size: Count
 
 
+class RunOrder(CallItem, frozen=True, tag=31):
+    """From someone who may control this job. Only a program that has reported the job's id gets it."""
+
+    job: Text
+    action: RunAction
+
+
 FrameItem = (
     BlobOffered
     | BlobStored
@@ -266,6 +274,7 @@ FrameItem = (
     | BlobInResult
     | ReleaseResult
     | BlobCached
+    | RunOrder
 )
 
 

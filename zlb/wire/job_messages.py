@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
+from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery, RunAction
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
 from zlb.wire.status_messages import ProgramStatus
@@ -69,6 +69,13 @@ class AskToKeep(JobAsk, frozen=True, tag=4):
     python: Annotated[str, Meta(max_length=16)]
 
 
+class OrderProgram(JobAsk, frozen=True, tag=5):
+    """Pass an order on to the program that reports this job, because no peer on its machine has its folder."""
+
+    job: Name
+    action: RunAction
+
+
 class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     host: Text
     key: PublicKey
@@ -84,7 +91,7 @@ class JobRequest(Message, frozen=True):
     """It is repeated until the reply with its `number` arrives."""
 
     number: Count
-    ask: ListRuns | ReadAttempts | ControlRun | AskToKeep
+    ask: ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram
 
 
 class JobReply(Message, frozen=True):

@@ -8,7 +8,7 @@ import pytest
 from zlb.core.effects import Emit
 from zlb.core.limits import RUNNER_CRASHES_MAX, SECOND
 from zlb.core.timers import NEVER
-from zlb.protocols.jobs.access import Access, find_access
+from zlb.protocols.jobs.access import Access, find_access, find_program_access
 from zlb.protocols.jobs.keeper import FailJob, Keeper, KeptJob, ScanJobs, StartRunner
 from zlb.protocols.membership.permissions import GridRole, LocalRole
 
@@ -126,3 +126,13 @@ def test_change_during_a_scan_causes_another_scan():
 )
 def test_only_submitter_and_owner_control_a_job(role, machine, is_on_grid, access):
     assert find_access(role, f"name.{machine}.u-1", "ours", is_on_grid) is access
+
+
+@pytest.mark.parametrize("program_role", [GridRole.SUBMITTER, *LocalRole])
+@pytest.mark.parametrize("own_role", [GridRole.SUBMITTER, GridRole.OWNER])
+@pytest.mark.parametrize("role", [*GridRole, *LocalRole])
+def test_a_peer_forwards_orders_only_of_the_programs_account_or_the_owner(role, own_role, program_role):
+    access = find_program_access(role, "name.other.u-1", own_role, "name.theirs.g-1", program_role)
+    is_owner = role is GridRole.OWNER or (role is LocalRole.SELF and own_role is GridRole.OWNER)
+    is_allowed = is_owner if program_role is GridRole.SUBMITTER else role is program_role is LocalRole.SELF
+    assert (access is Access.CONTROL) == is_allowed

@@ -84,6 +84,7 @@ class CallTally:
         self.name, self.total, self.number, self._clock = name, total, number, clock
         self.state: CallsState = "running"
         self.job = ""
+        self.is_paused = False
         self.on_finished: Callable[[], None] | None = None
         self._lock = threading.RLock()
         self._done = self._failed = self._resumed = 0
@@ -99,7 +100,7 @@ class CallTally:
     @property
     def version(self) -> object:
         """Changes whenever there is news."""
-        return self.number, self.name, self.state, self.total, self._done
+        return self.number, self.name, self.state, self.total, self._done, self.is_paused
 
     def resume(self, earlier: CallProgress) -> None:
         """Go on from what a job had done before this process, before any call has ended."""
@@ -175,6 +176,7 @@ class CallTally:
                 self._timeline.column_ns,
                 timeline,
                 self.job,
+                self.is_paused,
             )
 
     def _measure_rate(self, now: int, computed: int) -> float:

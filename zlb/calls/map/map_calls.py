@@ -150,7 +150,7 @@ class MapCalls:
 
     def set_paused(self, is_paused: bool) -> None:
         """No calls start during a pause."""
-        self._is_paused = is_paused
+        self._is_paused = self.mapping.tally.is_paused = is_paused
         if self.mapping.backlog or self._calls:  # else it may not have begun
             self._kick()
 

@@ -73,6 +73,7 @@ from zlb.protocols.calls.events import (
     CallsNotice,
     CallsWait,
     DataReceived,
+    OrderReceived,
     ResultsDropped,
     SendToLegacy,
 )
@@ -80,7 +81,16 @@ from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.protocols.membership.permissions import GridRole
-from zlb.wire.call_messages import PEER_LEFT, BlobPiece, CallBatch, CallOutput, Died, Finished, NotRun
+from zlb.wire.call_messages import (
+    PEER_LEFT,
+    BlobPiece,
+    CallBatch,
+    CallOutput,
+    Died,
+    Finished,
+    NotRun,
+    RunOrder,
+)
 from zlb.wire.job_messages import JobGrant
 
 if TYPE_CHECKING:
@@ -138,10 +148,12 @@ class PeerRunner:
         only_machine: str = "",
         delegation: Delegation | None = None,
         wait_s: float = 0,
+        follow_order: Callable[[RunOrder], None] = lambda order: None,
     ) -> None:
         self._prepare(feed, on_output)
         self._key, self._state_dir = own_key(state_dir), state_dir
         self._spare = SpareRunner()
+        self._follow_order = follow_order
         self._answered = threading.Condition()
         self._accepted: dict[NodeId, str] = {}
         """Where we reached each peer that runs our functions. What it advertises may be another machine here."""
@@ -420,6 +432,12 @@ class PeerRunner:
                     self._release_result(node, blob)
             case Notice(text):
                 log.warning("%s", text)
+            case OrderReceived(order):
+                report = self._node.progress.read()
+                if report and any(
+                    progress.job == order.job for progress in report.jobs
+                ):  # not another program's
+                    self._follow_order(order)
             case CallsWait(reason):
                 log.warning("calls are waiting for %s", reason)
             case CallsNotice(text):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
-from zlb.wire.call_messages import BatchEnded, BlobPiece, CallOutput
+from zlb.wire.call_messages import BatchEnded, BlobPiece, CallOutput, RunOrder
 
 
 class AttemptStarted(CallEvent, frozen=True):
@@ -41,6 +41,10 @@ class SendToLegacy(CallEvent, frozen=True):
     """Run this batch on a legacy peer. The submitter core is done with it."""
 
     number: int
+
+
+class OrderReceived(CallEvent, frozen=True):
+    order: RunOrder
 
 
 class CallsWait(CallEvent, frozen=True):

@@ -61,6 +61,7 @@ from zlb.wire.call_messages import (
     RunClosed,
     RunOpen,
     RunOpened,
+    RunOrder,
     RunProgress,
     RunSetup,
     RunStatus,
@@ -225,6 +226,17 @@ class CallHost(Core):
             run.submitter: "linked" if run.expires_at == NEVER else "silent" for run in self._runs.values()
         }
         return tuple(self._progress.list_status(now, links)[: limits.STATUS_ROWS_MAX])
+
+    def find_program(self, job: str) -> NodeId | None:
+        """Return the linked program that reports this job as running."""
+        linked = (run.submitter for run in self._runs.values() if run.expires_at == NEVER)
+        return next((program for program in linked if self._progress.is_running(program, job)), None)
+
+    def on_order(self, now: int, program: NodeId, order: RunOrder) -> list[Effect]:
+        for run in self._runs.values():
+            if run.submitter == program:
+                run.channel.put(order, len(order.job))
+        return self._transmit(now)
 
     def check_activity(self) -> bool:
         """Return whether a batch has ended since the last check, or results are still undelivered."""

@@ -60,6 +60,10 @@ class ProgressStore:
         self._reports.pop(submitter, None)
         self._reports[submitter] = report, now
 
+    def is_running(self, submitter: NodeId, job: str) -> bool:
+        jobs = self._reports[submitter][0].jobs if submitter in self._reports else ()
+        return any(progress.job == job and progress.state == "running" for progress in jobs)
+
     def forget_old(self, running: Iterable[NodeId]) -> None:
         keep = set(running)
         for submitter in [node for node in self._reports if node not in keep][:-STATUS_PROGRAMS_MAX]:

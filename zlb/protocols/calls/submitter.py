@@ -40,6 +40,7 @@ from zlb.protocols.calls.events import (
     CallsNotice,
     CallsWait,
     DataReceived,
+    OrderReceived,
     ResultsDropped,
     SendToLegacy,
 )
@@ -66,6 +67,7 @@ from zlb.wire.call_messages import (
     Recalled,
     RunOpen,
     RunOpened,
+    RunOrder,
     RunStatus,
     derive_token,
     describe_opening,
@@ -262,6 +264,8 @@ class CallScheduler(Core):
                     session.update_status(now, item)
                 elif isinstance(item, CallOutput | BlobPiece):
                     self._on_data(now, session, item)
+                elif isinstance(item, RunOrder) and src not in self.volunteers:
+                    self._emit(OrderReceived(item))
             session.slots = session.status.slots
         else:
             self.on_gone(now, src)

@@ -36,6 +36,17 @@ def find_access(role: Role, asker: NodeId, submitter: str, is_on_grid: bool) -> 
     return Access.CONTROL if is_submitter or permits(role, Operation.CONTROL_ALL_JOBS) else Access.WATCH
 
 
+def find_program_access(
+    role: Role, asker: NodeId, own_role: Role, program: NodeId, program_role: Role
+) -> Access:
+    """The same for a program that merely uses this peer. Owning the peer gives no rights over others' programs."""
+    if not isinstance(program_role, GridRole):
+        return Access.CONTROL if role is LocalRole.SELF and program_role is LocalRole.SELF else Access.NONE
+    return find_access(
+        own_role if role is LocalRole.SELF else role, asker, find_machine(program), is_on_grid=True
+    )
+
+
 def hide_items(summary: JobSummary) -> JobSummary:
     """Return what `Access.WATCH` may see."""
     return replace(summary, running=(), failures=(), progress=replace(summary.progress, last_error=""))
