@@ -122,6 +122,9 @@ IDIOMS = {
         FROM,
     ),
     "buffer": Idiom("cfg = bytearray(3)", "config.cfg[0] = v", "cfg[0]", FROM),
+    "large buffer": Idiom("cfg = bytearray(1 << 17)", "config.cfg[999] = v", "cfg[999]", FROM),
+    "large dict": Idiom("cfg = dict.fromkeys(range(30_000))", "config.cfg[7] = v", "cfg[7]", FROM),
+    "object with large data": Idiom(PLAIN.format("self.data = bytearray(1 << 17)"), SET, "cfg.lr", FROM),
     "renamed import": Idiom(CONFIG, SET, "settings.lr", "from config import cfg as settings"),
     "default argument": Idiom(CONFIG, SET, "get()", f"{FROM}\ndef get(c=cfg): return c.lr"),
     "held by another object": Idiom(

@@ -14,8 +14,8 @@ import pytest
 import zlb
 from tests.calls.ordinary_programs import IDIOMS, PRELUDE, Idiom
 from tests.support.separate_peers import start_separate_peers
-from tests.support.waiting import wait_until
 from zlb.calls.packing import pickled_calls
+from zlb.calls.program import large_values
 
 pytestmark = pytest.mark.slow
 ITEMS = [10, 20, 30]
@@ -221,9 +221,28 @@ def test_a_module_that_only_one_run_imports_and_changes_counts(make_program, pee
     assert first[0][0] == "1"
 
 
-def test_a_large_value_is_compared_again_in_time(make_program):
-    program = make_program("TABLE = bytearray(1 << 20)", "", "config.TABLE[0]")
+@pytest.fixture
+def large_table(make_program, monkeypatch):
+    """A program whose allowance for comparing its table is used up after the first look."""
+    monkeypatch.setattr(large_values, "FREE_CHECKS", 1)
+    monkeypatch.setattr(large_values, "FREE_CHECKS_S", -1e9)
+    return make_program("TABLE = bytearray(1 << 20)", "", "config.TABLE[0]")
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_change_that_the_last_calls_have_missed_causes_a_warning(large_table, caplog, is_changed):
     with zlb.Grid(1) as grid:
-        grid.submit(program.script.call, 0).result()
-        program.run("config.TABLE[0] = 1")
-        wait_until(lambda: grid.submit(program.script.call, 0).result() == 1)
+        grid.submit(large_table.script.call, 0).result()
+        large_table.run(f"config.TABLE[0] = {is_changed}")
+        assert grid.submit(large_table.script.call, 0).result() == 0
+    assert ["config.TABLE in place" in message for message in caplog.messages] == [True] * is_changed
+
+
+def test_a_checkpoint_compares_large_values_and_a_changed_one_is_always_compared(large_table, tmp_path):
+    with zlb.Grid(1) as grid:
+        grid.submit(large_table.script.call, 0).result()
+        large_table.run("config.TABLE[0] = 1")
+        assert list(grid.map(large_table.script.call, [0], checkpoint=tmp_path / "run.db")) == [1]
+        for value in (2, 3):
+            large_table.run(f"config.TABLE[0] = {value}")
+            assert grid.submit(large_table.script.call, 0).result() == value

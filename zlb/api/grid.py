@@ -30,6 +30,7 @@ from zlb.calls.packing.pickled_calls import name_of, warn_once
 from zlb.calls.packing.resources import call_depth, cores_here
 from zlb.calls.program.environment import EnvArgument, NamedVariables
 from zlb.calls.program.program_tracker import ProgramTracker
+from zlb.calls.program.watched_modules import force_large_checks
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
 from zlb.core.ids import JobId
@@ -344,6 +345,7 @@ class Grid(Executor):
 
         self._calls.check_open()
         program = self._calls.program
+        force_large_checks()  # the results must belong to the values that the checkpoint records
         code = list_code(function, self._options, program)
         checkpoint = MapCheckpoint(path, if_changed, code, version=version, program=program)
         try:

@@ -301,6 +301,8 @@ class CallQueue:
         if not left:
             self._close()
         try:
+            if not cancel_running:
+                self.program.finish()
             for work in reversed(left):  # else cancelling one call would start the next
                 if cancel_waiting or cancel_running:
                     work.cancel(cancel_running)

@@ -34,6 +34,11 @@ from zlb.calls.worker.module_digests import list_entries
 from zlb.calls.worker.module_variables import IN_PLACE, Change, ModuleChanges, Place, Variable
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
 
+LATE_CHANGE = (
+    "calls that were submitted soon afterwards may have seen its earlier contents, because it is too large to compare "
+    "at every submit. Assign a changed copy to the variable, or pass it as an argument."
+)
+
 
 class ModuleWatcher:
     """The modules that the calls of one grid can reach. It must be replaced when a module is reloaded."""
@@ -49,6 +54,8 @@ class ModuleWatcher:
         self._with_env: dict[str, dict[str, str]] = {}
         """By module: the entries of a fresh import with the values of `env`, which are meant to differ."""
         self._versions: list[int] = []
+        self._late_counts: dict[str, int] = {}
+        """By module: how much of `LargeValues.late` is from before this grid, or has been reported."""
         self._changed: list[Comparison] = []
         self._has_code = False
         """Whether functions or classes travel by value. They bring the script's globals, which are not watched."""
@@ -67,6 +74,7 @@ class ModuleWatcher:
             while pending:
                 for name in _find_named(pending.pop(), self.modules):
                     self.modules[name], self._checks = watched_modules.watch_module(name), []
+                    self._late_counts[name] = len(self.modules[name].large.late)
                     pending.append(self.modules[name].imports)
         if len(self.modules) > count:
             self._list_unwatched()
@@ -127,11 +135,32 @@ class ModuleWatcher:
                 }
                 self._changed = _order_changes(comparisons)
                 self._review(comparisons.values())
+                self._report_late()
                 self._pack()
             elif self._has_code:
                 self._pack()
             self._checks = [] if self._has_code else self._list_checks()
         return self._captured
+
+    def finish(self) -> None:
+        """Look once more at large values whose latest look was skipped, as the last calls may have missed a change."""
+        with watched_modules.lock:
+            skipped = [
+                module
+                for name, module in self.modules.items()
+                if module.large.has_skipped and module.origin is identify_import(name)
+            ]
+            for module in skipped:
+                module.large.is_forced = True
+            watched_modules.update_modules(skipped)
+            self._report_late()
+
+    def _report_late(self) -> None:
+        for name, module in self.modules.items():
+            for variable in module.large.late[self._late_counts[name] :]:
+                text = format_variable(variable)
+                self.doubts.add(variable, text, f"you have changed {text} in place, and {LATE_CHANGE}")
+            self._late_counts[name] = len(module.large.late)
 
     def _pack(self) -> None:
         changes = tuple(self._pack_changes())

@@ -144,6 +144,11 @@ class ProgramTracker:
                 self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
             return self._program
 
+    def finish(self) -> None:
+        """No more calls will be submitted."""
+        with self._lock:
+            self._watcher.finish()
+
     def freeze_expectations(self) -> Expectations:
         with self._lock:
             return Expectations.freeze(self.reports, self._watcher.list_expected())
@@ -180,6 +185,7 @@ class ProgramTracker:
         own_only = self._is_remote or self.setup.requirements
         self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
         self._generation += 1
+        self._watcher.finish()
         self._state, self._watcher = None, ModuleWatcher(self.reports)
         self.reports.compares_modules = self._is_remote
         self._modules.clear()

@@ -11,7 +11,6 @@ import io
 import operator
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from types import CodeType, FunctionType
@@ -21,6 +20,7 @@ from zlb.calls.packing.own_modules import IMPORT_LINE, find_words, identify_impo
 from zlb.calls.packing.pickled_calls import travels_by_value
 from zlb.calls.program.baseline import import_afresh
 from zlb.calls.program.imported_source import read_imported
+from zlb.calls.program.large_values import LargeValues
 from zlb.calls.program.object_graph import ObjectGraph
 from zlb.calls.program.variable_changes import Comparison
 from zlb.calls.worker.library_values import is_stateless
@@ -40,9 +40,7 @@ from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
 
 MODIFIABLE_BYTES_MAX = 64 * 1024
-"""Larger values are compared at each `submit` only by their identity and length."""
-LARGE_CHECK_SHARE = 0.02
-"""Comparing their contents may take this part of the program's time."""
+"""For larger values, the quick checks cover only identity and length. See `large_values.py` for the rest."""
 
 lock = threading.RLock()
 """Guards all that follows."""
@@ -66,6 +64,8 @@ class _Namespace:
         self._pickler = _Fingerprinter(())
         self._large: dict[str, int] = {}
         """The ids of values that are too large for fingerprints, or cannot be pickled."""
+        self._large_fingerprints: dict[str, object] = {}
+        """Of those values, as of the latest look."""
         self._remember()
 
     def list_values(self) -> dict[Variable, object]:
@@ -103,6 +103,13 @@ class _Namespace:
         rest = [name for name in self._fingerprints if not graph.add_value(self._values[name])]
         return [partial(self._has_fingerprint, name, self._fingerprints[name]) for name in rest]
 
+    def may_be_modified(self, name: str) -> bool:
+        """Compare the contents of a large value with those at the latest look."""
+        known = self._large_fingerprints[name]
+        if known is not None:
+            self._large_fingerprints[name] = self._pickler.fingerprint(self._values[name])
+        return known is None or self._large_fingerprints[name] != known
+
     def _has_fingerprint(self, name: str, known: object) -> bool:
         return self._take_fingerprint(name) == known
 
@@ -121,6 +128,7 @@ class _Namespace:
             if fingerprint is not None and self._pickler.size <= MODIFIABLE_BYTES_MAX:
                 return fingerprint
             self._large[name] = id(value)
+            self._large_fingerprints[name] = fingerprint
         return len(value) if issubclass(type(value), list | dict | set) else None  # type: ignore[arg-type]
 
 
@@ -145,20 +153,24 @@ class WatchedModule:
         """Why it could not be imported afresh. Its baseline is then what it was like when it was first needed."""
         self.version = 0
         """Grows with each change to `comparisons`; 0 before it has a baseline."""
-        self._namespaces: list[_Namespace] = []
+        self.large = LargeValues(self._is_large_modified)
+        self._namespaces: dict[str, _Namespace] = {}
         self._baseline: ModuleSummary = {}
         self._second_baseline: ModuleSummary | None = None
-        self._large_check_at = 0.0
+        self._modified: dict[Variable, object] = {}
+        """Large values that were found changed, until `find_changes` returns them."""
 
     def start(self, baseline: ModuleSummary | str, homes: Homes) -> None:
         if isinstance(baseline, str):
             self.failure, baseline = baseline, summarize_module(self.name, homes)
         self._baseline = baseline
-        self._namespaces = [_Namespace(self.name, *namespace) for namespace in list_namespaces(self.name)]
+        self._namespaces = {
+            owner: _Namespace(self.name, owner, members) for owner, members in list_namespaces(self.name)
+        }
         # If the file was edited, a variable that only the fresh import has is a new one, and was not deleted.
         owners = {owner for owner, _ in list_namespaces(self.name)} if self.imported else set()
         values = dict.fromkeys((variable for variable in baseline if variable[1] in owners), UNDEFINED)
-        for namespace in self._namespaces:
+        for namespace in self._namespaces.values():
             values |= namespace.list_values()
         self.compare(values, homes)
         self.version += 1
@@ -187,30 +199,39 @@ class WatchedModule:
 
     def find_changes(self) -> dict[Variable, object]:
         changes: dict[Variable, object] = {}
-        for namespace in self._namespaces:
+        for namespace in self._namespaces.values():
             changes |= namespace.update()
-        if self._is_large_check_early():
-            return changes
-        began, homes = time.monotonic(), _find_all_homes()
-        for known in filter(None, map(self.comparisons.get, self._list_large())):
-            if VariableEncoder(known.variable, homes).summarize(known.value) != known.summary:
-                changes.setdefault(known.variable, known.value)
-        self._large_check_at = began + (time.monotonic() - began) / LARGE_CHECK_SHARE
-        return changes
+        self._look_at_large([variable for variable in self._list_large() if variable not in changes])
+        modified, self._modified = self._modified, {}
+        return modified | changes
 
     def _list_large(self) -> list[Variable]:
-        return [variable for namespace in self._namespaces for variable in namespace.list_large()]
+        large = (variable for namespace in self._namespaces.values() for variable in namespace.list_large())
+        return list(filter(self.comparisons.__contains__, large))
 
-    def _is_large_check_early(self) -> bool:
-        return time.monotonic() < self._large_check_at or not self._list_large()
+    def _look_at_large(self, variables: list[Variable]) -> None:
+        for variable in self.large.find_modified(variables):
+            self._modified[variable] = self.comparisons[variable].value
+
+    def _is_large_modified(self, variable: Variable) -> bool:
+        """The fingerprint is much faster than the summary, but may also differ for equal contents."""
+        if not self._namespaces[variable[1]].may_be_modified(variable[2]):
+            return False
+        known = self.comparisons[variable]
+        return VariableEncoder(variable, _find_all_homes()).summarize(known.value) != known.summary
 
     def add_to(self, graph: ObjectGraph) -> Iterator[Callable[[], bool]]:
         """Yield tests that, together with the graph's, pass as long as `find_changes` need not be called."""
-        for namespace in self._namespaces:
+        for namespace in self._namespaces.values():
             yield from namespace.add_to(graph)
-        if self._list_large():
-            version = self.version  # another grid may find the change
-            yield lambda: self._is_large_check_early() and self.version == version
+        if large := self._list_large():
+            yield partial(self._are_large_unchanged, large, self.version)
+
+    def _are_large_unchanged(self, large: list[Variable], version: int) -> bool:
+        with lock:
+            if self.version == version:  # else another grid has found a change
+                self._look_at_large(large)
+            return self.version == version and not self._modified
 
 
 def watch_module(name: str) -> WatchedModule:
@@ -224,6 +245,13 @@ def _list_current() -> list[WatchedModule]:
     for name in [name for name, module in _modules.items() if module.origin is not identify_import(name)]:
         del _modules[name]
     return [_modules[name] for name in filter(_modules.__contains__, list(sys.modules))]
+
+
+def force_large_checks() -> None:
+    """Let the next `submit` or `map` compare all large values, whatever that costs."""
+    with lock:
+        for module in _modules.values():
+            module.large.is_forced = True
 
 
 def _find_all_homes() -> Homes:
