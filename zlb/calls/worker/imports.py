@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
@@ -77,6 +77,8 @@ class ProgramFinder:
         self.imported: dict[str, bytes | CodeType] = {}
         self.on_imported: Callable[[str], None] | None = None
         """Is called when the import of one of `imported` has ended."""
+        self.around_import: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns the context in which one of `imported` runs."""
         self.foreign: set[str] = set()
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
         self._versions: Mapping[str, str] = {}
@@ -109,7 +111,7 @@ class ProgramFinder:
             spec = PathFinder.find_spec(name, [self._directory]) or spec
         if spec and spec.origin and type(spec.loader) is SourceFileLoader:
             if name in self.imported:
-                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name], self.on_imported)
+                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name], self)
             elif _is_newer_than_cache(spec):
                 spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(spec.origin))
         if spec and spec.origin and name in self.own:
@@ -143,20 +145,19 @@ def _is_newer_than_cache(spec: ModuleSpec) -> bool:
 
 
 class _ImportedLoader(SourceFileLoader):
-    """Runs the given source or code, whatever the file and its bytecode cache hold by now."""
+    """Runs the given source or code, whatever the file and its bytecode cache hold by now, with a finder's hooks."""
 
     def __init__(
-        self,
-        name: str,
-        path: str,
-        imported: bytes | CodeType,
-        on_imported: Callable[[str], None] | None = None,
+        self, name: str, path: str, imported: bytes | CodeType, finder: ProgramFinder | None = None
     ) -> None:
         super().__init__(name, path)
-        self._imported, self._on_imported = imported, on_imported
+        self._imported = imported
+        self._on_imported = finder.on_imported if finder else None
+        self._around_import = finder.around_import if finder else nullcontext
 
     def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
+        with self._around_import():
+            super().exec_module(module)
         if self._on_imported and sys.modules.get(self.name) is module:
             self._on_imported(self.name)
 

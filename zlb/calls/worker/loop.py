@@ -234,14 +234,19 @@ class WorkerLoop:
     ) -> None:
         self._program.apply(settings, modules)
         self._has_modules = bool(modules)
-        if files and not self._has_common_files:  # other files mean another generation of workers
+        are_files_new = (
+            bool(files) and not self._has_common_files
+        )  # other files mean another generation of workers
+        if are_files_new:
             self._work_directory.set_common(files)
+        if files:
             self._enter_directory(())
-            self._loader.initialize(initializer)
-            self._work_directory.keep_written()
-            self._leave_directory()
-            self._has_common_files = True
+        self._program.apply_variables()
         self._loader.initialize(initializer)
+        if are_files_new:
+            self._work_directory.keep_written()
+            self._has_common_files = True
+        self._leave_directory()
         self._parent.write(REPLY.pack(READY, 0, 0, 0, 0, 0))
         self._setup = None
 

@@ -10,7 +10,7 @@ import pickle
 import stat
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, chdir, nullcontext, suppress
 from typing import NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
@@ -71,12 +71,14 @@ class WorkerProgram:
         self.batch_ns = 0
         sys.path[:] = path or sys.path
         self._finder, self._variables = ProgramFinder(self._modules), ModuleVariables()
+        self._changes: ModuleChanges = {}, ()
+        self._finder.around_import = self._leave_private_directory
         sys.meta_path.insert(0, self._finder)
         self._reporter = ValueReporter()
         self._extracted: set[Source] = set()
 
     def apply(self, pickled_settings: Source, archives: Sequence[Source]) -> None:
-        """Called before the first call, and again whenever the submitter's state has changed."""
+        """Called before the first call and whenever the submitter's state has changed. `apply_variables` follows."""
         for archive in archives:
             if archive not in self._extracted:
                 self._extract(archive)
@@ -106,7 +108,18 @@ class WorkerProgram:
         self._finder.compare_versions(settings.versions)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)
-        self._variables.apply(*settings.variables)
+        self._changes = settings.variables
+
+    def apply_variables(self) -> None:
+        """This imports modules, which may read the common files, so those must be in place."""
+        self._variables.apply(*self._changes)
+
+    def _leave_private_directory(self) -> AbstractContextManager[object]:
+        """On the submitter's machine, an import finds the files that it has found there, whichever call causes it."""
+        with suppress(OSError):  # a call has removed its directory
+            if self._finder.is_at_home and os.getcwd().startswith(os.path.realpath(self._scratch) + os.sep):
+                return chdir(self._directory)
+        return nullcontext()
 
     def report_written(self) -> None:
         """Tell the submitter once if calls leave files in a working directory that is not its own."""
