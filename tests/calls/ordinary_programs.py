@@ -154,6 +154,17 @@ IDIOMS = {
         "config.STEPS[config.CHOSEN]()",
         "@config.register\ndef step2(): return 2\n@config.register\ndef step3(): return 3",
     ),
+    "singledispatch": Idiom(
+        "@functools.singledispatch\ndef show(x): return 0",
+        "config.show.register(int, lambda x, v=v: v)",
+        "config.show(1), config.show('')",
+    ),
+    "closure": Idiom(
+        "def make(lr):\n def get(): return lr\n def put(v):\n  nonlocal lr; lr = v\n return get, put\n"
+        "get, put = make(1)",
+        "config.put(v)",
+        "config.get()",
+    ),
     "patched function": Idiom(
         "def rate(): return 1", "config.rate = functools.partial(int, v)", "config.rate()"
     ),

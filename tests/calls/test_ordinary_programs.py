@@ -6,6 +6,7 @@ That holds on this machine and on peers, and for fresh and resumed maps. A progr
 import copy
 import importlib
 import re
+import socket
 import sys
 from types import ModuleType
 
@@ -246,3 +247,43 @@ def test_a_checkpoint_compares_large_values_and_a_changed_one_is_always_compared
         for value in (2, 3):
             large_table.run(f"config.TABLE[0] = {value}")
             assert grid.submit(large_table.script.call, 0).result() == value
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "if socket.gethostname() == {host!r}:\n def f(): return 1\nelse:\n def f(): return 2",
+        "class f:\n def __init__(self, host=socket.gethostname()): self.host = host",
+        "class Hosts(enum.Enum): OWN = socket.gethostname()\ndef f(): return Hosts.OWN.value",
+    ],
+    ids=["branch", "default of a constructor", "enum"],
+)
+def test_code_that_a_peer_defines_differently_causes_a_warning(peers, make_program, caplog, source):
+    program = make_program(source.format(host=socket.gethostname()), "", "bool(config.f())")
+    with open_grid(peers, "peer") as grid:
+        grid.submit(program.script.call, 0).result()
+    assert ["has another value on" in message for message in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize("place", ["local", "peer"])
+def test_an_import_finds_its_files_in_a_call_with_files(peers, make_program, monkeypatch, caplog, place):
+    """Locally that is any file of the program's directory. The changed variable makes a worker import early."""
+    monkeypatch.chdir(peers.home)
+    for name in ("sent", "unsent"):
+        (peers.home / name).touch()
+    name = "unsent" if place == "local" else "sent"
+    source = f"FOUND, RATE = os.path.exists({name!r}), 1"
+    program = make_program(source, "config.RATE = v" * (place == "peer"), "config.FOUND, os.listdir()")
+    with open_grid(peers, place, files=["sent"]) as grid:
+        assert grid.submit(program.script.call, 0).result() == (True, ["sent"])
+    assert not caplog.text
+
+
+def test_a_default_argument_that_changes_between_calls_causes_a_warning(make_program, caplog):
+    program = make_program("def rate(options={}): return len(options)", "", "config.rate()")
+    with zlb.Grid(1) as grid:
+        for _ in range(2):
+            assert not caplog.text
+            grid.submit(program.script.call, 0).result()
+            program.run("config.rate.__defaults__[0]['a'] = 1")
+    assert "config.rate with the default arguments" in caplog.text

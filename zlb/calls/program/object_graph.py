@@ -17,6 +17,7 @@ from functools import partial
 from itertools import chain
 from types import (
     BuiltinFunctionType,
+    CellType,
     FunctionType,
     GenericAlias,
     MappingProxyType,
@@ -53,6 +54,7 @@ _CONTAINERS = {
     partial,
     SimpleNamespace,
     BuiltinFunctionType,
+    CellType,
 }
 _MARK = [object()]
 
@@ -75,6 +77,8 @@ class ObjectGraph:
         """Watch all of a value. Return False instead if it is large, or has state in C, as an array does."""
         found: dict[int, object] = {}
         pending, count = [value], 0
+        if type(value) is FunctionType:  # within other values, functions count as constants
+            pending = [value.__closure__, value.__defaults__, value.__kwdefaults__]
         while pending:
             part = pending.pop()
             kind = type(part)

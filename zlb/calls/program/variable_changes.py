@@ -22,10 +22,11 @@ from zlb.calls.worker.module_digests import (
     digest_entry,
     find_place,
     is_generator,
+    is_of_singledispatch,
     list_fields,
     name_entry,
 )
-from zlb.calls.worker.module_variables import Variable
+from zlb.calls.worker.module_variables import Variable, find_owner
 from zlb.calls.worker.snapshots import UNDEFINED
 
 Keys = tuple[str, ...]
@@ -82,7 +83,9 @@ class Comparison:
         if self.is_changed and find_place(value) == (variable[0], ".".join(filter(None, variable[1:]))):
             self.is_changed = False  # pickle would only name it
             if baseline:  # else it is left over from before a reload
-                self.doubt = f"without the changes to its default arguments or its closure. {SET_UP}"
+                self.doubt = (
+                    f"with the default arguments, closure or enum values of their own import. {SET_UP}"
+                )
         elif encoder.opaque:
             self.doubt = (
                 f"as it is after its import, because a {encoder.opaque[0]} cannot be compared. {SET_UP}"
@@ -174,8 +177,19 @@ class Comparison:
         if self.value is UNDEFINED:
             return UNDEFINED
         own = refer_to(self.variable)
+        if registered := self._list_registered():  # assigning another `registry` would have no effect
+            function = refer_to((self.variable[0], "", self.variable[1]))
+            added = [CallOnLoad(methodcaller("register", *pair), function) for pair in registered]
+            return CallOnLoad(getitem, (added, own), 1)
         change = self._make(self.value, self.summary, (), own, changed)
         return own if change is SAME else change
+
+    def _list_registered(self) -> list[tuple[type, object]]:
+        """Return the entries of the `registry` of a `functools.singledispatch` function, except for its default."""
+        function = find_owner(*self.variable[:2])
+        if self.variable[2] != "registry" or not is_of_singledispatch(function):
+            return []
+        return [pair for pair in function.registry.items() if pair[1] is not function.__wrapped__]
 
     def _make(
         self, value: Any, summary: Summary, keys: Keys, own: object, changed: Container[Variable]

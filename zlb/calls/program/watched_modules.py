@@ -30,9 +30,11 @@ from zlb.calls.worker.module_digests import (
     Summary,
     VariableEncoder,
     find_homes,
+    find_place,
     is_generator,
     is_variable,
     list_namespaces,
+    read_function_state,
     read_variables,
     summarize_module,
 )
@@ -107,7 +109,7 @@ class _Namespace:
         """Compare the contents of a large value with those at the latest look."""
         known = self._large_fingerprints[name]
         if known is not None:
-            self._large_fingerprints[name] = self._pickler.fingerprint(self._values[name])
+            self._large_fingerprints[name] = self._fingerprint_contents(self._values[name])
         return known is None or self._large_fingerprints[name] != known
 
     def _has_fingerprint(self, name: str, known: object) -> bool:
@@ -118,13 +120,16 @@ class _Namespace:
         self._fingerprints = {
             variable[2]: self._take_fingerprint(variable[2])
             for variable, value in self.list_values().items()
-            if is_data(value)
+            if is_data(value) or _has_state(value, variable[0])
         }
+
+    def _fingerprint_contents(self, value: object) -> object:
+        return self._pickler.fingerprint(read_function_state(value) if type(value) is FunctionType else value)
 
     def _take_fingerprint(self, name: str) -> object:
         value = self._values.get(name)
         if self._large.get(name) != id(value):
-            fingerprint = self._pickler.fingerprint(value)
+            fingerprint = self._fingerprint_contents(value)
             if fingerprint is not None and self._pickler.size <= MODIFIABLE_BYTES_MAX:
                 return fingerprint
             self._large[name] = id(value)
@@ -137,6 +142,17 @@ def is_data(value: object) -> bool:
     kind = type(value)
     is_code = kind is FunctionType or issubclass(kind, type | type(sys)) or hasattr(kind, "__get__")
     return not (kind in IMMUTABLE or is_code)
+
+
+def _has_state(value: object, module: str) -> bool:
+    """Recognise a function with a closure, or with default arguments that may be modified."""
+    if type(value) is not FunctionType:
+        return False
+    if (place := find_place(value)) and place[0] != module:  # its own module answers for it
+        return False
+    return value.__code__.co_freevars not in ((), ("__class__",)) or any(
+        map(is_data, (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()))
+    )
 
 
 class WatchedModule:

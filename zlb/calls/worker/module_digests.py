@@ -38,6 +38,9 @@ class Summary(NamedTuple):
     fields: dict[str, Summary] | None = None
     home: Variable | None = None
     """Set if the value counts as a reference."""
+    line: int = 0
+    """Where a function is defined, which tells the branches of an `if` apart. Only workers' reports include it, as
+    a fresh import may read an edited file."""
 
 
 ModuleSummary = dict[Variable, Summary]
@@ -70,7 +73,14 @@ def is_variable(variable: Variable, value: object) -> bool:
         return False
     if issubclass(kind, ModuleType):
         return sys.modules.get(f"{module}.{name}") is not value
+    if owner and name in ("register", "dispatch") and is_of_singledispatch(value):
+        return False
     return not owner or kind in _METHODS or not hasattr(kind, "__get__")
+
+
+def is_of_singledispatch(value: object) -> bool:
+    """Recognise the functions that `functools.singledispatch` makes. Their `registry` attribute is all their state."""
+    return type(value) is FunctionType and value.__code__.co_qualname.startswith("singledispatch.<locals>.")
 
 
 def find_homes(modules: Iterable[str]) -> Homes:
@@ -142,7 +152,9 @@ class VariableEncoder(ValueEncoder):
         name = f"{kind.__module__}.{kind.__qualname__}" if can_change_in_place(kind) else ""
         fields = list_fields(value)
         if fields is None or len(fields) >= self._fields_left:
-            return Summary(self._encode_contents(value) if is_home else self.encode(value), name)
+            digest = self._encode_contents(value) if is_home else self.encode(value)
+            is_own_function = kind is FunctionType and value.__globals__ is read_variables(self._variable[0])
+            return Summary(digest, name, line=value.__code__.co_firstlineno if is_own_function else 0)
         self._fields_left -= len(fields)
         parts = {key: self._summarize(part) for key, part in list(fields.items())}
         return Summary(join(name + ascii(list(parts)), (part.digest for part in parts.values())), name, parts)
@@ -180,16 +192,33 @@ class VariableEncoder(ValueEncoder):
             return self._encode_all(value.co_qualname, (value.co_code, value.co_names, constants))
         name = f"{value.__module__}.{value.__qualname__}"
         if isinstance(value, type):
-            return join(name, ())
+            is_defined_here = value is self._value and value.__module__ == self._variable[0]
+            return self._encode_all(name, _list_class_settings(value) if is_defined_here else ())
         place = find_place(value)
         if place and place[0] != self._variable[0]:  # it was imported, and its own module answers for it
             return join(name, ())
-        cells = []
-        for cell in value.__closure__ or ():
-            with suppress(ValueError):  # not assigned yet
-                cells.append(cell.cell_contents)
         body = None if place else (value.__code__, vars(value))
-        return self._encode_all(name, (body, value.__defaults__, value.__kwdefaults__, cells))
+        return self._encode_all(name, (body, *read_function_state(value)))
+
+
+def read_function_state(function: FunctionType) -> tuple[object, ...]:
+    """Return a function's default arguments, and the contents of its closure."""
+    if is_of_singledispatch(function):
+        return (function.__dict__.get("__wrapped__"),)
+    cells = []
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # not assigned yet
+            cells.append(cell.cell_contents)
+    return function.__defaults__, function.__kwdefaults__, cells
+
+
+def _list_class_settings(kind: type) -> list[object]:
+    """Return what a class has besides its variables: enum values, or the defaults of `__init__`."""
+    if isinstance(kind, EnumType):
+        members: Mapping[str, Any] = kind.__members__
+        return [(name, member.value) for name, member in members.items()]
+    initialize = vars(kind).get("__init__")
+    return [initialize.__defaults__, initialize.__kwdefaults__] if type(initialize) is FunctionType else []
 
 
 def _find_roots(module: str) -> tuple[str, ...]:
@@ -226,7 +255,7 @@ def name_entry(variable: Variable, keys: tuple[str, ...]) -> str:
 def digest_entry(summary: Summary) -> str:
     """Fields are entries of their own, so only their names count here."""
     content = summary.digest if summary.fields is None else ascii(sorted(summary.fields)).encode()
-    return sha256(content).hexdigest()[:12]
+    return sha256(b"%d:%b" % (summary.line, content)).hexdigest()[:12]
 
 
 def list_entries(
