@@ -42,7 +42,7 @@ MAP = CallProgress(
     "f", "running", 9, 5, 1, 2, 0.5, 7, 1, "KeyError", "p1", 3, 8, 6, (TimelineRow("p1", (3,), (1,)),)
 )
 PROGRESS = ProgramProgress(4, "a.py", (MAP,))
-GRANT = j.JobGrant("r-222222", b"s" * 32, b"k" * 32, 1 << 60, b"x" * 64)
+GRANT = j.JobGrant("r-222222", b"s" * 32, b"k" * 32, 1 << 60, b"x" * 64, SIGNED)
 SAMPLES: list[Message] = [
     status.StatusRequest(True, False),
     status.NodeStatus(7, "on battery", ("c1",), (status.CallsStatus("c2", 1, 2, 3, "KeyError"),),

@@ -21,6 +21,7 @@ from zlb.core.job_summary import JobAction, JobSummary
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobControl, JobFolder
+from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import JobGrant
@@ -84,7 +85,10 @@ def _apply(action: JobAction, summary: JobSummary, grant: JobGrant | None, contr
 def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
     key = own_key(folder.state_dir)
     grant = JobGrant(folder.job, key.public, keeper_key, time.time_ns() + GRANT_NS)
-    return replace(grant, signature=key.sign(grant.signed))
+    grid = find_grid(folder.state_dir)
+    return replace(
+        grant, signature=key.sign(grant.signed), certificate=grid.record.certificate if grid else None
+    )
 
 
 def forget_copy(folder: JobFolder) -> None:

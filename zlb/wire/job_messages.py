@@ -14,6 +14,7 @@ from zlb.core import limits
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery, RunAction
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
+from zlb.wire.membership_messages import SignedByGrid
 from zlb.wire.status_messages import ProgramStatus
 
 NO_SUCH_JOB = "there is no such job"
@@ -28,6 +29,8 @@ class JobGrant(Struct, array_like=True, frozen=True, gc=False):
     keeper: PublicKey
     expires_wall_ns: Count
     signature: Annotated[bytes, Meta(max_length=64)] = b""
+    certificate: SignedByGrid | None = None
+    """The submitter's, for peers that have not met it since they started. The grid's key vouches for it."""
 
     @property
     def signed(self) -> bytes:

@@ -65,6 +65,8 @@ class FunctionOwners:
             return "the job's grant is for another keeper"
         if grant and (why := self.explain_void_grant(grant, time.time_ns())):
             return why
+        if grant and grant.certificate and self._rules is not None:
+            self._rules.introduce(grant.certificate)
         may_be_confined = self.confinement is not None and not (self._refusal or self._is_revoked(key))
         if not may_be_confined and (why := self.explain_refusal(key)):
             return why

@@ -146,6 +146,12 @@ class Admission:
             del self._members[next(iter(self._members))]
         return known is not None
 
+    def introduce(self, certificate: SignedByGrid) -> None:
+        """Take in the certificate of an absent machine. One that it has shown itself is never replaced this way."""
+        member = read_payload(certificate, Membership, self.grid, self._verify)
+        if member is not None and member.curve not in self._members:
+            self.on_credential(member.curve, certificate)
+
     def on_revoked(self, revocation: SignedByGrid) -> bool:
         """Take in a list of revoked keys. Return whether it is new, and has to be passed on."""
         return self._revoked.add(revocation)
