@@ -176,8 +176,10 @@ def open_to_read(path: Path) -> Iterator[sqlite3.Connection | None]:
         # Not read-only, because it may have to roll back what a killed writer has left.
         db = sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", BUSY_S, uri=True)
         try:
+            # In this order, because a writer's first commit may fall between the two.
+            has_tables = bool(db.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall())
             (application,) = db.execute("PRAGMA application_id").fetchone()
-            if application != APPLICATION_ID and db.execute("SELECT 1 FROM sqlite_master").fetchone():
+            if application != APPLICATION_ID and has_tables:
                 raise sqlite3.DatabaseError("it is not a checkpoint of a map or of zlb run")
             FORMAT.check(db.execute("PRAGMA user_version").fetchone()[0], path)
             yield db if application else None
