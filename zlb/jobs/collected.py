@@ -10,7 +10,9 @@ import os
 import pickle
 import sqlite3
 from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
 from functools import cached_property
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,8 +22,9 @@ from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.program.worker_reports import Expectations, LateReports
 from zlb.calls.worker.buffers import open_source
+from zlb.core.errors import ZlbError
 from zlb.drivers.system.private_files import create_file
-from zlb.jobs.folder import JobFolder
+from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.keeper_disk import KeptDelivery, decode_delivery
 
 FILE = "collected.db"
@@ -35,6 +38,7 @@ SCHEMA = """
     CREATE INDEX by_delivery ON items (delivery, offset) WHERE delivery NOT NULL;
     CREATE TABLE deliveries (position INTEGER PRIMARY KEY, record BLOB NOT NULL, outputs TEXT, is_exported INTEGER);
     CREATE TABLE written (path BLOB PRIMARY KEY, signature TEXT NOT NULL);
+    CREATE TABLE appends (position INTEGER, path BLOB, size INTEGER NOT NULL, PRIMARY KEY (position, path));
 """
 
 
@@ -145,6 +149,9 @@ class Collected:
     def count_succeeded(self) -> int:
         return int(self._db.execute("SELECT count(*) FROM items WHERE NOT has_failed").fetchone()[0])
 
+    def count_ended(self) -> int:
+        return int(self._db.execute("SELECT count(delivery) FROM items").fetchone()[0])
+
     def list_by_number(self, start: int) -> list[CollectedItem]:
         return self._select(f"number >= ? ORDER BY number LIMIT {PAGE_ITEMS}", [start])
 
@@ -206,3 +213,27 @@ class Collected:
 
     def add_written(self, path: os.PathLike[str], signature: str) -> None:
         self._db.execute("REPLACE INTO written VALUES (?, ?)", (os.fsencode(path), signature))
+
+    def begin_append(self, position: int, path: os.PathLike[str], size: int) -> int:
+        """Commit the size of a file before a delivery appends to it. Return what the first try has committed."""
+        key = position, os.fsencode(path)
+        self._db.execute("INSERT OR IGNORE INTO appends VALUES (?, ?, ?)", (*key, size))
+        self._db.commit()
+        return int(
+            self._db.execute("SELECT size FROM appends WHERE position = ? AND path = ?", key).fetchone()[0]
+        )
+
+
+def find_uncollected(state_dir: Path, checkpoint: Path) -> JobFolder | None:
+    """Return the latest job of this checkpoint if it is detached, and may have results that are not here yet."""
+    jobs = {}
+    for folder in list_folders(state_dir):
+        with suppress(OSError, ZlbError):  # it is being stored or deleted
+            record = folder.read_record()
+            if record.checkpoint and os.path.realpath(record.checkpoint) == os.path.realpath(checkpoint):
+                jobs[record.first_summary.progress.began_wall_ns] = folder
+    if not jobs or not (latest := jobs[max(jobs)]).is_collected_here():
+        return None
+    summary = latest.read_summary()
+    with closing(Collected(latest)) as collected:
+        return latest if summary.is_open or collected.count_ended() < summary.progress.done else None

@@ -6,6 +6,7 @@ interrupted. Items are always yielded from that copy, and a later reader gets th
 
 from __future__ import annotations
 
+import filecmp
 import json
 import logging
 import os
@@ -62,7 +63,7 @@ class Collection:
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
         self._calls: KeeperCalls | None = None
-        self._changed_files = 0
+        self._placement = _Placement(self._collected, self.note.began_wall_ns)
         self._outputs: set[str] = set()
         self._runner_starts = 0
         self._start_runner_at = time.monotonic() + POLL_S_MAX
@@ -177,7 +178,7 @@ class Collection:
         return bool(page.deliveries)
 
     def _store_deliveries(self, deliveries: list[tuple[int, KeptDelivery]]) -> None:
-        """Each delivery with files is committed by itself, so that an interruption appends nothing twice."""
+        """Each delivery with files is committed by itself, so that an interruption repeats at most one."""
         names = [name for _, kept in deliveries for name in (kept.results_file, kept.files) if name]
         files = self._fetch_files(names)
         for position, kept in deliveries:
@@ -187,6 +188,7 @@ class Collection:
                 if kept.results_file:
                     kept.results_file = next(files).name
                     sync_outputs(os.fspath(self._folder.path), [kept.results_file])
+                self._placement.position = position
                 written = self._write_outputs(kept, next(files)) if kept.files else Written()
                 self._add_delivery(position, kept, written)
             self._collected.write_note(self.note, position)
@@ -236,6 +238,8 @@ class Collection:
         note, has_failed = self.note, kept.has_failed_files
         patterns = self._collected.find_item(kept.numbers[0]).outputs
         try:
+            if not os.path.isdir(note.directory):
+                raise OSError(f"its files belong in {note.directory}, so create that directory again")
             blob: Blob = FileBlob(os.fspath(container), container.stat())
             return write_outputs(
                 blob,
@@ -245,7 +249,7 @@ class Collection:
                 has_failed,
                 self.spool if note.spool else None,
                 note.is_verified,
-                self._protect,
+                self._placement,
             )[1]
         except (
             ValueError
@@ -257,20 +261,6 @@ class Collection:
             return Written()
         finally:
             container.unlink()
-
-    def _protect(self, target: Path) -> str:
-        """Return a suffix for an output whose place holds a file that has changed since the submission."""
-        status = target.lstat()
-        if status.st_ctime_ns < self.note.began_wall_ns or self._collected.find_written(
-            target
-        ) == sign_output(status):
-            return ""
-        self._changed_files += 1
-        if self._changed_files <= CHANGES_NAMED:
-            more = " Further such files are not named." * (self._changed_files == CHANGES_NAMED)
-            text = "%s has changed since the job was submitted, and is kept. The job's version is %s.%s.%s"
-            log.warning(text, humanize.text(str(target)), humanize.text(target.name), self._folder.job, more)
-        return f".{self._folder.job}"
 
     def _release(self, position: int) -> None:
         """The keeper may drop its copy only when every result is here."""
@@ -319,6 +309,35 @@ def _await(future: Future[T]) -> T:
         return future.result()
     except JobFailed as error:
         raise Unreachable(error.reason) from None
+
+
+class _Placement:
+    """The `LateDelivery` of a job. It keeps the user's changes, and recognises what an interrupted try has written."""
+
+    def __init__(self, collected: Collected, began_wall_ns: int) -> None:
+        self._collected, self._began_wall_ns = collected, began_wall_ns
+        self._changed_files = 0
+        self.position = 0
+        """Of the delivery that is being written."""
+
+    def choose_suffix(self, draft: Path, target: Path) -> str:
+        status, job = target.lstat(), self._collected.folder.job
+        is_ours = self._collected.find_written(target) == sign_output(status)
+        if status.st_ctime_ns < self._began_wall_ns or is_ours or _has_same_contents(draft, target):
+            return ""
+        self._changed_files += 1
+        if self._changed_files <= CHANGES_NAMED:
+            more = " Further such files are not named." * (self._changed_files == CHANGES_NAMED)
+            text = "%s has changed since the job was submitted, and is kept. The job's version is %s.%s.%s"
+            log.warning(text, humanize.text(str(target)), humanize.text(target.name), job, more)
+        return f".{job}"
+
+    def begin_append(self, target: Path, size: int) -> int:
+        return self._collected.begin_append(self.position, target, size)
+
+
+def _has_same_contents(draft: Path, target: Path) -> bool:
+    return not target.is_symlink() and filecmp.cmp(draft, target, shallow=False)
 
 
 class _Cursor:

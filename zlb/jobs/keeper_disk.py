@@ -86,7 +86,8 @@ def measure_room(state_dir: Path) -> int:
 
 
 def explain_full(room: int) -> str:
-    return f"its keeper has only {humanize.number(room)} bytes left for jobs: free some with zlb forget"
+    left = f"its keeper has only {humanize.number(room)} bytes left for jobs"
+    return f"{left}: make room on its disk, or with zlb forget"
 
 
 def begin_job(state_dir: str, job: str) -> int:

@@ -37,7 +37,7 @@ from zlb.core.job_summary import JobKind
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.jobs import keeper_disk
 from zlb.jobs.checkpoint_export import LaterKey, export_results
-from zlb.jobs.collected import Collected, SubmissionNote, SubmittedItem
+from zlb.jobs.collected import Collected, SubmissionNote, SubmittedItem, find_uncollected
 from zlb.jobs.control import sign_grant, start_runner
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
 from zlb.jobs.job_peers import JobPeers, KeeperCalls, RemoteKeeperCalls
@@ -226,6 +226,9 @@ class Submission:
         if path is None:
             path, if_changed = self.folder.path / "keys.db", "restart"
             self._adopt_lost_job(name_of(detached.function), path)
+        elif earlier := find_uncollected(self._target.state_dir, path):
+            text = "%s also uses %s, and its items that were not collected run again: see zlb status %s"
+            log.warning(text, earlier.job, path, earlier.job)
         with detached.open_checkpoint(path, if_changed) as checkpoint:
             assert checkpoint is not None
             checkpoint.is_quiet = detached.checkpoint is None

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -71,6 +71,16 @@ class Written(NamedTuple):
     """Further files, which are parts of its result."""
 
 
+class LateDelivery(Protocol):
+    """What decides about files that arrive long after the call was made, and again after an interruption."""
+
+    def choose_suffix(self, draft: Path, target: Path) -> str:
+        """Return a suffix if `draft` has to be stored beside the existing `target`, instead of replacing it."""
+
+    def begin_append(self, target: Path, size: int) -> int:
+        """Return the size that `target` had at the first try to append this call's lines. It has `size` now."""
+
+
 def has_outputs(results: bytes | Blob) -> bool:
     return (results[:8] if isinstance(results, bytes) else results.read(0, 8)) == OUTPUTS_MARK
 
@@ -83,13 +93,12 @@ def write_outputs(
     has_failed: bool = False,
     spool: Spool | None = None,
     is_verified: bool = False,
-    protect: Callable[[Path], str] | None = None,
+    late: LateDelivery | None = None,
 ) -> tuple[Blob, Written]:
     """Return the results without the files, and the names of these. Raise `OSError` or `ValueError`.
 
     All files are written under temporary names first, and then put in place if they are still wanted. Those of a
     call that `is_verified` get the present time and the default permissions, because theirs were not compared.
-    `protect` is asked about each file that would be replaced, and may return a suffix to store the new one beside it.
     """
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
@@ -118,10 +127,10 @@ def write_outputs(
                 continue
             if row.writing is Writing.APPENDED and not (has_failed and row.sent):
                 extended += [name] if _find_existing(target) else []
-                _append(draft, target, row)
+                _append(draft, target, row, late)
             elif has_failed:
                 name += _put_failed(draft, target)
-            elif protect and os.path.lexists(target) and (suffix := protect(target)):
+            elif late and os.path.lexists(target) and (suffix := late.choose_suffix(draft, target)):
                 move_into_place(draft, target.with_name(target.name + suffix))
                 name += suffix
             else:
@@ -166,14 +175,20 @@ def _replace(draft: Path, target: Path, row: _Row) -> None:
     move_into_place(draft, target)
 
 
-def _append(draft: Path, target: Path, row: _Row) -> None:
+def _append(draft: Path, target: Path, row: _Row, late: LateDelivery | None) -> None:
     """Add what the call has added. If that fails, the file stays as it was."""
     existing = _find_existing(target)
+    size = existing.st_size if existing else 0
+    first_size = late.begin_append(target, size) if late else size
     if not existing or _was_sent(existing, row):
         move_into_place(draft, target)
         return
     start = row.sent[0] if row.sent else 0
     with draft.open("rb") as source:
+        if (repeated := min(size - first_size, draft.stat().st_size - start)) > 0:
+            source.seek(start)
+            with target.open("rb") as file:
+                start += repeated if has_range(file, first_size, repeated, source) else 0
         try:
             with target.open("ab") as file:
                 copy_range(source, start, max(0, draft.stat().st_size - start), file)

@@ -71,8 +71,13 @@ def _open_run(job: JobId | Path) -> Iterator[RunView]:
     from zlb.jobs.local_run import CheckpointRun
 
     if isinstance(job, Path):
-        yield CheckpointRun(job, shared.chosen_state_dir())
-        return
+        from zlb.jobs.collected import find_uncollected
+
+        detached = find_uncollected(shared.chosen_state_dir(), job)
+        if detached is None:
+            yield CheckpointRun(job, shared.chosen_state_dir())
+            return
+        job = JobId(detached.job)  # the file knows nothing of it yet
     is_here = (shared.chosen_state_dir() / "jobs" / job).exists()
     with open_finder(() if is_here else find_running_trackers()) as finder:
         yield finder.find(job)

@@ -1,0 +1,70 @@
+"""Collecting a detached job after an interruption, or after the user has changed things."""
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import zlb
+from tests.support.waiting import wait_until
+from zlb.jobs.collected import find_uncollected
+from zlb.jobs.collection import Collection
+from zlb.jobs.folder import JobFolder
+
+pytestmark = pytest.mark.slow
+
+
+def test_collecting_that_is_interrupted_after_each_item_writes_everything_once(desk, monkeypatch):
+    def write(number):
+        Path(f"{number}.txt").write_text("result")
+        for name in ("old.txt", "new.txt", "cut.txt"):
+            with open(name, "a") as file:
+                file.write("same\n")
+
+    add_delivery, seen = Collection._add_delivery, set()
+
+    def interrupt_once(self, position, *arguments):
+        if position not in seen:
+            seen.add(position)
+            Path("cut.txt").write_bytes(Path("cut.txt").read_bytes()[:-2])
+            raise KeyboardInterrupt
+        add_delivery(self, position, *arguments)
+
+    Path("old.txt").write_text("start\n")
+    monkeypatch.setattr(Collection, "_add_delivery", interrupt_once)
+    with zlb.Grid(1) as grid:
+        job = grid.options(outputs="*.txt").map(write, range(2), detach=True)
+    for _ in range(2):
+        with pytest.raises(KeyboardInterrupt):
+            job.result()
+    assert job.result() == [None, None]
+    assert {path.name: path.read_text() for path in Path().iterdir()} == {
+        "0.txt": "result",
+        "1.txt": "result",
+        "old.txt": "start\nsame\nsame\n",
+        "new.txt": "same\nsame\n",
+        "cut.txt": "same\nsame\n",
+    }
+
+
+def test_job_stands_for_its_checkpoint_until_collected_and_names_its_missing_directory(
+    desk, tmp_path, monkeypatch
+):
+    checkpoint, work = tmp_path / "k.db", Path.cwd()
+    words = "run", "--detach", "--checkpoint", str(checkpoint), "--return", "{}", "echo >{}", ":::", "a"
+    first = desk(*words).out.strip()
+    second = desk(*words)
+    assert f"{first} also uses" in second.err
+    folder = JobFolder.locate(desk.state_dir, second.out.strip())
+    wait_until(lambda: not folder.read_summary().is_open)
+    assert desk.status(str(checkpoint))["job"] == folder.job
+    assert find_uncollected(desk.state_dir, tmp_path / "other.db") is None
+    monkeypatch.chdir(tmp_path)
+    shutil.rmtree(work)
+    with closing(Collection(folder)) as collection:
+        with pytest.raises(zlb.JobFailed, match="create that directory"):
+            collection.collect(True, None)
+        work.mkdir()
+        collection.collect(True, None)
+    assert (work / "a").exists() and find_uncollected(desk.state_dir, checkpoint) is None
