@@ -68,3 +68,9 @@ def test_job_stands_for_its_checkpoint_until_collected_and_names_its_missing_dir
         work.mkdir()
         collection.collect(True, None)
     assert (work / "a").exists() and find_uncollected(desk.state_dir, checkpoint) is None
+
+
+def test_keeper_retains_a_complete_job_of_which_not_every_item_has_succeeded(desk):
+    job = desk("run", "--detach", "-j1", "--halt", "soon,success=1", "test {} = b", ":::", *"abc").out.strip()
+    desk("wait", job)
+    assert not JobFolder.locate(desk.state_dir, job).read_control().is_released

@@ -63,6 +63,7 @@ def test_killed_runner_goes_on_without_repeating_stored_items(desk, tmp_path):
     for runner in desk.list_runners():
         runner.kill()
     wait_until(lambda: "nothing runs it" in folder.read_summary().detail)
+    assert f"{job}: nothing runs it" in desk("jobs").err
     (tmp_path / "go").touch()
     assert desk("wait", job).out == "0\n1\n2\n3\n4\n"
     assert [(tmp_path / "ran").read_text().split().count(item) for item in "012"] == [1, 1, 1]

@@ -36,7 +36,7 @@ from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
 from zlb.jobs.checkpoint_export import export_results
 from zlb.jobs.collected import Collected, CollectedItem, SubmittedItem
-from zlb.jobs.control import describe_lost_keeper, start_runner
+from zlb.jobs.control import describe_lost_keeper, explain_revocation, start_runner
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.job_peers import KeeperCalls, RemoteKeeperCalls
 from zlb.jobs.keeper_disk import KeptDelivery
@@ -132,7 +132,7 @@ class Collection:
     def _on_unreachable(self, error: ZlbError, waits: bool) -> None:
         self._disconnect()
         text = describe_lost_keeper(self._folder)
-        if not waits:
+        if not waits or explain_revocation(self._folder):
             raise Unreachable(text) from None
         if not self._has_said_unreachable:
             self._has_said_unreachable = True

@@ -102,9 +102,24 @@ def forget_copy(folder: JobFolder) -> None:
     folder.remove()
 
 
+def explain_revocation(folder: JobFolder) -> str:
+    """Return why a submitter will never reach the job's keeper again; empty if it knows of no such reason."""
+    grid, grant = find_grid(folder.state_dir), folder.read_control().grant
+    if grid is None or grant is None:
+        return ""
+    if grid.is_revoked:
+        return f"this machine was removed from the grid, so {folder.job} has stopped and cannot be collected"
+    if grid.make_keys().rules.is_signer_revoked(grant.keeper):
+        return (
+            f"the keeper of {folder.job} was removed from the grid. Submit the job again, which reuses the results "
+            "that were collected"
+        )
+    return ""
+
+
 def describe_lost_keeper(folder: JobFolder) -> str:
     record = folder.read_record()
-    return (
+    return explain_revocation(folder) or (
         f"{humanize.text(record.first_summary.keeper)}, the keeper of {folder.job}, does not answer. The job goes on "
         "when it returns. If it is lost for good, submit the job again, which reuses the results that were collected"
     )

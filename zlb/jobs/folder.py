@@ -136,7 +136,7 @@ class JobFolder:
         if record.is_detached:
             return _apply_control(summary, self.read_control(), is_alive)
         if summary.is_open and not is_alive:
-            return replace(summary, state="failed", detail=ENDED_EARLY, running=())
+            return mark_ended_early(summary)
         return summary
 
     def find_journal(self) -> Path:
@@ -187,6 +187,12 @@ class JobFolder:
             return decode()
         except msgspec.MsgspecError as error:
             raise ZlbError(f"{self.path / name} is damaged: {error}", ExitCode.USAGE) from None
+
+
+def mark_ended_early(summary: JobSummary) -> JobSummary:
+    """For the last summary of a program that was killed."""
+    progress = replace(summary.progress, state="cancelled")  # so that it has no ETA
+    return replace(summary, state="failed", detail=ENDED_EARLY, running=(), progress=progress)
 
 
 def _apply_control(summary: JobSummary, control: JobControl, is_alive: bool) -> JobSummary:

@@ -31,7 +31,7 @@ from zlb.core.job_summary import Attempt, JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_BYTES_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.system.durable_files import sync_file, sync_folder
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
+from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders, prune_records
 
 LIMIT_VARIABLE = "ZLB_KEEPER_BYTES"
 DATA_FILE = re.compile(r"plan|rows|blobs|blob-\d+|result-\w+")
@@ -95,6 +95,7 @@ def begin_job(state_dir: str, job: str) -> int:
     folder = JobFolder.locate(Path(state_dir), job)
     if folder.exists():
         raise FileExistsError(errno.EEXIST, f"there is a job {job} already")
+    prune_records(folder.state_dir)  # which also frees what an interrupted submission has left
     folder.make()
     return measure_room(folder.state_dir)
 

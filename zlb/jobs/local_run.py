@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Protocol
 
-from msgspec.structs import replace
-
 from zlb.calls.map.checkpoint.journal_tables import (
     has_journal,
     is_being_written,
@@ -17,7 +15,7 @@ from zlb.calls.map.checkpoint.journal_tables import (
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import control_job, start_runner
-from zlb.jobs.folder import ENDED_EARLY, JobFolder
+from zlb.jobs.folder import JobFolder, mark_ended_early
 from zlb.wire.job_messages import AttemptFilter
 
 
@@ -77,7 +75,7 @@ class CheckpointRun:
         if folder.exists() and not folder.read_record().keeper:
             return folder.read_summary()
         if summary.is_open and not summary.keeper and not is_being_written(self._path):
-            return replace(summary, state="failed", detail=ENDED_EARLY, running=())
+            return mark_ended_early(summary)
         return summary
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:

@@ -79,6 +79,9 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
         )
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
+    for summary in () if json else summaries.values():
+        if summary.state == "running" and summary.detail:  # it may only seem to run
+            click.echo(f"{summary.job}: {humanize.text(summary.detail)}", err=True)
 
 
 @shared.command("peers")

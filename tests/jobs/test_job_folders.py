@@ -1,0 +1,121 @@
+"""Rules about a job's folder and journal that need no process."""
+
+import os
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.map.checkpoint.journal_tables import open_journal_file
+from zlb.calls.map.journal import OTHER_CAUSES, Ending, Journal
+from zlb.core.grid_errors import Unreachable
+from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX
+from zlb.drivers.curve import own_curve_key
+from zlb.jobs import keeper_disk
+from zlb.jobs.collected import Collected, SubmissionNote
+from zlb.jobs.collection import Collection
+from zlb.jobs.control import control_job, sign_grant
+from zlb.jobs.folder import JobControl, JobFolder, JobRecord
+from zlb.jobs.keeper_store import KeeperStore
+from zlb.jobs.recorder import describe_new_job
+from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
+from zlb.membership.signing_key import own_key
+from zlb.protocols.jobs.access import hide_items
+from zlb.protocols.membership.admission import sign_payload
+from zlb.wire.membership_messages import Revocation
+
+KEEPER_KEY = b"k" * 32
+
+
+@pytest.fixture
+def folder(tmp_path):
+    summary = describe_new_job("map", "train", keeper="lab")
+    folder = JobFolder.locate(tmp_path, summary.job)
+    folder.make()
+    folder.write_record(JobRecord(summary))
+    folder.change_control(lambda _: JobControl(grant=sign_grant(folder, KEEPER_KEY)))
+    return folder
+
+
+def test_failed_item_runs_again_in_a_retry_but_not_after_a_crash(folder):
+    def find_ended(round_number):
+        store = KeeperStore(folder, round_number, holds_commands=False)
+        ended = store.find_ended([0, 1, 2])
+        store.discard()
+        return ended
+
+    with closing(open_journal_file(folder.path / "journal.db", keeper_disk.SCHEMA)) as db, db:
+        db.execute("INSERT INTO items VALUES (0, 0, 0), (1, 0, 1)")
+    assert (find_ended(0), find_ended(1)) == ({0, 1}, {0})
+
+
+def test_only_a_grant_between_the_same_machines_replaces_the_stored_one(folder):
+    stored = folder.read_control().grant
+    for other in (replace(stored, keeper=b"x" * 32), replace(stored, submitter=b"x" * 32)):
+        control_job(folder, "resume", other)
+        assert folder.read_control().grant == stored
+    control_job(folder, "resume", renewed := replace(stored, expires_wall_ns=stored.expires_wall_ns + 1))
+    assert folder.read_control().grant == renewed
+
+
+def test_job_that_is_being_stopped_cannot_be_resumed(folder):
+    with folder.claim():
+        for action in ("cancel", "pause", "resume"):
+            control_job(folder, action)
+    assert folder.read_summary().state == "cancelled"
+
+
+@pytest.mark.parametrize("name", ["control.json", "../rows"])
+def test_transfers_touch_only_the_data_of_a_job(folder, name):
+    with pytest.raises(ValueError, match="not one of"):
+        keeper_disk.read_pieces(str(folder.state_dir), folder.job, [name], 0)
+
+
+def test_new_job_frees_an_upload_that_was_abandoned_long_ago(tmp_path):
+    old, recent = (JobFolder.locate(tmp_path, job) for job in ("r-222222", "r-333333"))
+    for upload in (old, recent):
+        upload.make()
+    os.utime(old.path, (1e9, 1e9))
+    keeper_disk.begin_job(str(tmp_path), "r-444444")
+    assert (old.path.exists(), recent.path.exists()) == (False, True)
+
+
+def test_journal_bounds_its_causes_and_keeps_the_end_of_output():
+    def read_ending(value, error):
+        return Ending(f"cause {value}", output=b"." * JOURNAL_TEXT_BYTES_MAX + b"end")
+
+    journal, count = (
+        Journal(describe_new_job("map", "train"), read_ending=read_ending),
+        FAILURE_GROUPS_MAX + 5,
+    )
+    for number in range(count):
+        journal.note_row(number, [number])
+    attempts = journal.add_delivery(0, MapDelivery(count, b"", "lab"), Unpacked(list(range(count)), {}))
+    failures = journal.summarize().failures
+    assert len(failures) == FAILURE_GROUPS_MAX and (failures[0].cause, failures[0].count) == (OTHER_CAUSES, 6)
+    assert attempts[0].output.startswith("…") and attempts[0].output.endswith("end")
+
+
+def test_watchers_do_not_see_the_last_error():
+    summary = describe_new_job("map", "train")
+    summary = replace(summary, progress=replace(summary.progress, last_error="KeyError: 'secret'"))
+    assert "secret" not in repr(hide_items(summary))
+
+
+@pytest.mark.parametrize("who", ["the keeper of", "this machine"])
+def test_collecting_does_not_wait_for_a_keeper_after_a_revocation(folder, monkeypatch, who):
+    def fail(self):
+        raise Unreachable("no peer answers")
+
+    state_dir, grid = folder.state_dir, own_key(folder.state_dir / "grid")
+    is_us = who == "this machine"
+    revoked = Revocation(1, (own_curve_key(state_dir).public,)) if is_us else Revocation(1, (), (KEEPER_KEY,))
+    record = GridRecord(grid.public, "laptop", revocation=sign_payload(revoked, grid.sign))
+    change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
+    with closing(Collected(folder, is_new=True)) as collected:
+        collected.write_note(SubmissionNote("", "", 0, ""), 0)
+        collected.commit()
+    monkeypatch.setattr(Collection, "_connect", fail)
+    with closing(Collection(folder)) as collection, pytest.raises(Unreachable, match=f"{who} .*removed"):
+        collection.collect(waits=True, deadline=0)
