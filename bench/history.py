@@ -7,7 +7,7 @@ from zlb.cli.options.command import group
 
 @group("history", commands=[record, check])
 def main() -> None:
-    """See docs/internals/linearizability.md."""
+    """See "Linearizability" in CONTRIBUTING.md."""
 
 
 if __name__ == "__main__":
