@@ -10,7 +10,7 @@ import pytest
 from zlb.calls.commands.execution import CommandFailed, CommandSettings
 from zlb.calls.commands.items import STDIN, ItemFormat, ItemList, read_items
 from zlb.calls.commands.plan import CommandLine, CommandPlan
-from zlb.calls.commands.references import PathFinder, list_scripts
+from zlb.calls.commands.references import PathFinder, list_script_variables, list_scripts
 from zlb.calls.commands.running import CommandRun, RunOptions
 from zlb.core.text_input import InputError
 
@@ -135,6 +135,15 @@ def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
         ("echo $PWD", "x", "."),
         ("true; ls -l", "x", "."),
         ("tool > {}.new", "x", "x.new"),
+        ("tool | tee -a {}.new", "x", "x.new"),
+        ("grep -rn {} | wc", "x", "."),
+        ("LC_ALL=C nice ls", "x", "."),
+        ("python3 -m train {}", "x", "train.py"),
+        ("python3 -m out.train {}", "x", "out"),
+        ("python -c 'from train import f'", "x", "train.py"),
+        ('awk "BEGIN {getline < \\"in.txt\\"}"', "x", "in.txt"),
+        ("cat $(basename {} .gz).txt", "x", "in.txt"),
+        ("sort -r {} | grep -e x | tee; echo a=b ls env ls -m train", "x", None),
         ("tool 2>/dev/null >&2 </proc/version", "x", None),
         ("/bin/echo $HOME / '*' $((2 * 3 > 1))", "x", None),
         ("case {} in *) awk '$1 > 2';; esac", "x", None),
@@ -143,6 +152,7 @@ def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
 )
 def test_the_paths_that_a_command_names_are_found(command, item, path, monkeypatch):
     Path("in.txt").touch()
+    Path("train.py").touch()
     Path("out").mkdir()
     monkeypatch.setenv("DATA", "in.txt")
     monkeypatch.setenv("BASH_FUNC_search%%", '() { grep "$1" in.txt; }')
@@ -161,6 +171,33 @@ def test_scripts_are_told_from_data_and_outputs(monkeypatch):
         CommandLine("nice ./tool data | mine; uv run step.py; perl plain {} | zcat > out.sh")
     ).command
     assert list(list_scripts(command, os.getcwd())) == ["./tool", "mine", "step.py", "plain"]
+
+
+@pytest.mark.parametrize(
+    ("command", "unsent"),
+    [
+        ("cat {} conf | wc", "conf"),
+        ("tool --index={}.idx", "a.idx"),
+        ("./conf {}", "./conf"),
+        ("conf {} ./sent/ref sent /etc/passwd missing", None),
+        ("tool -o a.out {} > conf; cat conf", None),
+    ],
+)
+def test_one_warning_names_a_file_that_the_command_needs_but_is_not_sent(command, unsent, caplog):
+    Path("sent").mkdir()
+    for name in "a", "a.idx", "a.out", "conf", "sent/ref":
+        Path(name).touch()
+    plan = CommandPlan(CommandLine(command, sends=["{}", "sent"], returns=["{}.out"]))
+    for number in 1, 2:
+        plan.make_arguments(("a",), number)
+    assert [message.split("'")[1] for message in caplog.messages] == ([unsent] if unsent else [])
+
+
+def test_a_script_gets_the_exported_variables_that_it_reads_except_the_machines(monkeypatch):
+    for name in "A", "B", "C", "WORD", "CUDA_VISIBLE_DEVICES":
+        monkeypatch.setenv(name, "1")
+    Path("script").write_text("${A:-0} getenv('B') $ENV{C} WORD $NOT_EXPORTED $CUDA_VISIBLE_DEVICES")
+    assert list(list_script_variables("script")) == ["A", "B", "C"]
 
 
 def read_file(content, form):

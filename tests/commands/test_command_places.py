@@ -144,6 +144,25 @@ def test_a_peer_keeps_its_own_variable_with_one_warning_unless_it_is_forced(far,
     )
 
 
+def test_the_umask_the_time_zone_and_the_variables_of_a_script_travel(near, monkeypatch):
+    Path("step.sh").write_text('echo "$K" "$(date -d @0 +%H)" > "$1"')
+    monkeypatch.setenv("K", "31")
+    monkeypatch.setenv("TZ", "JST-9")
+    former = os.umask(0o027)
+    try:
+        (item,) = zlb_run(*near.option, "--json", "sh step.sh", ":::", "out").items
+    finally:
+        os.umask(former)
+    assert item["peer"] == near.node
+    assert (Path("out").read_text(), Path("out").stat().st_mode & 0o777) == ("31 09\n", 0o640)
+
+
+def test_a_warning_says_that_an_absolute_path_is_printed_in_another_form(far, directory):
+    Path("data").touch()
+    ended = zlb_run(*far.option, "--send", "{}", "wc", ":::", "data", *[str(directory / "data")] * 2)
+    assert ended.out.count(".zlb-root/") == 2 and ended.err.count(".zlb-root/") == 1
+
+
 def test_with_volunteers_only_the_variables_of_env_travel(far, monkeypatch):
     monkeypatch.setenv("SECRET", "hidden")
     ended = zlb_run(*far.option, "--volunteers", "--env", "OPEN=shown", "echo $SECRET $OPEN", ":::", "a")

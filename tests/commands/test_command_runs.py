@@ -35,6 +35,29 @@ def test_a_changed_script_or_variable_is_noticed_and_reuse_keeps_the_finished_it
     assert count_runs("--if-changed", "reuse", "sh step.sh {} {.} {#}", *words[3:]) == ["bad"]
 
 
+def test_resuming_warns_of_changed_files_that_words_name_but_not_of_the_runs_own_log():
+    for name in "a.txt", "conf", "log":
+        Path(name).write_text("old")
+    words = "--quiet", "-j1", "--checkpoint", "run.db", "cat {}.txt conf; sed -i s/$/x/ log", ":::", "a"
+    assert [zlb_run(*words).err for _ in range(2)] == ["", ""]
+    for name in "a.txt", "conf":
+        Path(name).write_text("newer")
+    warnings = zlb_run(*words).err
+    assert "(a.txt)" in warnings and "the file conf. Pass --if-changed reuse" in warnings
+    assert [zlb_run("--if-changed", "reuse", *words).err, zlb_run(*words).err] == ["", ""]
+
+
+def test_a_variable_that_only_the_script_reads_is_part_of_the_checkpoint(monkeypatch):
+    Path("step.py").write_text("import os; print(os.environ['K'], os.environ['HOME'])")
+    words = "-j1", "--checkpoint", "run.db", f"{sys.executable} step.py", ":::", "a"
+    monkeypatch.setenv("K", "1")
+    assert zlb_run(*words).code == 0
+    monkeypatch.setenv("HOME", os.getcwd())
+    assert zlb_run(*words).code == 0
+    monkeypatch.setenv("K", "2")
+    assert "a change to the variables" in zlb_run(*words).err
+
+
 def test_a_numbered_item_runs_again_at_another_position():
     assert count_runs("echo {}{#} >> ran", ":::", "a", "b") == ["a1", "b2"]
     assert count_runs("echo {}{#} >> ran", ":::", "a", "c", "b") == ["c2", "b3"]

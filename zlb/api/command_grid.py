@@ -142,11 +142,14 @@ class CommandGrid(Grid):
     def _load_checkpoint(
         self, path: str | os.PathLike[str], if_changed: str, is_read_only: bool
     ) -> MapCheckpoint:
-        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
+        from zlb.calls.map.checkpoint.map_checkpoint import CommandHooks, MapCheckpoint, list_code
 
         function, parts = self._run.plan.list_code()
         code = list_code(function, self._options, self._calls.program) | parts
-        return MapCheckpoint(path, if_changed, code, self._rows.list_keys, is_read_only)
+        hooks = CommandHooks(
+            self._rows.list_keys, self._rows.list_own_inputs, self._rows.list_common_inputs()
+        )
+        return MapCheckpoint(path, if_changed, code, hooks, is_read_only)
 
     # -- what differs from a grid of functions
 

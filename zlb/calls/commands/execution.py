@@ -34,6 +34,9 @@ BASH = "sh" if sys.platform == "win32" else "bash"
 """On Windows, sh is Git's bash, while the name bash would start WSL."""
 OPTIONLESS_BUILT_INS = frozenset(("echo", "true", "false"))
 """Their files on the path do the same as bash, unless they get an option."""
+IMPLIED_VARIABLES = ("TZ", "LC_ALL", "LC_COLLATE")
+"""They change what `date` or `sort` prints, so every command counts as naming them. LANG is left to each machine,
+which may lack the submitter's locale."""
 DISCARDED = "use --return to fetch files, --workdir . to run here, or --workdir ... to discard them"
 
 _IN_EMPTY_DIRECTORY = (
@@ -59,7 +62,7 @@ class CommandSettings(NamedTuple):
     named_variables: tuple[tuple[str, str | None], ...] = ()
     """The submitter's values, which a peer gets if it has none. A warning says if it has another."""
     machine_variables: tuple[tuple[str, str], ...] = ()
-    """The same without a warning."""
+    """The same, but peers of 0.3.0 take them too, and only `IMPLIED_VARIABLES` cause the warning."""
     forced_variables: tuple[tuple[str, str], ...] = ()
     is_isolated: bool = False
     """Whether commands without files start in an empty directory."""
@@ -71,6 +74,8 @@ class CommandSettings(NamedTuple):
     is_live: bool = False
     """Whether lines are printed as they come."""
     returns_output: bool = True
+    umask: int = -1
+    """With -1 it is the worker's."""
 
 
 class ItemSettings(NamedTuple):
@@ -163,9 +168,10 @@ class ShellCommand:
 
     def _start(self, code: CommandCode, values: Sequence[str], directory: str) -> subprocess.Popen[bytes]:
         """A plain command runs without a shell, which would double the cost of a short one."""
+        options: dict[str, Any] = {"stdin": DEVNULL, "stdout": PIPE, "stderr": PIPE, "cwd": directory or None}
         if self._settings is not None:
             self._set_variables(directory)
-        options: dict[str, Any] = {"stdin": DEVNULL, "stdout": PIPE, "stderr": PIPE, "cwd": directory or None}
+            options["umask"] = self._settings.umask
         try:
             if arguments := self._list_arguments(code, values):
                 try:
@@ -276,7 +282,8 @@ _empty_directory = _EmptyDirectory()
 def _choose_variables(settings: CommandSettings) -> dict[str, str]:
     """Return the variables to set on this machine."""
     assigned = list_assigned_variables()
-    for name, value in settings.named_variables:
+    implied = [pair for pair in settings.machine_variables if pair[0] in IMPLIED_VARIABLES]
+    for name, value in (*settings.named_variables, *implied):
         if os.environ.get(name, value) != value and name not in assigned:
             shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
             remedy = f"pass --env {shown}{'=' if value is None else ''} to use yours"
@@ -303,6 +310,8 @@ def _translate_for_old_peers(code: CommandCode, settings: CommandSettings) -> li
         f'[ "${{{name}+set}}" ] || export {name}={shlex.quote(value)}; '
         for name, value in settings.machine_variables
     )
+    if settings.umask >= 0:
+        defaults += f"umask {settings.umask:03o}; "
     script = f'{defaults}{shell} -c {shlex.quote(code.script)} {shell} "$@"'
     if settings.is_isolated:
         check = (

@@ -40,7 +40,7 @@ class ItemList(NamedTuple):
 
     @property
     def name(self) -> str:
-        return "the list after :::" if self.path is None else "<stdin>" if self.path == STDIN else self.path
+        return "the list after ':::'" if self.path is None else "<stdin>" if self.path == STDIN else self.path
 
 
 class ItemFormat(NamedTuple):

@@ -8,14 +8,24 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from zlb.calls.commands.execution import OPTIONLESS_BUILT_INS, CommandCode, CommandSettings, ShellCommand
+from zlb.calls.commands.execution import (
+    IMPLIED_VARIABLES,
+    OPTIONLESS_BUILT_INS,
+    CommandCode,
+    CommandSettings,
+    ShellCommand,
+)
 from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, check_groups
 from zlb.calls.commands.references import (
     MACHINE_VARIABLE,
+    fill_word,
+    list_inputs,
     list_redirections,
+    list_script_variables,
     list_scripts,
     list_variables,
     name_function,
@@ -55,6 +65,8 @@ class _Variant(NamedTuple):
 
     template: CommandTemplate
     code: CommandCode
+    own_inputs: Sequence[str]
+    """Those of `list_inputs` that depend on the item."""
 
 
 class CommandPlan:
@@ -68,19 +80,24 @@ class CommandPlan:
         self._variables = list_variables(
             " ".join([line.text, *(name for name in line.env if "=" not in name)])
         )
+        self._umask = _read_umask()
+        self._variants: dict[int, _Variant] = {}
+        self._needed_width = self._find_needed_width()
+        self._width = max(self._needed_width, 1) if line.width is None else line.width
+        self.command = self._find_variant(self._width).template
+        self.common_inputs = [word for word in list_inputs(self.command) if "\0" not in word]
+        """The words that may be files which all commands read."""
+        self._check()
+        scripts = list_scripts(self.command, self.directory)
+        self._scripts = {word: _digest(path) for word, path in scripts.items()}
+        for word, path in scripts.items():
+            if path == os.path.join(self.directory, word):  # not a tool on the PATH
+                self._variables |= list_script_variables(path)
         for name, value in self._variables.items():
             if value and not MACHINE_VARIABLE.fullmatch(name) and name not in self._forced:
                 self._forced |= (
                     {name: placed} if (placed := self.transfers.place_text(value)) != value else {}
                 )
-        self._variants: dict[int, _Variant] = {}
-        self._needed_width = self._find_needed_width()
-        self._width = max(self._needed_width, 1) if line.width is None else line.width
-        self.command = self._find_variant(self._width).template
-        self._scripts = {
-            word: _digest(path) for word, path in list_scripts(self.command, self.directory).items()
-        }
-        self._check()
 
     @property
     def functions(self) -> str:
@@ -119,7 +136,8 @@ class CommandPlan:
             words = tuple(map(tuple, placed.words))
             is_plain = words and not (line.shell or self._is_shell_word(words[0][0]))
             code = CommandCode(placed.script, words if is_plain else (), tuple(list_redirections(placed)))
-            self._variants[width] = _Variant(template, code)
+            own_inputs = [word for word in list_inputs(template) if "\0" in word]
+            self._variants[width] = _Variant(template, code, own_inputs)
         return self._variants[width]
 
     def _is_shell_word(self, word: str) -> bool:
@@ -127,6 +145,12 @@ class CommandPlan:
 
     def find_template(self, item: Item) -> CommandTemplate:
         return self._find_variant(len(item) if self._width else 0).template
+
+    def list_own_inputs(self, item: Item, number: int) -> list[str]:
+        """Return the words that may be files which only this item's command reads."""
+        variant = self._find_variant(len(item) if self._width else 0)
+        values = variant.template.read(item, number)
+        return [fill_word(word, values) for word in variant.own_inputs]
 
     def find_own_code(self, item: Item) -> CommandCode | None:
         """Return None unless the item's number of values calls for another script than the function has."""
@@ -149,6 +173,8 @@ class CommandPlan:
                 named.append((name, value))
             elif value is not None:
                 of_machine.append((name, value))
+        unnamed = [name for name in IMPLIED_VARIABLES if name not in self._variables | self._forced]
+        of_machine += [(name, os.environ[name]) for name in unnamed if name in os.environ]
         if not shares_variables:
             if withheld := [name for name, value in named if value is not None]:
                 log.warning(
@@ -157,6 +183,7 @@ class CommandPlan:
             named, of_machine = [], []
         settings = settings._replace(
             shell=self.line.shell,
+            umask=self._umask,
             named_variables=tuple(named),
             machine_variables=tuple(of_machine),
             forced_variables=tuple(self._forced.items()),
@@ -182,6 +209,8 @@ class CommandPlan:
             return values, problem
         try:
             files, patterns = self.transfers.list_files(item, number)
+            inputs = [*self.common_inputs, *self.list_own_inputs(item, number)]
+            self.transfers.warn_of_unsent(inputs, files, patterns)
             names = [*patterns, *(file.name for file in (*files, *self.transfers.common))]
             if moved := list(filter(is_moved, names)):
                 values = place_values(template, values, moved)
@@ -232,6 +261,15 @@ def _hide(value: object) -> bytes:
 def _digest(path: str) -> bytes:
     with open(path, "rb") as file:
         return hashlib.file_digest(file, "sha256").digest()
+
+
+def _read_umask() -> int:
+    """Windows has none, and reports 0."""
+    if sys.platform == "win32":
+        return -1
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return umask
 
 
 def _choose_directory(workdir: str, has_transfers: bool) -> str:

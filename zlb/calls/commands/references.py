@@ -21,15 +21,18 @@ MACHINE_VARIABLE = re.compile(
     r"|VIRTUAL_ENV|CONDA_PREFIX|CUDA_VISIBLE_DEVICES|(XDG|SSH|SLURM|ZLB)_\w+"
 )
 """Variables that are expected to differ between machines."""
-DIRECTORY_PROGRAMS = frozenset(("du", "find", "git", "ls", "make", "pwd", "realpath", "rg", "tree"))
+DIRECTORY_PROGRAMS = frozenset(
+    ("ack", "ag", "du", "fd", "find", "git", "ls", "make", "pwd", "realpath", "rg", "rgrep", "tree")
+)
 """They use the working directory without naming it."""
+SCRIPT_BYTES_READ = 1 << 20
 
 _TOKEN = re.compile(
     r"""((?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^\s|&;<>()`'"\\])+)|&?>>|&>|[<>]&|>\||\S|\n""", re.DOTALL
 )
 _QUOTED = re.compile(r"""\\(.)|'([^']*)'|"((?:\\.|[^"\\])*)\"""", re.DOTALL)
 _ARITHMETIC = re.compile(r"\(\((?:[^()]|\([^()]*\))*\)\)")
-_FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`]+""")
+_FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
 _VALUE = re.compile(r"\0(\d+)\0")
 _VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(/?)")
 _EXPANSION = re.compile(r"\$?\{[^{}]*\}|\$\w+")
@@ -37,7 +40,15 @@ _EVALUATOR = re.compile(r"eval|-c")
 _SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
 _INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
 _SCRIPT_NAME = re.compile(r".*\.(?:sh|bash|py|pl|rb|[Rr]|jl|awk|sed)")
-_KEYWORDS = frozenset(("do", "then", "else", "elif", "if", "while", "until", "!", "{", "time", "exec"))
+_BEFORE_COMMAND = re.compile(r"[\n;&|(`!{]?|do|then|else|elif|if|while|until|time|exec")
+_PREFIX = re.compile(r"\w+=.*|env|nice|nohup|command", re.DOTALL)
+"""If this takes the place of a command, so does the next word."""
+_RECURSIVE = re.compile(r"-[A-Za-z]*[rR][A-Za-z]*|--(?:dereference-)?recursive")
+_IMPORT = re.compile(r"\b(?:import|from) +(\w+)")
+_COMPUTED_SUFFIX = re.compile(r"\)([\w./-]*\w)")
+"""As in `$(basename {} .gz).txt`."""
+_READ_VARIABLE = re.compile(rb"""(?:\$ENV\{|\$\{?|env\.|["'])([A-Za-z_]\w*)""")
+"""As in `$NAME`, `os.environ["NAME"]`, `$ENV{NAME}` or `process.env.NAME`."""
 
 
 class _Word(NamedTuple):
@@ -46,14 +57,18 @@ class _Word(NamedTuple):
     is_pattern: bool
     after: str
     """The word or operator before it."""
+    is_command: bool = False
+    program: str = ""
+    """The command whose argument it is."""
 
     @property
-    def is_command(self) -> bool:
-        return self.after in _KEYWORDS or self.after in ("", "\n", ";", "&", "|", "(", "`")
+    def is_redirected(self) -> bool:
+        return self.after in (">", ">>", "&>", "&>>", ">|")
 
     @property
     def is_written(self) -> bool:
-        return self.after in (">", ">>", "&>", "&>>", ">|")
+        is_of_tee = self.program == "tee" and self.after not in ("<", "<<<", ">&")
+        return self.is_redirected or (is_of_tee and not self.text.startswith("-"))
 
 
 def _mark_values(template: CommandTemplate) -> str:
@@ -61,27 +76,56 @@ def _mark_values(template: CommandTemplate) -> str:
 
 
 def _list_words(line: str) -> Iterator[_Word]:
-    after = ""
+    after = program = ""
+    is_command = False
     for token in _TOKEN.finditer(_ARITHMETIC.sub(" ", line).replace(" *)", " )")):
         if token[1]:
             is_pattern = bool(re.search(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}", _QUOTED.sub("", token[1])))
             text = _QUOTED.sub(lambda quoted: "".join(quoted.groups("")), token[1])
-            yield _Word(_expand(text), is_pattern, after)
+            is_command = bool(_BEFORE_COMMAND.fullmatch(after) or (is_command and _PREFIX.fullmatch(after)))
+            yield _Word(_expand(text), is_pattern, after, is_command, "" if is_command else program)
+            program = text if is_command else program
         after = token[0]
 
 
 def _list_candidates(line: str) -> Iterator[_Word]:
     """A path may also follow an option, as in `--in=a.txt` or `-Idir`, or be in the code for an interpreter."""
+    for suffix in _COMPUTED_SUFFIX.findall(line):
+        yield _Word(f"*{suffix}", True, " ")
     for word in _list_words(line):
-        if word.is_command and word.text in DIRECTORY_PROGRAMS:
-            yield _Word(".", False, " ")
+        for path in _list_implied_paths(word):
+            yield _Word(path, False, " ")
         for part in sorted({word.text, re.sub(r"^-\w", "", word.text), *_FRAGMENT.findall(word.text)}):
             # `$name.txt` or a quoted `*.txt` may mean files, while `$name` or `'*'` alone would match anything.
             is_specific = re.search(r"[*$]", part) and re.search(
                 r"\w", _EXPANSION.sub("", _VALUE.sub("", part))
             )
-            after = word.after if part == word.text else " "
-            yield _Word(part, word.is_pattern or bool(is_specific), after)
+            whole = word if part == word.text else _Word(part, False, " ")
+            yield whole._replace(is_pattern=word.is_pattern or bool(is_specific))
+
+
+def _list_implied_paths(word: _Word) -> Iterator[str]:
+    """Yield what a program finds in the working directory because of this word."""
+    is_recursive_grep = word.program.endswith("grep") and _RECURSIVE.fullmatch(word.text)
+    if is_recursive_grep or (word.is_command and word.text in DIRECTORY_PROGRAMS):
+        yield "."
+    modules = _IMPORT.findall(word.text) if word.after == "-c" else []
+    if word.after == "-m" and "python" in word.program:
+        modules = [word.text.partition(".")[0]]
+    for module in modules:
+        yield from (module, f"{module}.py")
+
+
+def fill_word(word: str, values: Sequence[str]) -> str:
+    return _VALUE.sub(lambda found: values[int(found[1])], word)
+
+
+def list_inputs(template: CommandTemplate) -> list[str]:
+    """Return the words that may be files which a command reads, for `fill_word`."""
+    words = list(_list_candidates(_mark_values(template)))
+    written = {word.text for word in words if word.is_written}
+    inputs = (word.text for word in words if "/" in word.text or not word.is_command)
+    return [text for text in dict.fromkeys(inputs) if text and text not in written]
 
 
 def _expand(word: str) -> str:
@@ -123,7 +167,7 @@ class PathFinder:
         return [path for word in words for path in self._resolve(word, values)]
 
     def _resolve(self, word: _Word, values: Sequence[str]) -> list[str]:
-        path = _VALUE.sub(lambda found: values[int(found[1])], word.text)
+        path = fill_word(word.text, values)
         if found := self._find_nearest(path):
             return found
         if word.is_pattern:
@@ -145,16 +189,14 @@ class PathFinder:
 
 def list_redirections(template: CommandTemplate) -> Iterator[tuple[str, bool]]:
     """See `CommandCode.redirections`."""
-    is_tee = appends = False
+    tee_appends = False
     for word in _list_words(_mark_values(template)):
         if word.is_command:
-            is_tee, appends = word.text == "tee", False
+            tee_appends = False
         elif word.is_written:
-            yield word.text, word.after.endswith(">>")
-        elif is_tee and word.text in ("-a", "--append"):
-            appends = True
-        elif is_tee:
-            yield word.text, appends
+            yield word.text, word.after.endswith(">>") if word.is_redirected else tee_appends
+        elif word.text in ("-a", "--append"):
+            tee_appends = True
 
 
 def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
@@ -181,6 +223,17 @@ def _has_interpreter(path: str) -> bool:
         return False
     with open(path, "rb") as file:
         return file.read(2) == b"#!"
+
+
+def list_script_variables(path: str) -> dict[str, str]:
+    """Return the exported variables that a script appears to read, except those that describe a machine."""
+    with open(path, "rb") as file:
+        code = file.read(SCRIPT_BYTES_READ)
+    if b"\0" in code:  # a compiled program
+        return {}
+    names = {name.decode() for name in _READ_VARIABLE.findall(code)} - {"_"}
+    exported = sorted(name for name in names if name in os.environ)
+    return {name: os.environ[name] for name in exported if not MACHINE_VARIABLE.fullmatch(name)}
 
 
 def name_function(name: str) -> str:

@@ -93,6 +93,20 @@ class CommandRows:
             self.pending[number], number + 1, arguments, self._options.if_changed == "reuse"
         )
 
+    def list_own_inputs(self, number: int) -> list[str]:
+        """For the checkpoint."""
+        return self._locate(self._plan.list_own_inputs(self.pending[number], number + 1))
+
+    def list_common_inputs(self) -> list[str]:
+        return self._locate(self._plan.common_inputs)
+
+    def _locate(self, words: Sequence[str]) -> list[str]:
+        """Commands with files of their own, or in a temporary directory, do not read those that are here."""
+        workdir = self._plan.line.workdir
+        if self._plan.transfers.is_used or workdir == TEMPORARY:
+            return []
+        return [os.path.join(workdir, word) for word in words]
+
     def _list_rows(self) -> Iterator[tuple[Any, ...]]:
         plan, has_tags = self._plan, self._options.is_live and self._options.tags_lines
         is_placed = not plan.transfers.is_used and plan.line.workdir != TEMPORARY

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import logging
 import os
 import re
 from collections.abc import Sequence
@@ -10,11 +11,13 @@ from collections.abc import Sequence
 from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, Template
 from zlb.calls.input_files import File, open_placed
 from zlb.calls.packing.places import check_destination, place_path
-from zlb.calls.worker.file_patterns import ROOT
+from zlb.calls.worker.file_patterns import ROOT, matches
 
 _WILDCARD = re.compile(r"[*?\[]")
 _PATH_START = r"(?:(?<![\w./~$}\0-])|(?<=\s-\w))"
 """The start of a word, or of the value of an option such as `-I`."""
+
+log = logging.getLogger("zlb")
 
 
 class Transfers:
@@ -43,6 +46,7 @@ class Transfers:
         )
         """Of the absolute paths, as far as they are the same for all items."""
         self._templates: dict[tuple[str, int], Template] = {}
+        self._has_warned = False
 
     def find_template(self, text: str, width: int) -> Template:
         if (text, width) not in self._templates:
@@ -62,6 +66,16 @@ class Transfers:
                 patterns.append(place_path(output.fill(item, number, glob.escape)))
                 check_destination(patterns[-1], os.getcwd())
         return files, patterns
+
+    def warn_of_unsent(self, words: Sequence[str], files: Sequence[File], patterns: Sequence[str]) -> None:
+        """A pipeline succeeds without such a file. One with an absolute path may exist on the peers too."""
+        for word in () if self._has_warned else words:
+            if os.path.isabs(word) or not os.path.isfile(word) or matches(place_path(word), patterns):
+                continue
+            if not any(file.includes(word) for file in (*files, *self.common)):
+                log.warning("the command names the file %r: if it reads that, add it to --send", word)
+                self._has_warned = True
+                return
 
     def place_text(self, text: str) -> str:
         """Return a command line or a variable in which the absolute paths that travel lead to their copies."""

@@ -16,6 +16,7 @@ import click
 from zlb.calls.commands.endings import CommandEnding, read_ending
 from zlb.calls.commands.halting import HALTED
 from zlb.calls.commands.running import CommandRun, make_tag
+from zlb.calls.worker.file_patterns import ROOT
 from zlb.cli.options import command as shared
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -37,6 +38,7 @@ class RunReport:
         self.failure: ZlbError | None = None
         """Why the run has ended before all items were tried."""
         self.has_halted = False
+        self._watches_paths = self._plan.transfers.is_used
         self.job = self.keeper = ""
         """The keeper's name is empty if the run is attached."""
 
@@ -55,6 +57,12 @@ class RunReport:
         except ValueError as error:
             ending, stdout, stderr = CommandEnding(str(error), None), (), ()
         self._count(item, outcome, ending)
+        if self._watches_paths and isinstance(ending.stdout, bytes) and f"{ROOT}/".encode() in ending.stdout:
+            self._watches_paths = False
+            text = (
+                f"the output has {ROOT}/ before absolute paths that were sent: relative ones stay as they are"
+            )
+            shared.complain(self._ctx, f"warning: {text}")
         if self._as_json:
             fields = {"event": "item"} | self._describe(item, number)
             fields |= {"exit_code": ending.exit_code, "error": ending.error or None}

@@ -11,6 +11,7 @@ import logging
 import os
 import pickle
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from zlb.calls.client.call_queue import Options
 from zlb.calls.input_files import File
@@ -28,13 +29,22 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.drivers.system.this_process import DirectoryReader
 
-__all__ = ["CodeChanged", "MapCheckpoint", "list_code"]
+__all__ = ["CodeChanged", "CommandHooks", "MapCheckpoint", "list_code"]
 
 Row = Sequence[object]
-ListKeys = Callable[[int, Row], Sequence[Row]]
-"""Given a call's number and arguments, returns the rows to look for instead. A new result is stored under the first."""
 
 log = logging.getLogger("zlb")
+
+
+class CommandHooks(NamedTuple):
+    """What `zlb run` knows about its calls."""
+
+    list_keys: Callable[[int, Row], Sequence[Row]]
+    """Given a call's number and arguments, returns the rows to look for. A new result is stored under the first."""
+    list_own_inputs: Callable[[int], Sequence[str]]
+    """Given a call's number, returns the paths that it may read. A change to such a file causes a warning."""
+    common_inputs: Sequence[str]
+    """Those that all calls may read."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
@@ -65,7 +75,7 @@ class MapCheckpoint(ResultWriter):
         path: str | os.PathLike[str],
         if_changed: str,
         code: dict[str, object],
-        list_keys: ListKeys | None = None,
+        hooks: CommandHooks | None = None,
         is_read_only: bool = False,
         version: str | None = None,
         program: ProgramTracker | None = None,
@@ -75,13 +85,16 @@ class MapCheckpoint(ResultWriter):
         walk = current.walk
         self._classes = {name: kind for name, kind in walk.classes.items() if kind and "<locals>" in name}
         self._common_files = [file for file, _ in walk.files]
-        self._list_keys, self._accepts_changes = list_keys, if_changed == "reuse"
+        self._hooks, self._accepts_changes = hooks, if_changed == "reuse"
         self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
         self._looked_up = self._matched = 0
         self._is_handed_over = False
         self._warned: set[str] = set()
         self._inputs = WatchedInputs(walk, program.reports, path) if program and version is None else None
+        if hooks:
+            walk.texts = dict.fromkeys(hooks.common_inputs)
+            self._inputs = WatchedInputs(walk, None, path)
         store = self._store = ResultStore(path, is_read_only)
         super().__init__(store.name)
         try:
@@ -122,7 +135,7 @@ class MapCheckpoint(ResultWriter):
         """Return the stored result of each row, or None if the call has to run. No rows mean the end of the input."""
         if not rows:
             self._report_no_match()
-        list_keys = self._list_keys
+        list_keys = self._hooks.list_keys if self._hooks else None
         choices = [list_keys(number, row) if list_keys else (row,) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
@@ -151,6 +164,9 @@ class MapCheckpoint(ResultWriter):
         except Exception as error:  # noqa: BLE001 - a missing file or a failed future also fails the call
             why = repr(error)
         else:
+            if self._hooks:
+                paths = dict.fromkeys([*digest.texts, *self._hooks.list_own_inputs(number)])
+                digest = digest._replace(texts=list(paths))
             if not digest.opaque:
                 return digest
             why = f"it has a {digest.opaque[0]}"

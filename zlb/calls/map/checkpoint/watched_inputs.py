@@ -76,9 +76,11 @@ def find_changed_file(directory: str, records: Iterable[Sequence[str]], texts: S
 
 
 class WatchedInputs:
-    """Those of a function as a whole. `walk` has been through its code."""
+    """Those of a function as a whole. `walk` has been through its code. Commands have no `reports`."""
 
-    def __init__(self, walk: ValueWalk, reports: WorkerReports, checkpoint: str | os.PathLike[str]) -> None:
+    def __init__(
+        self, walk: ValueWalk, reports: WorkerReports | None, checkpoint: str | os.PathLike[str]
+    ) -> None:
         self._walk, self._reports = walk, reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
         named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
@@ -95,7 +97,7 @@ class WatchedInputs:
 
     def compare(self, records: Records, is_accepted: bool, checkpoint: str) -> None:
         """Warn about changes since `records` were made, and add what is new. Accepted changes are forgotten."""
-        packages = list_packages()
+        packages = list_packages() if self._reports else {}
         changed = [
             name for name, record in records.items() if record and self._differs(name, record, packages)
         ]
@@ -104,7 +106,8 @@ class WatchedInputs:
                 del records[name]
         elif changed:
             text = "reusing %s, although its results were computed with another state of %s. %s"
-            remedy = 'Pass if_changed="reuse" to accept that, or use another checkpoint.'
+            option = 'if_changed="reuse"' if self._reports else "--if-changed reuse"
+            remedy = f"Pass {option} to accept that, or use another checkpoint."
             logging.getLogger("zlb").warning(text, checkpoint, escape_controls(list_some(changed)), remedy)
         for package, (version, _) in packages.items():
             records.setdefault(PACKAGE + package, [version])
@@ -127,13 +130,7 @@ class WatchedInputs:
 
     def update(self, records: Records) -> bool:
         """Add what the run has shown so far. Return whether that was anything new."""
-        doubtful = (
-            name for name, variable in list(self._reports.differing.items()) if self._walk.has_met(variable)
-        )
-        news: Records = {VARIABLE + name: [DIFFERED] for name in doubtful}
-        for variable, digest in list(self._reports.environment.items()):
-            if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
-                news[ENVIRONMENT + variable] = [digest]
+        news = self._read_reports(self._reports, records) if self._reports else {}
         for name, signature in list(self._signatures.items()):
             if _sign_file(self._files[name]) != signature:
                 del self._signatures[name]
@@ -141,6 +138,16 @@ class WatchedInputs:
         is_new = any(records.get(name) != record for name, record in news.items())
         records |= news
         return is_new
+
+    def _read_reports(self, reports: WorkerReports, records: Records) -> Records:
+        doubtful = (
+            name for name, variable in list(reports.differing.items()) if self._walk.has_met(variable)
+        )
+        news: Records = {VARIABLE + name: [DIFFERED] for name in doubtful}
+        for variable, digest in list(reports.environment.items()):
+            if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
+                news[ENVIRONMENT + variable] = [digest]
+        return news
 
 
 def _list_package_files(walk: ValueWalk) -> Iterator[tuple[str, str]]:
