@@ -79,6 +79,7 @@ def test_failures_are_listed_and_only_they_run_again():
         ([name], name == "a", f"out {name}\n") for name in "abc"
     ]
     counts = {"succeeded": 3, "failed": 0, "resumed": 1, "repeated": 0, "lost_s": 0}
+    assert done.pop("job").startswith("r-")
     assert done == {"event": "done", "status": "complete", "halted": False, **counts}
     assert sorted(Path("log").read_text().split()) == [*"abbcc"]
     assert "--if-changed restart" in run("--checkpoint", "run.db", "echo", ":::", "a", code=2)[1]
