@@ -265,11 +265,9 @@ def _digest(path: str) -> bytes:
 
 def _read_umask() -> int:
     """Windows has none, and reports 0."""
-    if sys.platform == "win32":
-        return -1
     umask = os.umask(0o077)
     os.umask(umask)
-    return umask
+    return -1 if sys.platform == "win32" else umask
 
 
 def _choose_directory(workdir: str, has_transfers: bool) -> str:
