@@ -245,12 +245,17 @@ def test_a_reordered_dict_among_the_arguments_is_reported(grid, caplog):
 
 
 def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, monkeypatch, caplog):
-    events, commit = [], store.ResultStore.commit
-    monkeypatch.setattr(map_checkpoint, "sync_outputs", lambda _, names: events.extend(names))
-    monkeypatch.setattr(store.ResultStore, "commit", lambda *given: (events.append("commit"), commit(*given)))
+    synced, commits, commit = [], [], store.ResultStore.commit
+
+    def count_and_commit(self, *arguments, **options):
+        commits.append((self._db.execute("SELECT count(*) FROM results").fetchone()[0], len(synced)))
+        commit(self, *arguments, **options)
+
+    monkeypatch.setattr(map_checkpoint, "sync_outputs", lambda _, names: synced.extend(names))
+    monkeypatch.setattr(store.ResultStore, "commit", count_and_commit)
     grid, paths = grid.options(outputs="*.txt"), [Path("a.txt"), Path("b.txt")]
     run(grid, Path.touch, paths)
-    assert (events[1], events[-1], "b.txt" in events) == ("a.txt", "commit", True)
+    assert commits[-1] == (2, 2) and all(results == files for results, files in commits)
     Path("b.txt").unlink()
     assert run(grid, Path.touch, paths)[1] == ["b.txt"]
     assert Path("b.txt").exists() and "output files are missing" in caplog.text
@@ -360,9 +365,11 @@ def test_reuse_keeps_results_although_common_files_have_changed():
 def test_a_checkpoint_that_vanishes_during_the_run_is_written_again(grid, caplog, event):
     def list_items():
         yield 1
-        os.unlink("sweep.db")
         if event == "replaced":
-            Path("sweep.db").write_text("someone's data")
+            Path("other").write_text("someone's data")
+            os.replace("other", "sweep.db")
+        else:
+            os.unlink("sweep.db")
         yield 2
 
     run(grid, abs, [0])
