@@ -157,6 +157,16 @@ def test_the_umask_the_time_zone_and_the_variables_of_a_script_travel(near, monk
     assert (Path("out").read_text(), Path("out").stat().st_mode & 0o777) == ("31 09\n", 0o640)
 
 
+@pytest.mark.parametrize(("language", "is_installed"), [("POSIX", True), ("xx_XX.UTF-8", False)])
+def test_the_locale_travels_if_the_peer_has_it(far, monkeypatch, language, is_installed):
+    monkeypatch.setenv("LANG", language)
+    ended = zlb_run(*far.option, "env | grep ^LAN[G]=; : {}", ":::", "a")
+    assert (f"LANG={language}" in ended.out, "is missing there" in ended.err) == (
+        is_installed,
+        not is_installed,
+    )
+
+
 def test_a_warning_says_that_an_absolute_path_is_printed_in_another_form(far, directory):
     Path("data").touch()
     ended = zlb_run(*far.option, "--send", "{}", "wc", ":::", "data", *[str(directory / "data")] * 2)

@@ -8,6 +8,7 @@ meaning, or a pickle that they cannot load, which sends the call to another peer
 from __future__ import annotations
 
 import glob
+import locale
 import os
 import re
 import shlex
@@ -35,8 +36,7 @@ BASH = "sh" if sys.platform == "win32" else "bash"
 OPTIONLESS_BUILT_INS = frozenset(("echo", "true", "false"))
 """Their files on the path do the same as bash, unless they get an option."""
 IMPLIED_VARIABLES = ("TZ", "LC_ALL", "LC_COLLATE")
-"""They change what `date` or `sort` prints, so every command counts as naming them. LANG is left to each machine,
-which may lack the submitter's locale."""
+"""They change what `date` or `sort` prints, so every command counts as naming them."""
 DISCARDED = "use --return to fetch files, --workdir . to run here, or --workdir ... to discard them"
 
 _IN_EMPTY_DIRECTORY = (
@@ -76,6 +76,8 @@ class CommandSettings(NamedTuple):
     returns_output: bool = True
     umask: int = -1
     """With -1 it is the worker's."""
+    language: str = ""
+    """The submitter's LANG."""
 
 
 class ItemSettings(NamedTuple):
@@ -292,7 +294,23 @@ def _choose_variables(settings: CommandSettings) -> dict[str, str]:
     lacking = {
         name: value for name, value in offered if value is not None and name not in (*os.environ, *assigned)
     }
-    return lacking | dict(settings.forced_variables)
+    return _choose_language(settings.language) | lacking | dict(settings.forced_variables)
+
+
+def _choose_language(name: str) -> dict[str, str]:
+    """Use the submitter's locale if it is installed. Otherwise this machine's is better than a fallback to ASCII."""
+    if name in ("", os.environ.get("LANG")):
+        return {}
+    if sys.platform != "win32":  # whose commands have other locales than Python
+        former = locale.setlocale(locale.LC_COLLATE)
+        try:
+            locale.setlocale(locale.LC_COLLATE, name)
+        except locale.Error:
+            remedy = "install it, or pass --env LANG=C.UTF-8"
+            notices.add(f"the locale {name} is missing there, so sort and others may differ: {remedy}")
+            return {}
+        locale.setlocale(locale.LC_COLLATE, former)
+    return {"LANG": name}
 
 
 def _translate_for_old_peers(code: CommandCode, settings: CommandSettings) -> list[list[str]]:

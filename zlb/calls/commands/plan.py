@@ -184,6 +184,7 @@ class CommandPlan:
         settings = settings._replace(
             shell=self.line.shell,
             umask=self._umask,
+            language=os.environ.get("LANG", "") if shares_variables and "LANG" not in self._forced else "",
             named_variables=tuple(named),
             machine_variables=tuple(of_machine),
             forced_variables=tuple(self._forced.items()),
