@@ -25,7 +25,8 @@ from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join
 
 FIELDS_MAX = 256
 """A variable is compared field by field up to this many, so that only those that have changed need to travel."""
-_METHODS = (FunctionType, staticmethod, classmethod, property)
+_DESCRIPTORS = (staticmethod, classmethod, property)
+_METHODS = (FunctionType, *_DESCRIPTORS)
 
 Homes = dict[int, Variable]
 """By the id of the object."""
@@ -197,7 +198,9 @@ class VariableEncoder(ValueEncoder):
         place = find_place(value)
         if place and place[0] != self._variable[0]:  # it was imported, and its own module answers for it
             return join(name, ())
-        body = None if place else (value.__code__, vars(value))
+        # The code of a method in its place is its module's, though a loader such as pytest's may have rewritten it.
+        is_method = type(self._value) in _DESCRIPTORS and find_place(self._value)
+        body = None if place or is_method else (value.__code__, vars(value))
         return self._encode_all(name, (body, *read_function_state(value)))
 
 
