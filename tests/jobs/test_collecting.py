@@ -1,6 +1,7 @@
 """Collecting a detached job after an interruption, or after the user has changed things."""
 
 import shutil
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import zlb
 from tests.support.waiting import wait_until
 from zlb.jobs.collected import find_uncollected
 from zlb.jobs.collection import Collection
+from zlb.jobs.control import start_child_runner
 from zlb.jobs.folder import JobFolder
 
 pytestmark = pytest.mark.slow
@@ -74,3 +76,20 @@ def test_keeper_retains_a_complete_job_of_which_not_every_item_has_succeeded(des
     job = desk("run", "--detach", "-j1", "--halt", "soon,success=1", "test {} = b", ":::", *"abc").out.strip()
     desk("wait", job)
     assert not JobFolder.locate(desk.state_dir, job).read_control().is_released
+
+
+def test_runner_stores_what_has_arrived_before_it_exits_with_its_peer(desk, monkeypatch):
+    def work(number):
+        if number:
+            Path("second").touch()
+            time.sleep(600)
+
+    runners = []
+    monkeypatch.setattr(
+        "zlb.jobs.submission.start_runner", lambda folder: runners.append(start_child_runner(folder))
+    )
+    with zlb.Grid(1) as grid:
+        job = grid.map(work, range(2), detach=True)
+    wait_until(Path("second").exists)
+    runners[0].communicate()
+    assert [item["number"] for item in desk("logs", job.id, "--json").events] == [0]

@@ -10,7 +10,7 @@ import sqlite3
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import msgspec
@@ -49,6 +49,7 @@ class KeeperStore(ResultWriter):
         self._db = open_journal_file(folder.path / "journal.db", SCHEMA)
         self._db_lock = threading.Lock()
         """The thread that reads the input looks items up."""
+        self.on_committed: Callable[[], None] = lambda: None
         self.notices: deque[str] = deque()
         self._tails: dict[str, bytes] = {}
         """The end of each large output of a command, by its name, until its attempt is recorded."""
@@ -166,6 +167,7 @@ class KeeperStore(ResultWriter):
             if self.journal.has_news:
                 self.journal.write(self._db)
             self._db.commit()
+        self.on_committed()
 
     def discard(self) -> None:
         with self._db_lock:

@@ -49,10 +49,12 @@ from zlb.wire.job_messages import JobGrant
 
 CLAIM_S = 5.0
 """How long to wait for an earlier runner that is about to exit."""
+LAST_COMMIT_S = 3.0
 RECONNECT_S = 2.0
 LOOKUP_ROWS = 500
 
 log = logging.getLogger("zlb")
+_has_committed = threading.Event()
 
 
 class _Cancelled(Exception):
@@ -77,6 +79,7 @@ class _Round:
         self._reader = MapReader(folder.path)
         self._rules = self._reader.plan.rules
         self._store = KeeperStore(folder, number, self._first.kind == "commands")
+        self._store.on_committed = _has_committed.set
         self._rows: dict[int, StoredItem] = {}
         """Those that the map is reading, by the number of their call."""
         self._summary = self._resume_summary()
@@ -236,7 +239,12 @@ def run_job(folder: JobFolder) -> None:
 
 
 def _exit_with_parent() -> None:
+    """Store the results that have arrived first: a peer that was drained exits right after its last ones."""
     os.read(0, 1)
+    for _ in range(2):  # the first commit may have begun before they arrived
+        _has_committed.clear()
+        if not _has_committed.wait(LAST_COMMIT_S):
+            break
     os._exit(0)
 
 
