@@ -40,7 +40,7 @@ def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_
     command = f"echo {{}} >>{tmp_path}/ran; test {{}} != b -o -e {tmp_path}/fixed && cp {{}} {{}}.out && echo did {{}}"
     words = "-k", "--checkpoint", "k.db", "--send", "{}", "--return", "{}.out", command, ":::", "a", "b", "c"
     job, folder = detach(desk, *words)
-    first = desk("wait", job, code=6)
+    first = desk("wait", "k.db", code=6)
     assert first.out == "did a\ndid c\n" and f"zlb retry {job}" in first.err
     assert [item["item"] for item in desk("logs", job, "--failed", "--json").events] == ["b"]
     (tmp_path / "fixed").touch()

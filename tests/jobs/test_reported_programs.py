@@ -37,3 +37,10 @@ def test_a_paused_program_is_resumed_through_its_peer(tmp_path):
     assert run.read_summary().state == "paused"
     run.control("resume")
     peers.ask.assert_called_with("p-1", OrderProgram("r-222222", "resume"))
+
+
+def test_a_detached_job_has_not_failed_when_its_keeper_is_down(tmp_path):
+    summary = find_run(tmp_path, make_status(link="ended", job="r-222222", is_detached=True))[
+        0
+    ].read_summary()
+    assert summary.is_open and "keeper does not answer" in summary.detail

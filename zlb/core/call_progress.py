@@ -57,6 +57,8 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     job: Annotated[str, Meta(max_length=16, pattern=r"^[\w-]*\Z")] = ""
     """Its id, if it keeps a journal."""
     is_paused: bool = False
+    is_detached: bool = False
+    """Whether the program is a keeper's runner. The job then outlives it."""
 
     @property
     def eta_s(self) -> float | None:

@@ -20,7 +20,7 @@ from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
 from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
 from zlb.jobs.local_run import FolderRun, RunView
 from zlb.membership.grid_target import find_target
-from zlb.nodes.program_board import ProgramBoard
+from zlb.nodes.program_board import KEEPER_SILENT, ProgramBoard
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AttemptFilter,
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
     from zlb.nodes.job_asker import Ask
 
-KEEPER_SILENT = "its keeper does not answer; this is its last known state"
 
 log = logging.getLogger("zlb")
 

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from zlb.calls.client.tally import name_script
 from zlb.calls.map.checkpoint.journal_tables import FAILED, open_journal_file
 from zlb.calls.map.journal import Journal, clip
@@ -37,6 +39,7 @@ def describe_new_job(kind: JobKind, name: str, total: int | None = None, keeper:
     progress = CallProgress(
         clip(name), "running", total, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
     )
+    progress = replace(progress, is_detached=bool(keeper))
     return JobSummary(
         job, kind, progress, script=clip(name_script()), submitter=read_host_name(), keeper=keeper
     )

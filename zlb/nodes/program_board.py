@@ -21,6 +21,7 @@ from zlb.protocols.tracker.queries import JobLine
 from zlb.wire.status_messages import ProgramLink, ProgramStatus
 
 KERNEL = "python"
+KEEPER_SILENT = "its keeper does not answer; this is its last known state"
 STALLED_NS, STALLED_CALLS = 30 * SECOND, 5
 """A rate is out of date once no call has ended for this time, and for as long as this many should take."""
 LINKS: tuple[ProgramLink, ...] = "linked", "silent", "ended"
@@ -87,6 +88,8 @@ def _describe(
         status = Status.FAILED if progress.failed else Status.COMPLETE
     elif progress.state == "cancelled":
         status = Status.FAILED if progress.failed else Status.CANCELLED
+    elif progress.is_detached and link in (None, "ended"):
+        progress, detail = replace(progress, per_s=0.0), KEEPER_SILENT
     elif link is None:
         status, detail = Status.FAILED, "no peer reports this program any more; the outcome is unknown"
     elif link == "ended":

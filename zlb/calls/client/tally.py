@@ -84,7 +84,7 @@ class CallTally:
         self.name, self.total, self.number, self._clock = name, total, number, clock
         self.state: CallsState = "running"
         self.job = ""
-        self.is_paused = False
+        self.is_paused = self._is_detached = False
         self.on_finished: Callable[[], None] | None = None
         self._lock = threading.RLock()
         self._done = self._failed = self._resumed = 0
@@ -105,6 +105,7 @@ class CallTally:
     def resume(self, earlier: CallProgress) -> None:
         """Go on from what a job had done before this process, before any call has ended."""
         self.job, self._began_wall_ns = earlier.job, earlier.began_wall_ns
+        self._is_detached = earlier.is_detached
         self.total = self.total if earlier.total is None else earlier.total
         self._done, self._failed, self._resumed = earlier.done, earlier.failed, earlier.resumed
         self._began_at -= earlier.elapsed_ns
@@ -177,6 +178,7 @@ class CallTally:
                 timeline,
                 self.job,
                 self.is_paused,
+                self._is_detached,
             )
 
     def _measure_rate(self, now: int, computed: int) -> float:

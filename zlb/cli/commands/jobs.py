@@ -158,7 +158,7 @@ def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
 
 
 @shared.command("wait")
-@_job_argument(open_only=True, required=False)
+@_job_argument(open_only=True, required=False, takes_files=True)
 @option(
     "--timeout",
     heading=AT,
@@ -202,7 +202,7 @@ def wait(
 
 
 @shared.command("result")
-@_job_argument(open_only=False, required=False)
+@_job_argument(open_only=False, required=False, takes_files=True)
 @option(
     "--certificate",
     heading=OUTPUT,

@@ -271,9 +271,13 @@ def logs(
 
 
 def _list_attempts(run: RunView, only: AttemptFilter, follows: bool) -> Iterator[Attempt]:
-    after = 0
+    after, detail = 0, ""
     while True:
-        is_last = not (follows and run.read_summary().is_open)
+        summary = run.read_summary() if follows else None
+        is_last = not (summary and summary.is_open)
+        if summary and not is_last and summary.detail not in ("", detail):  # why nothing may come
+            detail = summary.detail
+            shared.complain(click.get_current_context(), humanize.text(detail))
         while page := run.read_attempts(after, only):
             yield from page
             after = page[-1].position
