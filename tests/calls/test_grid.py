@@ -183,6 +183,22 @@ def test_exceptions_arrive_as_themselves_with_the_remote_traceback(grid):
         list(grid.map(next, [iter([1]), iter([])]))
 
 
+def test_awaiting_a_call_passes_on_its_exception_and_cancellation(grid):
+    async def main():
+        with pytest.raises(RuntimeError, match="a call raised StopIteration"):
+            await asyncio.wait_for(grid.submit(next, iter([])), 60)
+        with pytest.raises(ZeroDivisionError):
+            await grid.submit(divmod, 1, 0)
+        abandoned = grid.submit(time.sleep, 60)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(abandoned, 0.01)
+        assert abandoned.cancelled()
+        with pytest.raises(asyncio.CancelledError):
+            await abandoned
+
+    asyncio.run(main())
+
+
 def test_what_a_call_prints_is_shown_and_kept(grid, capsys):
     future = grid.submit(print, "hello")
     future.result()

@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Generator
 from concurrent import futures
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -94,7 +95,10 @@ class Future(futures.Future[T]):
     def __await__(self) -> Generator[Any, None, T]:
         import asyncio  # it takes longer to load than all the rest
 
-        return asyncio.wrap_future(self).__await__()
+        awaited: futures.Future[T] = futures.Future()
+        awaited.add_done_callback(lambda _: awaited.cancelled() and self.cancel())
+        self.add_done_callback(partial(_pass_outcome, awaited))
+        return asyncio.wrap_future(awaited).__await__()
 
 
 def snapshot_result(future: futures.Future[Any]) -> ResultSnapshot:
@@ -109,6 +113,21 @@ def snapshot_result(future: futures.Future[Any]) -> ResultSnapshot:
     elif future.done() and not future.cancelled() and future.exception() is None:
         snapshot.take(future, future.result())
     return snapshot
+
+
+def _pass_outcome(awaited: futures.Future[T], ended: futures.Future[T]) -> None:
+    """An asyncio future rejects `StopIteration`, and would then never end."""
+    with suppress(futures.InvalidStateError):  # the awaiting task was cancelled
+        if ended.cancelled():
+            awaited.cancel()
+        elif (error := ended.exception()) is None:
+            awaited.set_result(ended.result())
+        elif isinstance(error, StopIteration):
+            replacement = RuntimeError("a call raised StopIteration")
+            replacement.__cause__ = error
+            awaited.set_exception(replacement)
+        else:
+            awaited.set_exception(error)
 
 
 def _run_callback(callback: Callable[[futures.Future[T]], object], future: futures.Future[T]) -> None:
