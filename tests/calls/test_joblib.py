@@ -31,3 +31,13 @@ def test_joblib_runs_its_calls_on_the_grid():
 def test_an_initializer_of_parallel_is_refused_with_the_remedy():
     with zlb.Grid(1) as grid, grid.joblib(), pytest.raises(ValueError, match=r"initargs to zlb\.Grid"):
         joblib.Parallel(initializer=print)(joblib.delayed(abs)(n) for n in range(3))
+
+
+def test_a_writable_memmap_causes_a_warning_because_calls_get_a_copy(tmp_path, caplog):
+    numpy = pytest.importorskip("numpy")
+    writable = numpy.memmap(tmp_path / "out", mode="w+", shape=3)
+    with zlb.Grid(1) as grid, grid.joblib():
+        assert joblib.Parallel()([joblib.delayed(len)(numpy.memmap(tmp_path / "out", mode="r"))]) == [3]
+        assert "memmap" not in caplog.text
+        assert joblib.Parallel()([joblib.delayed(len)(writable[1:])]) == [2]
+    assert "what they write to it is lost" in caplog.text

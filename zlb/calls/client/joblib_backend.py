@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import operator
 import pickle
+import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import copy_context
@@ -14,7 +15,7 @@ from typing import Any
 from joblib._parallel_backends import AutoBatchingMixin  # what all backends of joblib are made of
 from joblib.parallel import ParallelBackendBase
 
-from zlb.calls.packing.pickled_calls import pack_value
+from zlb.calls.packing.pickled_calls import pack_value, warn_once
 from zlb.calls.packing.process_state import CallOnLoad
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
@@ -87,6 +88,7 @@ def _split_arguments(batch: Any) -> Any:
     replacements: dict[int, object] = {}
 
     def split(value: object) -> object:
+        _warn_if_writable_memmap(value)
         if id(value) not in replacements and hasattr(value, "__len__"):
             buffers: list[pickle.PickleBuffer] = []
             packed = pack_value(value, buffers)
@@ -100,3 +102,14 @@ def _split_arguments(batch: Any) -> Any:
         for function, arguments, keywords in batch.items
     ]
     return batch
+
+
+def _warn_if_writable_memmap(value: object) -> None:
+    """joblib's own workers map the same file, and its manual recommends that for collecting results."""
+    numpy = sys.modules.get("numpy")
+    if numpy and isinstance(value, numpy.memmap) and value.mode in ("r+", "w+"):
+        warn_once(
+            "joblib memmap",
+            f"calls get a copy of the numpy.memmap {value.filename}, so what they write to it is lost. "
+            'Return the values instead. If the calls only read it, open it with mode="r".',
+        )
