@@ -286,3 +286,12 @@ def test_grant_gives_a_keeper_the_rights_of_its_submitter_and_no_more(tmp_path):
         revoked.keys.clear()
         revoked.keys.add(key.public)
         assert "revoked" in open_run(keeper, grant)
+    keepers_own_peer = FunctionOwners((tmp_path / "keeper",), rules=revoked)
+    assert keepers_own_peer.explain_void_grant(grant, time.time_ns()) == "the job's keeper was revoked"
+
+
+@pytest.mark.parametrize(("is_own", "option"), [(True, "--trust-owner"), (False, "--functions-from")])
+def test_only_the_owners_machines_are_advised_to_trust_the_owner(is_own, option):
+    rules = Revocations()
+    rules.is_owners_signer = lambda key, now_s: True
+    assert option in FunctionOwners(rules=rules, is_owners_machine=is_own).explain_refusal(bytes(32))

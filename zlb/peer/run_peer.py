@@ -333,12 +333,14 @@ def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None, bu
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
     confinement = None if sandbox is None else Confinement(sandbox)
+    member = None if options.grid is None else options.grid.read_membership()
     return FunctionOwners(
         (state.path, default_state_dir()),
         options.functions_from,
         confinement=confinement,
         rules=bus.keys.rules if bus.keys else None,
         trusts_owner=options.trust_owner,
+        is_owners_machine=member is not None and member.is_own,
     )
 
 

@@ -34,7 +34,9 @@ class FunctionOwners:
         confinement: Confinement | None = None,
         rules: Rules | None = None,
         trusts_owner: bool = False,
+        is_owners_machine: bool = False,
     ) -> None:
+        self._is_owners_machine = is_owners_machine
         self._rules, self._trusts_owner = rules, trusts_owner
         self.confinement = confinement
         self._state_dirs, self._refusal = state_dirs, refusal
@@ -53,10 +55,19 @@ class FunctionOwners:
         if self._is_revoked(key):
             return "this key was revoked by the owner of the grid"
         if not self._is_trusted(key):
-            scope = "from this key" if self.confinement is None else "of zlb 0.1 into its sandbox"
-            save = "" if self._rules is None else " --save"
-            return f"it takes no functions {scope} (zlb-peer --functions-from {fingerprint(key)}{save})"
+            why = "it takes no functions from this key"
+            if self.confinement is not None:
+                why += " outside its sandbox, as keepers and zlb 0.1 would need"
+            return f"{why} (zlb-peer {self._suggest_trust(key)})"
         return _explain_mismatch(python)
+
+    def _suggest_trust(self, key: bytes) -> str:
+        """Someone else's machine is not advised to trust all of the owner's."""
+        if self._rules is None:
+            return f"--functions-from {fingerprint(key)}"
+        if self._is_owners_machine and self._rules.is_owners_signer(key, int(time.time())):
+            return "--trust-owner --save"
+        return f"--functions-from {fingerprint(key)} --save"
 
     def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
         """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
@@ -85,7 +96,9 @@ class FunctionOwners:
             )
         if self._is_revoked(grant.submitter):
             return "the machine that has submitted the job was revoked"
-        return "the job's keeper was revoked" if self._is_revoked(grant.keeper) else ""
+        # The keeper's own peer stops too: the submitter can no longer cancel the job, and is told to submit it again.
+        is_keeper_revoked = self._rules is not None and self._rules.is_signer_revoked(grant.keeper)
+        return "the job's keeper was revoked" if is_keeper_revoked and grant.keeper != grant.submitter else ""
 
     def _is_revoked(self, key: bytes) -> bool:
         """A removed machine can still use its own peer."""

@@ -44,7 +44,7 @@ class KeptJob(NamedTuple):
     done: int
     """How many items have ended."""
     obstacle: str = ""
-    """Why it may not go on: its grant has expired, or its submitter was revoked."""
+    """Why it may not go on: its grant has expired, or its submitter or keeper was revoked."""
 
 
 class KeeperEvent(CallEvent, frozen=True):
