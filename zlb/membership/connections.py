@@ -119,7 +119,7 @@ def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
         if keys is None and parts.key:
             why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
             raise ZlbError(why, ExitCode.USAGE)
-        if keys is not None and not _is_key_known(endpoint, keys.hosts):
+        if keys is not None and not is_key_known(endpoint, keys.hosts):
             why = (
                 f"the public key of {parts.host} is unknown: write KEY@{parts.address}, "
                 "with the key that zlb doctor prints on that machine"
@@ -127,7 +127,7 @@ def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
             raise ZlbError(why, ExitCode.USAGE)
 
 
-def _is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:
+def is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:
     """Return whether `Bus` can dial it. A host without an address may get one later."""
     parts = endpoints.parse(endpoint)
     if parts.key or parts.host in hosts:

@@ -22,7 +22,7 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.durable_files import replace_file
-from zlb.membership.connections import open_bus
+from zlb.membership.connections import is_key_known, open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
 
@@ -113,6 +113,8 @@ def run_tracker(
     on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
     if line:
         on_event(Notice(line))
+    if why := _explain_unknown_keys(options):
+        on_event(Notice(why))
     try:
         run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
     finally:
@@ -157,6 +159,25 @@ def _load_state(
             f"use 'zlb tracker add' to add {', '.join(sorted(missing))}"
         )
     return saved, is_new, line
+
+
+def _explain_unknown_keys(options: TrackerOptions) -> str:
+    """Return which trackers this one cannot dial. That is no error, because they may be able to dial this one."""
+    grid = find_grid(options.state_dir)
+    if grid is None:
+        return ""
+    hosts = grid.list_host_keys()
+    unknown = [
+        node
+        for node, endpoint in options.endpoints.items()
+        if node != options.me and endpoints.needs_key(endpoint) and not is_key_known(endpoint, hosts)
+    ]
+    if not unknown:
+        return ""
+    return (
+        f"this machine does not know the public key of {', '.join(unknown)}. If the cluster does not form, write "
+        "--cluster ID=tcp://KEY@HOST:PORT,... on all trackers, with the key that zlb doctor prints on each machine"
+    )
 
 
 def _require_role(me: NodeId, state_dir: Path) -> None:
