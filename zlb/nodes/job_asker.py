@@ -8,8 +8,9 @@ from collections.abc import Iterable
 
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect
+from zlb.core.errors import ErrorCode
 from zlb.core.events import CallEvent
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
@@ -25,6 +26,7 @@ from zlb.wire.job_messages import (
     OrderProgram,
     ReadAttempts,
 )
+from zlb.wire.messages import ErrorReply
 
 REPEAT_NS = 3 * SECOND
 """Longer than a full page of a journal takes at 1 Mbit/s."""
@@ -74,6 +76,14 @@ class JobAsker(LinkedNode):
             if self.neighbours.is_linked(node):
                 self._send(node, request)
             self.timers.set(name, now + REPEAT_NS)
+
+    def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
+        """A peer that denies our role all requests will never reply to them."""
+        super()._on_refused(now, src, message)
+        if message.code == ErrorCode.DENIED and Operation.CONTROL_JOBS.value in message.detail:
+            for number in [number for number, (node, _) in self._unanswered.items() if node == src]:
+                del self._unanswered[number]
+                self._emit(JobAnswered(JobReply(number, refusal=message.detail)))
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, JobReply) and self._unanswered.get(message.number, ("",))[0] == src:

@@ -1,0 +1,25 @@
+"""A command does not wait for replies that its role cannot get."""
+
+import random
+
+from zlb.core.effects import Emit
+from zlb.core.errors import ErrorCode
+from zlb.nodes.job_asker import JobAnswered, JobAsker
+from zlb.protocols.membership.permissions import GridRole, Operation, explain_denial
+from zlb.wire.job_messages import JobReply, ListRuns
+from zlb.wire.messages import ErrorReply
+
+
+def test_a_denial_answers_only_the_requests_to_that_peer():
+    asker = JobAsker("u-1", 1, (), random.Random(1))
+    asker.ask(0, "p-1", 1, ListRuns(""))
+    asker.ask(0, "p-2", 2, ListRuns(""))
+
+    def deny(why):
+        effects = asker.on_message(1, "p-1", ErrorReply(ErrorCode.DENIED, why))
+        events = [effect.event for effect in effects if isinstance(effect, Emit)]
+        return [event.reply for event in events if isinstance(event, JobAnswered)]
+
+    assert deny(explain_denial(GridRole.WORKER, Operation.SUBMIT)) == []
+    why = explain_denial(GridRole.WORKER, Operation.CONTROL_JOBS)
+    assert deny(why) == [JobReply(1, refusal=why)]
