@@ -102,8 +102,13 @@ def test_it_says_if_no_peer_answers(call: Call, there: list[PeerWatched]) -> Non
     assert result.stderr == "zlb top: no peer answers at tcp://127.0.0.1:7999\n"
 
 
-def test_without_any_peer_it_says_how_to_start_one(call: Call, there: list[PeerWatched]) -> None:
+def test_without_any_peer_it_says_how_to_start_one(
+    call: Call, there: list[PeerWatched], monkeypatch: pytest.MonkeyPatch
+) -> None:
     there.clear()
+    monkeypatch.setattr("zlb.cli.options.command._is_usual_port_open", lambda: True)
+    assert "name another with --peer" in call("top", "--once").stderr
+    monkeypatch.setattr("zlb.cli.options.command._is_usual_port_open", lambda: False)
     result = call("top", "--once")
     assert result.stderr == "zlb top: no peer answers at tcp://127.0.0.1:7001. To start one here: zlb peer\n"
 

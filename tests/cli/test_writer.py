@@ -18,7 +18,7 @@ from zlb.cli.output.event_log import EventLog
 from zlb.cli.output.screen import Screen
 from zlb.cli.output.writer import Writer
 from zlb.core.errors import ErrorCode, ZlbError
-from zlb.core.events import NeighbourRefused, Notice, RoleChanged
+from zlb.core.events import REMOVED, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, RoleChanged
 from zlb.core.limits import OUTPUT_LINES_MAX
 
 LINES = [f"{number} {'x' * 80}" for number in range(3000)]
@@ -229,3 +229,12 @@ def test_a_quiet_tracker_still_warns_and_repeats_no_refusal(capfd: pytest.Captur
         for event in (RoleChanged("leader", 1, None), Notice("two clusters"), refusal, refusal):
             journal.on_event(event)
     assert capfd.readouterr() == ("", "two clusters\nb refused: no\n")
+
+
+def test_a_removed_machine_logs_each_members_refusal_once(capfd: pytest.CaptureFixture[str]) -> None:
+    with EventLog(as_json=False, quiet=False, verbose=False) as journal:
+        for _ in range(3):
+            journal.on_event(NeighbourUp("desk"))
+            journal.on_event(NeighbourRefused("desk", ErrorCode.DENIED, f"this machine {REMOVED}"))
+            journal.on_event(NeighbourLost("desk", "silent"))
+    assert capfd.readouterr().out.splitlines() == ["desk joined", f"desk refused: this machine {REMOVED}"]

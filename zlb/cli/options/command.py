@@ -342,8 +342,25 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
                 return f". Name your grid's tracker with --tracker HOST:7101; only if it has none: {start}"
             return f". Searches are kept by trackers; to start one here: {start}"
         case NobodyAnswers(role="peer", endpoints=(types.DEFAULT_PEER,)):
+            if _is_usual_port_open():
+                return (
+                    ". The port is open, so that peer may be frozen. Resume it, or name another with --peer"
+                )
             return f". To start one here: {suggest('peer')}"
     return ""
+
+
+def _is_usual_port_open() -> bool:
+    import socket
+
+    from zlb.core import endpoints
+
+    parts = endpoints.parse(types.DEFAULT_PEER)
+    try:
+        socket.create_connection((parts.host, int(parts.port)), timeout=0.5).close()
+    except OSError:
+        return False
+    return True
 
 
 def _is_revoked(state_dir: Path | None) -> bool:

@@ -11,7 +11,7 @@ import click
 from zlb.cli.options.command import as_json
 from zlb.cli.output.writer import Writer, retry
 from zlb.core import humanize
-from zlb.core.events import Event, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, NoTracker
+from zlb.core.events import REMOVED, Event, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, NoTracker
 from zlb.core.limits import OUTPUT_LAST_NS
 from zlb.core.refusals import RefusalFilter
 
@@ -25,6 +25,8 @@ class EventLog:
     def __init__(self, as_json: bool, quiet: bool, verbose: bool) -> None:
         self.as_json, self.quiet, self.verbose = as_json, quiet, verbose
         self._refusals = RefusalFilter()
+        self._closed_to_us: set[str] = set()
+        """The nodes that have told us of our removal from the grid. Each new attempt links for a moment."""
         self._writer = Writer(retry)
         self._dropped = 0
 
@@ -41,12 +43,18 @@ class EventLog:
         if self._refusals.is_repeated(event):
             return
         match event:
+            case NeighbourUp(node) | NeighbourLost(node) | NeighbourRefused(node) if (
+                node in self._closed_to_us
+            ):
+                pass
             case NeighbourUp(node):
                 self.write("joined", f"{node} joined", node=node)
             case NeighbourLost(node, reason):
                 self.write("left", f"{node} left: {reason}", node=node, reason=reason)
             case NeighbourRefused(where, code, detail):
                 self.warn("refused", f"{where} refused: {detail}", where=where, code=int(code), detail=detail)
+                if detail == f"this machine {REMOVED}":
+                    self._closed_to_us.add(where)
             case NoTracker(text) | Notice(text):
                 self.write("notice", text, text=text)
 
