@@ -103,6 +103,16 @@ def test_starts_through_a_chain_of_links(clone: Path, env: dict[str, str], tmp_p
     assert call(tmp_path / "second", env=env, cwd=Path("/")).stdout == "-P|-m|zlb|"
 
 
+def test_passes_on_the_exported_functions_of_bash(clone: Path, env: dict[str, str], tmp_path: Path) -> None:
+    furnish(clone)
+    show = "import os, sys; print([os.environ['BASH_FUNC_' + n + '%%'] for n in ('f', 'g')], sys.argv[4:])"
+    script(clone / ".venv/bin/python", f"#!{sys.executable}\n{show}\n")
+    bodies = ["() {  echo 'é  *' \"$1\"\n}", "() {  f\nBASH_FUNC_f=1\n}"]
+    env |= {"BASH_FUNC_f%%": bodies[0], "BASH_FUNC_g%%": bodies[1]}
+    done = call(clone / "bin/zlb", "run", "g {}", "", env=env, cwd=tmp_path)
+    assert (done.stdout, done.stderr) == (f"{bodies} ['run', 'g {{}}', '']\n", "")
+
+
 def change_setup(clone: Path) -> None:
     with (clone / "setup.cfg").open("a") as setup:
         setup.write("# a change\n")
