@@ -120,16 +120,16 @@ def test_a_killed_run_leaves_no_token():
         time.sleep(0.01)
 
 
-def test_an_item_whose_files_are_discarded_fails_also_on_a_peer_of_this_machine(start_peer):
+def test_an_item_whose_files_are_discarded_fails_also_on_a_peer_of_this_machine(start_peer, caplog):
     option = "--peer", start_peer("--slots", "1").endpoint
     ended = zlb_run(*option, "--json", "-k", "[ {} = none ] || touch {}.out", ":::", "a", "none")
     assert [item["error"] is None for item in ended.items] == [False, True]
     assert ended.code == 6 and "such as a.out, were discarded" in ended.err and not os.listdir()
     assert zlb_run(*option, "--workdir", "...", "touch {}.out", ":::", "a").code == 0
     Path("in").touch()
-    assert (
-        "such as in.out, were discarded" in zlb_run(*option, "--send", "{}", "touch {}.out", ":::", "in").err
-    )
+    ended = zlb_run(*option, "--send", "{}", "touch {}.out", ":::", "in")
+    assert "such as in.out, were discarded" in ended.err
+    assert "are discarded: name them in --return" in ended.err + caplog.text
 
 
 def test_a_peer_keeps_its_own_variable_with_one_warning_unless_it_is_forced(far, monkeypatch):

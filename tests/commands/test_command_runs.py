@@ -119,3 +119,10 @@ def test_short_q_stays_quiet_and_warns_only_where_gnu_parallel_would_differ():
     assert zlb_run("--quiet", "--dry-run", "grep", "a b", ":::", "c")[1:] == ("grep a b c\n", "")
     ended = zlb_run("-kq", "--dry-run", "echo", "{}", "| wc", ":::", "a")
     assert ended.out == "echo a | wc\n" and "warning: -q means --quiet" in ended.err
+
+
+def test_the_warning_about_a_changed_input_names_the_option_to_send_it(caplog):
+    for text in "old", "newer":
+        Path("input").write_text(text)
+        ended = zlb_run("--checkpoint", "cat.db", "cat", ":::", "input")
+    assert "pass the path with --send" in ended.err + caplog.text

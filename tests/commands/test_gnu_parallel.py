@@ -89,6 +89,8 @@ REFUSED = {
     "-q grep 'disk full' ::: *.txt": "--quote in GNU parallel",
     "-X echo ::: a b": "group items with -N",
     "-n2 echo ::: a b": "group items with -N",
+    "-n1 echo ::: a b": "leave it out for one item per command",
+    "-P 2 echo ::: a b": "use -j",
     "-N2 echo pre{}post ::: a b": "use {1}, {2}",
     "--pipe wc -l < ids": "with split",
     "-a ids echo": "after ::::",

@@ -151,6 +151,7 @@ class ShellCommand:
         *files: object,
     ) -> tuple[Any, ...]:
         """An item with a `problem` fails without running. `files` are in the working directory by now."""
+        notices.are_for_commands = True
         if problem:
             raise CommandFailed(problem, None, b"", b"")
         settings, code = self._settings or _OLD_RULES, item.code or self._code

@@ -25,6 +25,8 @@ class Notices:
     def __init__(self) -> None:
         self.are_understood = False
         """Submitters before release 0.3.0 could not unpack results with notices."""
+        self.are_for_commands = False
+        """Whether remedies name the options of `zlb run`, instead of Python's."""
         self._pending: list[tuple[str, str]] = []
         self._topics: set[str] = set()
         self.before_next: list[Callable[[], None]] = []
@@ -59,8 +61,12 @@ notices, result_format = Notices(), ResultFormat()
 
 
 def report_discarded(name: str) -> None:
-    remedy = "name them in grid.options(outputs=...), or with zlb run --return"
-    notices.add(f"files that calls write, such as {name}, are discarded: {remedy}", DISCARDED_TOPIC)
+    if notices.are_for_commands:
+        writers, option = "commands", "--return"
+    else:
+        writers, option = "calls", "grid.options(outputs=...)"
+    text = f"files that {writers} write, such as {name}, are discarded: name them in {option}"
+    notices.add(text, DISCARDED_TOPIC)
 
 
 def pack_values(

@@ -93,6 +93,7 @@ class WorkDirectory:
     def enter(self, sources: Sequence[Source]) -> None:
         """Put the files in place and change into the directory. Raise `OSError`."""
         self._home = os.getcwd()
+        notices.are_for_commands = False  # until a command runs
         if "" in sys.path and self._home not in sys.path:
             # as in a notebook, whose modules must still be found
             sys.path.insert(sys.path.index(""), self._home)
@@ -138,7 +139,7 @@ class WorkDirectory:
                 and (status.st_ino == placed.status.st_ino or stat.S_ISLNK(status.st_mode))
             ):
                 placed.spoil()
-                remedy = "pass zlb.File(..., writable=True), or let a command change a copy"
+                remedy = "change a copy" if notices.are_for_commands else "pass zlb.File(..., writable=True)"
                 raise PermissionError(f"a call has changed {name}, which calls share: {remedy}")
         if discarded := self._list_discarded(written):
             report_discarded(", ".join(discarded[:NAMED_MAX]))

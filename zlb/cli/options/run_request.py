@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 ARGUMENTS = "zlb.run_arguments"
 """The key in `click.Context.meta` of the command line as it was typed."""
 ALTERNATIVES = {
-    "-X -m -n -L -l --xargs --max-args --max-lines": "group items with -N",
+    "-X -m -L -l --xargs --max-lines": "group items with -N",
+    "-n --max-args": "group items with -N, or leave it out for one item per command",
     "-a --arg-file": "name the file after ::::",
     "-i --replace": "use -I",
     "-P --max-procs": "use -j",

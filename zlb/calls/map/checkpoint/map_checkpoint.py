@@ -189,7 +189,8 @@ class MapCheckpoint(ResultWriter):
             self._warn(text, f"call {number} has a {matched.opaque[0]}")
         if stored.inputs and (name := find_changed_file(self._directory, stored.inputs, texts)):
             if not self._accepts_changes:
-                remedy = "to run such calls again, pass the path as zlb.File(path), or with zlb run --send"
+                how = "with --send" if self._hooks else "as zlb.File(path)"
+                remedy = f"to run such calls again, pass the path {how}"
                 self._warn(
                     f"reusing results although a file that an argument names has changed; {remedy}", name
                 )
