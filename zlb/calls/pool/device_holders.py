@@ -7,48 +7,14 @@ counts processes as well: the shares of all workers on a device, idle or dying, 
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from zlb.calls.pool.helper_processes import holds_memory
 from zlb.core.devices import WHOLE_DEVICE, find_share
-from zlb.core.timers import NEVER
-from zlb.drivers.system.process_usage import list_group, list_processes
 
 if TYPE_CHECKING:
-    from psutil import Process
-
     from zlb.calls.packing.call_batch import Batch
     from zlb.calls.pool.worker_handle import WorkerHandle
-
-
-def find_helpers(worker: int) -> set[Process]:
-    """Return the running processes that a worker's calls have started, including orphans in its process group."""
-    import psutil
-
-    helpers = set()
-    for pid in {*list_processes(worker)[0], *list_group(worker, NEVER)} - {worker}:
-        with suppress(psutil.Error):  # it has ended
-            helpers.add(psutil.Process(pid))
-    return set(filter(_holds_memory, helpers))
-
-
-def kill_helpers(worker: int) -> set[Process]:
-    import psutil
-
-    helpers = find_helpers(worker)
-    for process in helpers:
-        with suppress(psutil.Error):  # it has ended, or is another user's and has to be waited for
-            process.kill()
-    return helpers
-
-
-def _holds_memory(process: Process) -> bool:
-    import psutil
-
-    try:
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 class DeviceHolders:
@@ -61,7 +27,7 @@ class DeviceHolders:
 
     def list_in_the_way(self, batch: Batch, workers: Collection[WorkerHandle]) -> list[WorkerHandle]:
         """Return the workers on those devices of a batch that have no room for another worker."""
-        self._exited = [worker for worker in self._exited if any(map(_holds_memory, worker.helpers))]
+        self._exited = [worker for worker in self._exited if any(map(holds_memory, worker.helpers))]
         in_the_way = []
         for device in batch.devices:
             holders = [worker for worker in (*workers, *self._exited) if device in worker.devices]

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
 from zlb.calls.packing.resources import SEED_VARIABLE, make_worker_environment
-from zlb.calls.pool.device_holders import kill_helpers
+from zlb.calls.pool.helper_processes import kill_helpers
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
 from zlb.calls.worker import loop, start
 from zlb.calls.worker.loop import LENGTH, REPLY

@@ -36,9 +36,10 @@ from typing import Any
 
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
-from zlb.calls.pool.device_holders import DeviceHolders, find_helpers
+from zlb.calls.pool.device_holders import DeviceHolders
 from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.calls.pool.freezer import Freezer
+from zlb.calls.pool.helper_processes import find_helpers
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX

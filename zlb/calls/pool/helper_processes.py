@@ -1,0 +1,42 @@
+"""The processes that a worker's calls have started, which may hold a GPU's memory after the worker has gone."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from zlb.core.timers import NEVER
+from zlb.drivers.system.process_usage import list_group, list_processes
+
+if TYPE_CHECKING:
+    from psutil import Process
+
+
+def find_helpers(worker: int) -> set[Process]:
+    """Return the running processes that a worker's calls have started, including orphans in its process group."""
+    import psutil
+
+    helpers = set()
+    for pid in {*list_processes(worker)[0], *list_group(worker, NEVER)} - {worker}:
+        with suppress(psutil.Error):  # it has ended
+            helpers.add(psutil.Process(pid))
+    return set(filter(holds_memory, helpers))
+
+
+def kill_helpers(worker: int) -> set[Process]:
+    import psutil
+
+    helpers = find_helpers(worker)
+    for process in helpers:
+        with suppress(psutil.Error):  # it has ended, or is another user's and has to be waited for
+            process.kill()
+    return helpers
+
+
+def holds_memory(process: Process) -> bool:
+    import psutil
+
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
