@@ -107,7 +107,7 @@ def run_page(text: str, home: Path) -> None:
     steps = list(parse_page(text))
     if subprocess.run([*ISOLATED, "true"], check=False, capture_output=True).returncode:
         pytest.skip("needs permission to create namespaces")
-    logs = [home / f"step{number}.log" for number in range(len(steps))]
+    logs = [home / f".step{number}" for number in range(len(steps))]
     script = PRELUDE
     for step, log in zip(steps, logs, strict=True):
         path = shlex.quote(str(log))
