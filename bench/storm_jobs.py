@@ -54,7 +54,8 @@ def main(seed: str, *endpoints: str) -> None:
         job = submit(endpoints, inputs).id
         for _ in range(INTERRUPTED_COLLECTORS):
             collect_until_killed(job, rng.uniform(1, 5))
-        assert list(zlb.Grid().job(job)) == [hashlib.sha256(data).digest() for data in inputs]
+        results: list[object] = list(zlb.Grid().job(job))
+        assert results == [hashlib.sha256(data).digest() for data in inputs]
         files = {path.name: path.read_bytes() for path in Path().iterdir()}
         assert files == {f"{number}.out": data[::-1] for number, data in enumerate(inputs)}, sorted(files)
     print(json.dumps({"event": "done"}))

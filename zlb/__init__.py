@@ -9,6 +9,7 @@ from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
+    from zlb.api.detached_job import DetachedJob
     from zlb.api.grid import Grid
     from zlb.calls.future import Future
     from zlb.calls.input_files import File
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
     from zlb.core.work import Hit
     from zlb.jobs.checkpoint_reader import read_checkpoint
-    from zlb.jobs.detached_job import DetachedJob
     from zlb.kernels.function_kernel import kernel
     from zlb.search.job import Job
 
@@ -41,7 +41,7 @@ __all__ = [
 ]
 
 _HOMES = {
-    "DetachedJob": "zlb.jobs.detached_job",
+    "DetachedJob": "zlb.api.detached_job",
     "File": "zlb.calls.input_files",
     "Future": "zlb.calls.future",
     "Grid": "zlb.api.grid",

@@ -14,4 +14,5 @@ with zlb.Grid() as grid:
     assert_type(list(grid.map(double, ["a"], ordered=False)), list[str])
     assert_type(grid.map("count_words", ["to be"]).result(), list[Any])
     assert_type(grid.search("sha256", range(9), difficulty=1).result(), list[zlb.Hit])
+    assert_type(grid.job("j-7Q2MXK"), zlb.Job)
     grid.submit(double, 2)  # type: ignore[call-overload]

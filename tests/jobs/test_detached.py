@@ -1,5 +1,6 @@
 """Detached jobs on one machine, where the keeper is a background process."""
 
+import asyncio
 import collections
 import dataclasses
 import os
@@ -142,7 +143,9 @@ def test_map_takes_a_snapshot_of_its_arguments_and_files(desk):
     first, error, third = again.result(return_exceptions=True)
     assert (first[0].value, third[0].value, third[1].sum()) == (300_000, 300_002, 200_000)
     assert isinstance(error, KeyError) and "raise KeyError" in str(error.__cause__)
-    assert Path("2.txt").read_text() == "then" and again.done() and not again.cancel()
+    assert Path("2.txt").read_text() == "then" and again.done()
+    again.cancel()
+    assert again.outcome == "failed"
     with pytest.raises(KeyError):
         again.result()
     assert desk.status(job.id)["failures"][0]["cause"] == "KeyError"
@@ -162,7 +165,7 @@ def test_map_resumes_from_a_checkpoint_and_can_be_cancelled(desk):
         assert [next(results) for _ in range(3)] == [0, 1, 4]
         with pytest.raises(TimeoutError):
             job.result(timeout=0.1)
-        assert job.cancel()
+        job.cancel()
         with pytest.raises(CancelledError):
             next(results)
     assert sorted(record["result"] for record in zlb.read_checkpoint("w.db")) == [0, 1, 4]
@@ -219,3 +222,14 @@ def test_map_warns_about_variables_that_differ_from_those_at_its_submission(desk
     assert "variable CALLED" in warnings and "tuning.SCALE has another value" in warnings
     assert "SAME" not in warnings and "UNUSED" not in warnings
     assert "CALLED" in run("early", "submit.py").stderr  # the checkpoint remembers it
+
+
+def test_detached_map_has_the_members_of_every_job(desk):
+    async def read(job):
+        return await job, [value async for value in job]
+
+    job, ended = zlb.Grid(1).map(abs, [-1, -2], detach=True), []
+    job.on_end(lambda: ended.append(job.outcome))
+    job.join()
+    assert isinstance(job, zlb.Job) and ended == ["complete"] and job.wait(0)
+    assert job.progress()[:3] == (2, 2, 2) and asyncio.run(read(job)) == ([1, 2], [1, 2])

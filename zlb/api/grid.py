@@ -42,11 +42,11 @@ from zlb.tasks.named_calls import find_name, start_task
 from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
+    from zlb.api.detached_job import DetachedJob
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
     from zlb.calls.map.journal import Journal
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
-    from zlb.jobs.detached_job import DetachedJob
     from zlb.jobs.submission import DetachedMap
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
@@ -275,7 +275,7 @@ class Grid(Executor):
         return calls.start(given.timeout, given.chunksize, order, given.return_exceptions, given.progress)
 
     def _map_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedJob:
-        from zlb.jobs.detached_job import DetachedJob
+        from zlb.api.detached_job import DetachedJob
         from zlb.jobs.submission import Submission
 
         self._calls.check_open()
@@ -466,13 +466,13 @@ class Grid(Executor):
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)
 
-    def job(self, id: str) -> Any:  # noqa: A002 - as it is called everywhere
+    def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere
         """Return the `DetachedJob` that this machine has submitted, or the `Job` at the trackers, with that id.
 
         Raise `zlb.JobFailed` if there is none.
         """
         if id.startswith(RUN_PREFIX):
-            from zlb.jobs.detached_job import DetachedJob
+            from zlb.api.detached_job import DetachedJob
 
             return DetachedJob.find(Path(self._state_dir or default_state_dir()), id)
         from zlb.search.grid_search import find_job

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import closing
 from pathlib import Path
@@ -11,13 +12,15 @@ from typing import Any
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed
-from zlb.core.job_summary import JobAction
+from zlb.core.job_summary import JobAction, JobSummary
+from zlb.core.limits import SECOND
 from zlb.jobs.collection import Collection
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.lookup import RunFinder
+from zlb.search.job import Job, Progress
 
 
-class DetachedJob:
+class DetachedJob(Job):
     """Iterate over its results in order, or ask for its `result`. Both collect its output files too.
 
     Results can be read again, also by a later program on this machine: `zlb.Grid().job(id)`. Methods raise
@@ -25,7 +28,9 @@ class DetachedJob:
     """
 
     def __init__(self, folder: JobFolder) -> None:
+        """No thread follows it, unlike a search, so nothing of `Job` is set up."""
         self._folder = folder
+        self._followers: list[threading.Thread] = []
         first = folder.read_record().first_summary
         self.id: str = folder.job
         self.keeper: str = first.keeper
@@ -81,31 +86,71 @@ class DetachedJob:
         if count < self._total:
             raise JobFailed(f"{self.id} has ended before call {count}: {collection.summary.detail}")
 
+    def wait(self, timeout: float | None = None) -> bool:
+        """Return whether it has ended within `timeout` seconds. This collects what there is, but loads no result."""
+        with closing(Collection(self._folder)) as collection:
+            try:
+                collection.collect(True, None if timeout is None else time.monotonic() + timeout)
+            except TimeoutError:
+                return False
+        return True
+
+    def on_end(self, callback: Callable[[], None]) -> None:
+        """Call `callback` in another thread once the job has ended, if this program still runs then."""
+
+        def follow() -> None:
+            self.wait()
+            callback()
+
+        self._followers.append(threading.Thread(target=follow, name=f"zlb-{self.id}", daemon=True))
+        self._followers[-1].start()
+
+    def join(self) -> None:
+        self.wait()
+        for follower in self._followers:
+            follower.join()
+
     def running(self) -> bool:
-        """Return whether it has not ended yet."""
-        with closing(RunFinder(self._folder.state_dir)) as finder:
-            return finder.find(self.id).read_summary().is_open
+        return self._read_summary().is_open
 
     def done(self) -> bool:
         return not self.running()
 
-    def cancel(self) -> bool:
-        """Stop it, and keep the results so far. Return False if it had ended already."""
+    @property
+    def outcome(self) -> str:
+        """`complete`, `failed` or `cancelled`; empty while it is open."""
+        summary = self._read_summary()
+        return "" if summary.is_open else summary.state
+
+    def progress(self) -> Progress:
+        """Count calls. `hits` are those that have succeeded."""
+        calls = self._read_summary().progress
+        return Progress(
+            calls.done, self._total, calls.done - calls.failed, calls.per_s, calls.elapsed_ns / SECOND
+        )
+
+    def cancel(self) -> None:
+        """Stop it unless it has ended, and keep the results so far."""
         try:
             self._control("cancel")
         except ZlbError as error:
             if error.exit_code is not ExitCode.FAILED or self.running():
                 raise
-            return False
-        return True
 
     def retry(self) -> None:
         """Run the calls again that have not succeeded. Raise `zlb.ZlbError` if there are none."""
         self._control("retry")
 
+    def _read_summary(self) -> JobSummary:
+        with closing(RunFinder(self._folder.state_dir)) as finder:
+            return finder.find(self.id).read_summary()
+
     def _control(self, action: JobAction) -> None:
         with closing(RunFinder(self._folder.state_dir)) as finder:
             finder.find(self.id).control(action)
+
+    def _ipython_display_(self) -> None:
+        print(repr(self))
 
     def __repr__(self) -> str:
         return f"<DetachedJob {self.id}, kept by {self.keeper}>"
