@@ -23,7 +23,6 @@ import common
 from remote_calls import burn, noop, start_peer
 
 import zlb
-from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.tally import CallTally
 from zlb.protocols.calls.progress import ProgressSender
 
@@ -40,10 +39,10 @@ WORKLOADS: dict[str, tuple[Workload, int]] = {
 
 
 @contextmanager
-def switch_off() -> Iterator[None]:
+def switch_off(grid: zlb.Grid) -> Iterator[None]:
     with (
         patch.object(CallTally, "add", lambda *_: None),
-        patch.object(CallQueue, "is_remote", False),
+        patch.object(grid._calls, "is_remote", False),
         patch.object(ProgressSender, "send", lambda *_: None),
     ):
         yield
@@ -69,7 +68,7 @@ def redirect_to_terminal() -> Iterator[None]:
 
 def measure(grid: zlb.Grid, workload: Workload, count: int, mode: str) -> float:
     """Return calls per second."""
-    with switch_off() if mode == "off" else redirect_to_terminal() if mode == "bar" else nullcontext():
+    with switch_off(grid) if mode == "off" else redirect_to_terminal() if mode == "bar" else nullcontext():
         began = time.perf_counter()
         workload(grid, count, mode == "bar")
         return count / (time.perf_counter() - began)

@@ -203,7 +203,7 @@ def volunteers(_rounds: int, seconds: float) -> Figures:
 def drawing(rounds: int, _seconds: float) -> Figures:
     def make_snapshot() -> str:
         same = {"state": "busy", "idle_reason": "", "slots": 4, "trust": 0.9, "version": "0.2.0"}
-        same |= {"cpu": 0.9, "memory_used": 2**30, "memory_total": 2**34}
+        same |= {"cpu": 0.9, "memory_used": 2**30, "memory_total": 2**34, "gpus": [], "labels": []}
         peers = [
             same
             | {"node": f"p{number}", "name": f"peer-{number}", "speed": 1e8 * random.random()}

@@ -24,6 +24,7 @@ NO_BENCHMARKS = {
     "storm",
     "storm_calls",
     "storm_jobs",
+    "storm_peer",
 }
 """Run by tests of their own, by other benchmarks, and by bin/check. `sklearn_search` needs downloads, `slurm` root."""
 NO_TIME = ("--seconds", "0")
