@@ -32,14 +32,22 @@ _listed: dict[Path, set[bytes]] = {}
 def admit(state_dir: Path, curve: bytes, request: JoinRequest) -> JoinReply | str:
     """Answer the machine with that CURVE key, which asks to be let in or to have its certificate renewed."""
     grid = known_key(state_dir, GRID_KEY_FILE)
-    is_ours = grid is not None and (
-        read_payload(request.invitation, Invitation, grid.public, is_signed)
-        or read_payload(request.invitation, Membership, grid.public, is_signed)
-    )
-    if not is_ours:
+    if grid is None:
+        return NOT_OURS
+    invitation = read_payload(request.invitation, Invitation, grid.public, is_signed)
+    if not (invitation or read_payload(request.invitation, Membership, grid.public, is_signed)):
         return NOT_OURS  # found out before the disk is touched
+
+    def step(authority: CertificateAuthority) -> JoinReply | str:
+        reply = authority.admit(int(time.time()), curve, request)
+        revoked = authority.find_revoked_user(invitation.id) if invitation else None
+        if revoked and isinstance(reply, JoinReply):
+            text = "%s has joined with an invitation that the revoked machine %s knows: zlb grid revoke %s ends it"
+            log.warning(text, request.name, revoked.name, revoked.name)
+        return reply
+
     try:
-        return change_members(state_dir, lambda authority: authority.admit(int(time.time()), curve, request))
+        return change_members(state_dir, step)
     except ZlbError as error:
         log.warning("%s was refused: %s", request.name, error)
         return "the owner's machine cannot save its list of members: see its peer's log"

@@ -216,7 +216,7 @@ def test_old_revocations_are_completed_but_spare_a_machine_that_was_taken_back()
     owner.merge(NOW, [sign_payload(Revocation(7, (b"a" * 32, b"c" * 32)), sign)])
     (latest,) = map(read_list, owner.revoked.lists)
     assert (latest.number, latest.signing_keys) == (8, (b"2" * 32,))
-    assert dict(latest.invitations).keys() == {b"a" * 8, b"c" * 8}
+    assert not latest.invitations
 
 
 def test_what_does_not_fit_one_list_stays_revoked_in_a_few(monkeypatch):
@@ -272,3 +272,19 @@ def test_a_machine_is_the_owners_only_until_its_certificate_expires():
     certificate = Membership("ann", GridRole.SUBMITTER, curve, signing, NOW + 1, is_own=True)
     rules.on_credential(curve, sign_payload(certificate, sign))
     assert [rules.is_owners_signer(signing, now_s) for now_s in (NOW, NOW + 1)] == [True, False]
+
+
+def test_an_invitation_outlives_a_revocation_by_an_older_release_until_that_is_repeated():
+    authority = make_authority()
+    invitation = authority.invite(b"i" * 8, GridRole.SUBMITTER, 9, NOW + DAY)
+
+    def join(name):
+        key = name.encode() * 32
+        return authority.admit(NOW, key, ask(invitation, name, key, key))
+
+    join("a")
+    authority.members[0].is_revoked = True
+    authority.merge(NOW, ())
+    assert isinstance(join("b"), JoinReply) and authority.find_revoked_user(b"i" * 8).name == "a"
+    authority.revoke(NOW, "a")
+    assert "withdrawn" in join("c") and authority.find_revoked_user(b"i" * 8) is None

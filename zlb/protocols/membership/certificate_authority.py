@@ -205,23 +205,36 @@ class CertificateAuthority:
         # An unproven key may be that of another member, whom this must not remove.
         proven = {one.signing for one in self.members if one.is_signing_proven and one not in found}
         keys = {one.signing for one in found if one.is_signing_proven or one.signing not in proven}
-        for member in self.members:
-            if member.role != GridRole.OWNER and (member in found or member.signing in keys):
-                member.is_revoked = True
-        self._publish(now_s)
+        others = [one for one in self.members if one.role != GridRole.OWNER]
+        self._remove(now_s, [one for one in others if one in found or one.signing in keys])
         return self.revoked.lists[0]
 
     def merge(self, now_s: int, lists: Iterable[SignedByGrid]) -> None:
         """Apply lists that the grid has brought back to us, and sign their union if there is no such list yet."""
         for signed in lists:
             self.revoked.add(signed)
+        removed = []
         for member in self.members:
             is_listed = member.curve in self.revoked.curves or member.signing in self.revoked.signing_keys
             # It has joined while a restored backup had made us forget that its invitation was withdrawn.
             is_late = member.joined_s > self.revoked.invitations.get(member.invitation, member.joined_s)
-            if member.role != GridRole.OWNER and (is_listed or is_late):
-                member.is_revoked = True
-        self._publish(now_s)
+            if member.role != GridRole.OWNER and not member.is_revoked and (is_listed or is_late):
+                removed.append(member)
+        self._remove(now_s, removed)
+
+    def _remove(self, now_s: int, members: Collection[Member]) -> None:
+        for member in members:
+            member.is_revoked = True
+        self._publish(now_s, [used for member in members for used in member.invitations if used])
+
+    def find_revoked_user(self, identifier: bytes) -> Member | None:
+        """Return a removed machine that knows an invitation which is not withdrawn.
+
+        Releases before 0.4.0 left those valid, and an upgrade must not end them by itself.
+        """
+        if identifier in self.revoked.invitations:
+            return None
+        return next((one for one in self.members if one.is_revoked and identifier in one.invitations), None)
 
     def _publish(self, now_s: int, withdrawn: Collection[bytes] = ()) -> None:
         """Sign lists until they cover all removed members and `withdrawn`, and the latest is as complete as can be."""
@@ -230,11 +243,10 @@ class CertificateAuthority:
         in_use = {member.signing for member in self.members if not member.is_revoked}
         curves = [member.curve for member in removed]
         signing_keys = [member.signing for member in removed if member.signing not in in_use]
-        invitations = [*withdrawn, *(used for member in removed for used in member.invitations if used)]
         at_s = max([now_s, *(member.joined_s for member in self.members)])  # the clock may have been set back
         known = self.revoked
         while True:
-            chosen = _choose(known.invitations, invitations, REVOKED_EXTRAS_MAX)
+            chosen = _choose(known.invitations, list(withdrawn), REVOKED_EXTRAS_MAX)
             content = Revocation(
                 max(known.number, self.record.revocations) + 1,
                 _choose(known.curves, curves, REVOKED_MAX),
