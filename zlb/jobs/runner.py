@@ -39,6 +39,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
+from zlb.core.timers import Backoff
 from zlb.jobs.control import follow_order
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_store import KeeperStore
@@ -50,7 +51,7 @@ from zlb.wire.job_messages import JobGrant
 CLAIM_S = 5.0
 """How long to wait for an earlier runner that is about to exit."""
 LAST_COMMIT_S = 3.0
-RECONNECT_S = 2.0
+RECONNECT_S_MIN, RECONNECT_S_MAX = 2.0, 16.0
 LOOKUP_ROWS = 500
 
 log = logging.getLogger("zlb")
@@ -181,6 +182,7 @@ class _Round:
         rules, state_dir = self._rules, self._folder.state_dir
         if rules.endpoints == ():
             return LocalRunner(rules.workers_max or cores_here(), feed, _ignore_output)
+        pauses = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
         while self._folder.read_control().wanted != "cancelled":
             endpoints = tuple(map(Endpoint, rules.endpoints or ())) or find_grid_peers(state_dir)
             try:
@@ -199,7 +201,7 @@ class _Round:
                 self._folder.write_summary(
                     replace(self._summary, detail=clip(f"it is waiting for peers: {error}"))
                 )
-                time.sleep(RECONNECT_S)
+                time.sleep(pauses.take())
         raise _Cancelled
 
     def _read_grant(self) -> JobGrant | None:

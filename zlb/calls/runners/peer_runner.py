@@ -155,6 +155,7 @@ class PeerRunner:
         self._spare = SpareRunner()
         self._follow_order = follow_order
         self._answered = threading.Condition()
+        self._answered_at = 0.0
         self._accepted: dict[NodeId, str] = {}
         """Where we reached each peer that runs our functions. What it advertises may be another machine here."""
         self._refusals: dict[bool, str] = {}
@@ -238,10 +239,15 @@ class PeerRunner:
         self._reactor.call(step)
 
     def discover(self) -> None:
-        with self._answered:
-            while time.monotonic() < self._discover_until and threading.current_thread() is not self._thread:
-                if not self._answered.wait(self._link_s) and not self._calls.is_discovering():
-                    self._discover_until = 0
+        """Wait until no further peer has answered for as long as a link takes."""
+        while time.monotonic() < self._discover_until and threading.current_thread() is not self._thread:
+            left_s = self._answered_at + self._link_s - time.monotonic()
+            if left_s > 0:
+                time.sleep(left_s)
+            elif self._calls.is_discovering():
+                time.sleep(self._link_s)
+            else:
+                self._discover_until = 0
 
     def holds_back(self, needs: Needs) -> bool:
         return not self._failure and self._calls.holds_back(needs)
@@ -482,6 +488,7 @@ class PeerRunner:
             for kind in self._refusals.keys() - self._warned if self._accepted else ():
                 self._warned.add(kind)
                 log.warning("no functions run on %s", self._refusals[kind])
+            self._answered_at = time.monotonic()
             self._answered.notify_all()
 
     def _check_if_dead(self, node: NodeId) -> None:
