@@ -96,7 +96,7 @@ class Submission:
             if node
             else KeeperCalls(*place)
         )
-        self._has_begun = self._is_stored = False
+        self._has_begun = self._is_stored = self._has_adopted = False
 
     def __enter__(self) -> Submission:
         return self
@@ -143,7 +143,11 @@ class Submission:
             collected = stack.enter_context(closing(Collected(self.folder, is_new=True)))
             checkpoint = stack.enter_context(self._open_checkpoint(detached))
             queue = stack.enter_context(_open_queue(detached.program))
-            packer = _Packer(queue, detached, MapWriter(upload.append), collected, checkpoint)
+            # Keys are a third of the work. Nothing looks them up if there is neither a checkpoint nor a keeper to lose.
+            needs_keys = bool(detached.checkpoint or self.keeper.node) or self._has_adopted
+            packer = _Packer(
+                queue, detached, MapWriter(upload.append), collected, checkpoint if needs_keys else None
+            )
             packer.pack_rows()
             packer.pack_plan(self._complete_rules(detached.rules))
             upload.finish()
@@ -255,6 +259,7 @@ class Submission:
                         export_results(collected, path, folder.read_summary())
                         text = "the keeper of %s does not answer: its %d collected results are reused where they match"
                         log.warning(text, folder.job, count)
+                        self._has_adopted = True
                         return
 
     @contextmanager
@@ -298,7 +303,7 @@ class _Packer:
         detached: DetachedMap,
         writer: MapWriter,
         collected: Collected,
-        checkpoint: MapCheckpoint,
+        checkpoint: MapCheckpoint | None,
     ) -> None:
         self._map, self._writer, self._collected, self._checkpoint = detached, writer, collected, checkpoint
         self.name, self._directory = name_of(detached.function), os.getcwd()
@@ -315,7 +320,7 @@ class _Packer:
                 self.total += 1
 
     def _find(self, first: int, rows: Sequence[Sequence[Any]]) -> Sequence[StoredResult | None]:
-        found = self._checkpoint.find(first, rows)
+        found = self._checkpoint.find(first, rows) if self._checkpoint else [None] * len(rows)
         for position, row in enumerate(rows, first):
             self._notes[position] = self._map.note_item(position, row)
         return found
@@ -334,7 +339,7 @@ class _Packer:
             item = item._replace(outputs=self._pack_pickled(number, note.text, row))
         else:
             self._writer.add_plain(number, note.text, row)
-        digest = self._checkpoint.take_digest(self.total)
+        digest = self._checkpoint and self._checkpoint.take_digest(self.total)
         self._collected.add_item(
             number, item._replace(key=digest and LaterKey.from_digest(digest, self._directory))
         )
