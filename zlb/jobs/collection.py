@@ -43,8 +43,6 @@ from zlb.jobs.keeper_disk import KeptDelivery
 from zlb.membership.grid_target import find_grid_peers
 
 POLL_S_MIN, POLL_S_MAX = 0.05, 1.0
-LOCAL_POLL_S_MAX = 0.1
-"""Asking a keeper on this machine costs little, and the end of the job is noticed that much sooner."""
 RECONNECT_S = 5.0
 RUNNER_START_S = 10.0
 FILES_IN_FLIGHT = 4
@@ -94,7 +92,7 @@ class Collection:
 
     def _poll(self, waits: bool, deadline: float | None) -> Generator[bool]:
         """Collect page by page. After each, yield whether it is the last."""
-        pauses = Backoff(POLL_S_MIN, POLL_S_MAX if self._record.keeper else LOCAL_POLL_S_MAX)
+        pauses = Backoff(POLL_S_MIN, POLL_S_MAX)
         try:
             while True:
                 try:
