@@ -34,6 +34,12 @@ def test_the_kubernetes_manifest_fits_its_schema(root: Path) -> None:
 
 
 @pytest.fixture
+def environment(environment: dict[str, str]) -> dict[str, str]:
+    """The recipes call `zlb` by its name."""
+    return environment | {"PATH": os.path.dirname(sys.executable) + os.pathsep + environment["PATH"]}
+
+
+@pytest.fixture
 def owner(environment: dict[str, str], tmp_path: Path) -> Iterator[dict[str, str]]:
     """The environment of a grid's owner. The directory `zlb-cluster` has joined that grid."""
     variables = environment | {"ZLB_STATE_DIR": str(tmp_path / "owner")}
