@@ -237,4 +237,5 @@ def test_a_removed_machine_logs_each_members_refusal_once(capfd: pytest.CaptureF
             journal.on_event(NeighbourUp("desk"))
             journal.on_event(NeighbourRefused("desk", ErrorCode.DENIED, f"this machine {REMOVED}"))
             journal.on_event(NeighbourLost("desk", "silent"))
-    assert capfd.readouterr().out.splitlines() == ["desk joined", f"desk refused: this machine {REMOVED}"]
+    said = capfd.readouterr().out.splitlines()
+    assert said == ["desk joined", f"desk refused: this machine {REMOVED}", "desk left: silent"]

@@ -27,6 +27,8 @@ class EventLog:
         self._refusals = RefusalFilter()
         self._closed_to_us: set[str] = set()
         """The nodes that have told us of our removal from the grid. Each new attempt links for a moment."""
+        self._joined: set[str] = set()
+        """Those whose link was logged, so that its end is logged too."""
         self._writer = Writer(retry)
         self._dropped = 0
 
@@ -43,13 +45,15 @@ class EventLog:
         if self._refusals.is_repeated(event):
             return
         match event:
-            case NeighbourUp(node) | NeighbourLost(node) | NeighbourRefused(node) if (
-                node in self._closed_to_us
-            ):
+            case NeighbourUp(node) | NeighbourRefused(node) if node in self._closed_to_us:
+                pass
+            case NeighbourLost(node) if node in self._closed_to_us and node not in self._joined:
                 pass
             case NeighbourUp(node):
+                self._joined.add(node)
                 self.write("joined", f"{node} joined", node=node)
             case NeighbourLost(node, reason):
+                self._joined.discard(node)
                 self.write("left", f"{node} left: {reason}", node=node, reason=reason)
             case NeighbourRefused(where, code, detail):
                 self.warn("refused", f"{where} refused: {detail}", where=where, code=int(code), detail=detail)
