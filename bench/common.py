@@ -12,6 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import chdir
 from datetime import UTC, datetime
 from importlib import metadata
 from pathlib import Path
@@ -63,6 +64,29 @@ def open_window(seconds: float) -> Callable[[int], bool]:
         return overdue_s < 0 or samples < SAMPLES_MIN
 
     return is_open
+
+
+def time_call(function: Callable[[], object]) -> float:
+    began = time.perf_counter()
+    function()
+    return time.perf_counter() - began
+
+
+def measure_parts(
+    measures: Mapping[str, Callable[[], dict[str, float]]], parts: Sequence[str], rounds: int
+) -> dict[str, list[dict[str, float]]]:
+    """Return the figures of each round for the named `parts`, or for all if none is named.
+
+    Each measurement runs in a new directory, which also takes the state and caches of zlb and GNU parallel.
+    """
+    found: dict[str, list[dict[str, float]]] = {part: [] for part in parts or measures}
+    for _ in range(rounds):
+        for part, figures in found.items():
+            with tempfile.TemporaryDirectory() as directory, chdir(directory):
+                for variable in ("ZLB_STATE_DIR", "XDG_CACHE_HOME", "PARALLEL_HOME"):
+                    os.environ[variable] = directory
+                figures.append(measures[part]())
+    return found
 
 
 def read_cpu_s(pid: int) -> float:
@@ -129,6 +153,18 @@ def print_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     table.insert(1, tuple("-" * width for width in widths))
     for row in table:
         print("| " + " | ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + " |")
+
+
+def print_figures(found: dict[str, list[dict[str, float]]]) -> None:
+    summary = summarize_rounds(found)
+    print_table(
+        ("", "median", "min", "max"),
+        [
+            (name, *(f"{value:,.{3 if value < 10 else 0}f}" for value in spread.values()))
+            for part in summary.values()
+            for name, spread in part.items()
+        ],
+    )
 
 
 def draw(name: str, save: bool, fill: Callable[[Any], Any]) -> None:

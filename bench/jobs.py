@@ -9,10 +9,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import chdir, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from unittest import mock
@@ -20,7 +19,6 @@ from unittest import mock
 import click
 import common
 import psutil
-from overnight import print_figures, time_call
 from remote_calls import burn
 
 import zlb
@@ -40,8 +38,8 @@ def run(*command: str, lines: bytes = b"") -> str:
 def measure_commands(count: int) -> dict[str, float]:
     lines = "".join(f"{number}\n" for number in range(count)).encode()
     words = "run", "--quiet", "-j2", "true"
-    attached = time_call(partial(run, *ZLB, *words, lines=lines))
-    bare = time_call(partial(run, sys.executable, "-c", WITHOUT_JOURNAL, *words, lines=lines))
+    attached = common.time_call(partial(run, *ZLB, *words, lines=lines))
+    bare = common.time_call(partial(run, sys.executable, "-c", WITHOUT_JOURNAL, *words, lines=lines))
 
     def detach() -> None:
         run(*ZLB, "wait", "--quiet", run(*ZLB, words[0], "--detach", *words[1:], lines=lines))
@@ -49,7 +47,7 @@ def measure_commands(count: int) -> dict[str, float]:
     return {
         "trivial commands, items/s": count / attached,
         "trivial commands, time with a journal / without": attached / bare,
-        "trivial commands, rate detached / attached": attached / time_call(detach),
+        "trivial commands, rate detached / attached": attached / common.time_call(detach),
     }
 
 
@@ -58,10 +56,10 @@ def measure_calls(seconds: float) -> dict[str, float]:
     items = [0.01 + number * 1e-9 for number in range(max(2, int(seconds * 200)))]
     with zlb.Grid(2) as grid:
         list(grid.map(burn, items[:20], checkpoint="warm.db"))
-        attached = time_call(lambda: list(grid.map(burn, items, checkpoint="with.db")))
+        attached = common.time_call(lambda: list(grid.map(burn, items, checkpoint="with.db")))
         with mock.patch.object(zlb.Grid, "_open_journal", return_value=None):
-            bare = time_call(lambda: list(grid.map(burn, items, checkpoint="without.db")))
-        detached = time_call(lambda: grid.map(burn, items, detach=True).result())
+            bare = common.time_call(lambda: list(grid.map(burn, items, checkpoint="without.db")))
+        detached = common.time_call(lambda: grid.map(burn, items, detach=True).result())
     return {
         "10 ms calls, time with a journal / without": attached / bare,
         "10 ms calls, rate detached / attached": attached / detached,
@@ -74,7 +72,9 @@ def measure_size(count: int) -> dict[str, float]:
         job = zlb.Grid(2).map(abs, range(size), detach=True)
         figures[f"{size:,} items, keeper's peak MB"] = watch_runner(job) / 1e6
     for words in (("status",), ("logs", "--failed")):
-        figures[f"{count:,} items, zlb {' '.join(words)}, s"] = time_call(partial(run, *ZLB, *words, job.id))
+        figures[f"{count:,} items, zlb {' '.join(words)}, s"] = common.time_call(
+            partial(run, *ZLB, *words, job.id)
+        )
     folder = JobFolder.locate(Path(os.environ["ZLB_STATE_DIR"]), job.id)
     figures[f"{count:,} items, bytes per item on disk"] = folder.measure() / count
     assert sum(job) == sum(range(count))
@@ -104,13 +104,8 @@ def main(rounds: int, seconds: float, save: bool, parts: Sequence[str], items: i
         "calls": partial(measure_calls, seconds),
         "size": partial(measure_size, many),
     }
-    found: dict[str, list[dict[str, float]]] = {part: [] for part in parts or measures}
-    for _ in range(rounds):
-        for part, figures in found.items():
-            with tempfile.TemporaryDirectory() as directory, chdir(directory):
-                os.environ["ZLB_STATE_DIR"] = os.environ["XDG_CACHE_HOME"] = directory
-                figures.append(measures[part]())
-    print_figures(found)
+    found = common.measure_parts(measures, parts, rounds)
+    common.print_figures(found)
     if save:
         common.record("jobs", {"items": items, "many": many, "seconds": seconds}, found)
 

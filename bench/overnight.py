@@ -10,10 +10,9 @@ import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, chdir, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -52,12 +51,6 @@ with LocalCluster(worker_config=WorkerConfig(cores=2)) as cluster:
 """Unlike the others, it discards the output: by default it would write two files for each task."""
 
 
-def time_call(function: Callable[[], object]) -> float:
-    began = time.perf_counter()
-    function()
-    return time.perf_counter() - began
-
-
 def run_python(source: str, *arguments: object) -> list[float]:
     output = subprocess.check_output([sys.executable, "-c", source, *map(str, arguments)])
     return list(map(float, output.split()))
@@ -76,7 +69,7 @@ def measure_commands(count: int, other: Path | None, hyperqueue: str) -> dict[st
     lines = "".join(f"{number}\n" for number in range(count)).encode()
 
     def rate(*command: str) -> float:
-        return count / time_call(
+        return count / common.time_call(
             partial(subprocess.run, command, input=lines, check=True, capture_output=True)
         )
 
@@ -147,7 +140,7 @@ def measure_checkpoint(seconds: float, results: int) -> dict[str, float]:
     with zlb.Grid(2) as grid:
         list(grid.map(burn, items[:20], checkpoint="warm.db"))
         plain, stored = (
-            time_call(lambda path=path: list(grid.map(burn, items, checkpoint=path)))  # type: ignore[misc]
+            common.time_call(lambda path=path: list(grid.map(burn, items, checkpoint=path)))  # type: ignore[misc]
             for path in (None, "sweep.db")
         )
     figures = {"10 ms calls, time with a checkpoint / without": stored / plain}
@@ -169,25 +162,13 @@ def measure_file(size: int) -> dict[str, float]:
         peer_kb = int(Path(f"/proc/{peer.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
         with zlb.Grid(endpoint) as grid:
             grid.submit(len, data[:1]).result()
-            argument_rate = size / time_call(lambda: grid.submit(len, data).result())
+            argument_rate = size / common.time_call(lambda: grid.submit(len, data).result())
     return {
         "input file, MB/s": file_rate / MB,
         "input file / array argument": file_rate / argument_rate,
         "input file, submitter's peak MB": submitter_kb / 1000,
         "input file, peer's peak MB": peer_kb / 1000,
     }
-
-
-def print_figures(found: dict[str, list[dict[str, float]]]) -> None:
-    summary = common.summarize_rounds(found)
-    common.print_table(
-        ("", "median", "min", "max"),
-        [
-            (name, *(f"{value:,.{3 if value < 10 else 0}f}" for value in spread.values()))
-            for part in summary.values()
-            for name, spread in part.items()
-        ],
-    )
 
 
 @click.command(help=__doc__)
@@ -229,14 +210,8 @@ def main(
         "output": partial(measure_output, megabytes * MB // 5),
         "reference": partial(measure_reference, megabytes * MB // 4),
     }
-    found: dict[str, list[dict[str, float]]] = {part: [] for part in parts or measures}
-    for _ in range(rounds):
-        for part, figures in found.items():
-            with tempfile.TemporaryDirectory() as directory, chdir(directory):
-                os.environ["ZLB_STATE_DIR"] = os.environ["PARALLEL_HOME"] = directory
-                os.environ["XDG_CACHE_HOME"] = directory
-                figures.append(measures[part]())
-    print_figures(found)
+    found = common.measure_parts(measures, parts, rounds)
+    common.print_figures(found)
     if save:
         common.record("overnight", {"items": items, "results": results, "megabytes": megabytes}, found)
 
