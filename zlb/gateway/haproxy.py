@@ -12,13 +12,13 @@ import asyncio
 import csv
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import MS
+from zlb.drivers.async_waits import wait_until
 from zlb.drivers.system.sockets import open_unix_connection
 from zlb.protocols.gateway.router import Router
 
@@ -73,8 +73,7 @@ class Haproxy:
     async def run(self, stopped: asyncio.Event) -> None:
         """Keep HAProxy up to date until `stopped`. Report once if it does not answer, and go on trying."""
         while not stopped.is_set():
-            with suppress(TimeoutError):
-                await asyncio.wait_for(stopped.wait(), ROUND_S)
+            await wait_until(stopped, ROUND_S)
             try:
                 await self.update(time.monotonic_ns())
                 self._complain("")

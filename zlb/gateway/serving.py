@@ -25,6 +25,7 @@ from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
+from zlb.drivers.async_waits import wait_until
 from zlb.drivers.dns import with_own_address
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
@@ -135,9 +136,7 @@ class Gateway:
                 look_at = time.monotonic() + LOOK_S
                 self._follow_files()
                 self.proxy.upstream.expire()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PERIOD_NS / SECOND):  # `wait_for` would make a task each time
-                    await stopped.wait()
+            await wait_until(stopped, PERIOD_NS / SECOND)
 
     def _log(self, served: Served) -> None:
         for log in self._logs:

@@ -19,12 +19,12 @@ from zlb.core import humanize, limits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import decode_pem
 from zlb.core.timers import Backoff
+from zlb.drivers.async_waits import run_until, wait_until
 from zlb.drivers.input_files import read_chunks
 from zlb.mining.hashers import HashingWork
 from zlb.mining.options import PoolOptions
 from zlb.mining.rig import Rig
 from zlb.mining.urls import ServerUrl
-from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.headers import Solution, difficulty_of
 from zlb.protocols.mining.pool_session import (
     LoginRefused,

@@ -23,6 +23,7 @@ from zlb.core.events import (
     WorkCredited,
     WorkerAccused,
 )
+from zlb.drivers.async_waits import run_until, wait_until
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_target import GridTarget
 from zlb.mining.events import (
@@ -35,7 +36,6 @@ from zlb.mining.events import (
 )
 from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
 from zlb.mining.store import MiningStore
-from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import POOL, parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes

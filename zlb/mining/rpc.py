@@ -16,9 +16,9 @@ from msgspec import Struct
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import COOKIE_BYTES_MAX, RPC_ANSWER_BYTES_MAX, TEXT_BYTES_MAX
 from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.async_waits import in_daemon_thread
 from zlb.drivers.input_files import read_chunks
 from zlb.mining.urls import ServerUrl
-from zlb.mining.waiting import in_daemon_thread
 
 T = TypeVar("T")
 TIMEOUT_S = 30.0

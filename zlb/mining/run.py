@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from zlb.drivers.async_waits import run_until
 from zlb.drivers.extras import require_extra
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
@@ -15,7 +16,6 @@ from zlb.mining.options import PoolOptions, SoloOptions
 from zlb.mining.pool import PoolMining
 from zlb.mining.rig import Reporter, open_rig
 from zlb.mining.rpc import NodeRpc
-from zlb.mining.waiting import run_until
 from zlb.protocols.mining.addresses import POOL
 
 

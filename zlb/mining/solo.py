@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.async_waits import run_until, wait_until
 from zlb.mining import transactions
 from zlb.mining.block_keeper import BlockKeeper
 from zlb.mining.hashers import HashingWork
@@ -40,7 +41,6 @@ from zlb.mining.rig import Reporter, Rig
 from zlb.mining.rpc import NodeNotReady, NodeRpc, NodeUnavailable
 from zlb.mining.stratum_server import StratumServer
 from zlb.mining.template_source import ChainInfo, TemplateSource
-from zlb.mining.waiting import run_until, wait_until
 from zlb.protocols.mining.accounts import MinedBlock, Settlement
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.headers import BIP320_MASK, HASHES, HeaderTemplate, Solution, expected_hashes

@@ -6,18 +6,16 @@ gone. Each question therefore gets a daemon thread, which holds up neither other
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from typing import TypeVar
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
+from zlb.drivers.async_waits import in_daemon_thread
 from zlb.jobs.folder import JOBS
 from zlb.jobs.local_run import RunView
 from zlb.jobs.lookup import RunFinder
@@ -65,7 +63,7 @@ class RunLink:
         if self._peers and self._seen:
             self._peers.dial([Endpoint(peer.endpoint) for peer in self._seen.peers if peer.endpoint])
         try:
-            self.summaries = await _run_in_thread(lambda: self._finder.list_jobs(with_reported=False))
+            self.summaries = await in_daemon_thread(lambda: self._finder.list_jobs(with_reported=False))
         except OSError as error:
             log.warning("cannot list maps and commands: %s", error)
         is_busy = any(summary.is_open for summary in self.summaries)
@@ -86,8 +84,8 @@ class RunLink:
     async def ask(self, job: str, question: Callable[[RunView], T]) -> T:
         """Raise `ZlbError`, which may be the keeper's refusal."""
         try:
-            view = self._views.pop(job, None) or await _run_in_thread(lambda: self._finder.find(job))
-            answer = await _run_in_thread(lambda: question(view))
+            view = self._views.pop(job, None) or await in_daemon_thread(lambda: self._finder.find(job))
+            answer = await in_daemon_thread(lambda: question(view))
         except ZlbError:
             raise
         except OSError as error:
@@ -98,17 +96,3 @@ class RunLink:
 
     def expect_change(self) -> None:
         self._signs = None
-
-
-async def _run_in_thread(work: Callable[[], T]) -> T:
-    result: Future[T] = Future()
-    result.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            result.set_result(work())
-        except Exception as error:  # noqa: BLE001 - it is raised in the waiting task
-            result.set_exception(error)
-
-    threading.Thread(target=run, name="zlb-runs", daemon=True).start()
-    return await asyncio.wrap_future(result)

@@ -7,7 +7,7 @@ import logging
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from aiohttp.http import HttpProcessingError
 from zlb.core.endpoints import join_address
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
+from zlb.drivers.async_waits import wait_until
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.stop_token import StopToken
 from zlb.gateway.certificate import CertificateFiles
@@ -90,8 +91,7 @@ async def _serve(
     async def repeat(step: Callable[[], Awaitable[None]], period_s: float) -> None:
         while not stopping.is_set():
             await step()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(stopping.wait(), period_s)
+            await wait_until(stopping, period_s)
 
     tls = (
         CertificateFiles(options.certificate, options.key or options.certificate)

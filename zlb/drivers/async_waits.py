@@ -1,4 +1,4 @@
-"""Waiting in the mining loop."""
+"""Ways to wait in an asyncio loop, for mining, the gateway and the web server."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 async def wait_until(event: asyncio.Event, seconds: float) -> bool:
     """Return whether the event was set in time."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
+        async with asyncio.timeout(seconds):  # `wait_for` would make a task each time
             await event.wait()
     return event.is_set()
 
@@ -31,7 +31,7 @@ async def in_daemon_thread(function: Callable[[], T]) -> T:
         except Exception as error:  # noqa: BLE001 - raised in the caller
             future.set_exception(error)
 
-    threading.Thread(target=run, name="zlb-mining-call", daemon=True).start()
+    threading.Thread(target=run, name="zlb-blocking-call", daemon=True).start()
     return await asyncio.wrap_future(future)
 
 
