@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS, SECOND
-from zlb.drivers.system.close_watch import CloseWatch
+from zlb.drivers.system.inotify import CloseWatch
 from zlb.drivers.system.locks import is_open_for_writing
 
 QUIET_NS = 500 * MS

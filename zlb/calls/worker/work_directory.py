@@ -32,7 +32,7 @@ from zlb.calls.worker.placed_files import FileEntry, PlacedFile
 from zlb.calls.worker.results import DISCARDED_TOPIC, notices, report_discarded
 from zlb.calls.worker.stray_files import name_stray
 from zlb.drivers.file_names import check_name, encode_name
-from zlb.drivers.system.directory_watch import DirectoryWatch
+from zlb.drivers.system.inotify import DirectoryWatch
 from zlb.drivers.system.raw_files import file_type
 
 NESTED = ".zlb"
