@@ -20,7 +20,6 @@ from zlb.peer.idle_policy import (
     IdleDetector,
     IdleMonitor,
     describe_idle_detection,
-    join_words,
     minute_of_day,
 )
 
@@ -271,7 +270,6 @@ def test_what_is_watched_is_told(tmp_path: Path) -> None:
     assert describe_idle_detection(nothing) == (
         "idle only: watching terminals; this system cannot monitor processor use, input devices and batteries"
     )
-    assert join_words(["a", "b"]) == "a and b"
 
 
 @pytest.mark.parametrize(

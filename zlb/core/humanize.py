@@ -79,6 +79,17 @@ def count(n: int, noun: str) -> str:
     return f"{number(n)} {noun}{'' if n == 1 else 's'}"
 
 
+def join_words(names: Sequence[str]) -> str:
+    """Return `a, b and c`."""
+    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
+
+
+def list_some(names: Sequence[str], most: int) -> str:
+    """Return `a, b and 3 more`: at most so many names, and the number of the others."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
+
+
 def shorten(text: str) -> str:
     """Return a text without the random parts of node ids (`ready-quail`) and without the keys in endpoints."""
     return _OF_MACHINES.sub(r"\1", text)

@@ -8,9 +8,10 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import NamedTuple
 
+from zlb.core.humanize import join_words
 from zlb.core.limits import SECOND
 from zlb.drivers.lending import (
     DAY_MINUTES,
@@ -185,8 +186,3 @@ def describe_idle_detection(machine: ActivitySource) -> str:
         return "idle only: activity cannot be detected on this system, so this peer will not compute"
     line = f"idle only: watching {join_words(tells)}"
     return line + (f"; this system cannot monitor {join_words(silent)}" if silent else "")
-
-
-def join_words(names: Sequence[str]) -> str:
-    """Return `a, b and c`."""
-    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)

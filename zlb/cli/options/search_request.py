@@ -10,6 +10,7 @@ from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_s
 from zlb.cli.options.kernel_params import merge_params
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.options.types import ONE_PER_CORE
+from zlb.core import humanize
 from zlb.core.config import Method, Scheme
 from zlb.core.ids import Endpoint
 from zlb.core.limits import TEXT_BYTES_MAX
@@ -305,5 +306,4 @@ def _require_lengths(flags: SubmitFlags, kernel: Kernel) -> None:
 
 def _join_options(names: list[str]) -> str:
     """Return options as people write them: `--a, --b and --c`."""
-    *others, last = (f"--{name}" for name in names)
-    return f"{', '.join(others)} and {last}".replace("_", "-")
+    return humanize.join_words([f"--{name}" for name in names]).replace("_", "-")

@@ -183,7 +183,7 @@ class MembersType(TextType[dict[NodeId, Endpoint]]):
     def parse(self, text: str) -> dict[NodeId, Endpoint]:
         """The members, each once."""
         members: dict[NodeId, Endpoint] = {}
-        for piece in filter(None, re.split(r"[\s,]+", text)):
+        for piece in endpoints.split(text):
             name, mark, endpoint = piece.partition("=")
             if not mark:
                 raise ValueError(f"{piece!r} is not ID=ENDPOINT, like a=tcp://127.0.0.1:7101")

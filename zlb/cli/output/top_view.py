@@ -110,9 +110,8 @@ def _summarize(seen: Observation) -> str:
 
 def _name_hidden(nodes: Sequence[str]) -> list[str]:
     """Name the peers that cannot be dialled from here, in a line if there are any."""
-    more = f" and {len(nodes) - HIDDEN_SHOWN_MAX} more" if len(nodes) > HIDDEN_SHOWN_MAX else ""
-    names = ", ".join(humanize.shorten(node) for node in nodes[:HIDDEN_SHOWN_MAX])
-    return [f"peers not reached from here: {names}{more}"] if nodes else []
+    names = humanize.list_some([humanize.shorten(node) for node in nodes], HIDDEN_SHOWN_MAX)
+    return [f"peers not reached from here: {names}"] if nodes else []
 
 
 def _list_devices(seen: Observation) -> list[str]:
@@ -141,8 +140,7 @@ def _list_functions(seen: Observation) -> list[str]:
             groups.setdefault(status.functions, []).append(humanize.shorten(peer.node))
     lines = []
     for functions, names in groups.items():
-        more = f" and {len(names) - HIDDEN_SHOWN_MAX} more" if len(names) > HIDDEN_SHOWN_MAX else ""
-        lines.append(f"{', '.join(names[:HIDDEN_SHOWN_MAX])}{more}: {humanize.text(functions)}")
+        lines.append(f"{humanize.list_some(names, HIDDEN_SHOWN_MAX)}: {humanize.text(functions)}")
     return lines
 
 
