@@ -141,7 +141,7 @@ def list_files(address: str, long: bool) -> None:
 def tree(address: str) -> None:
     """List a directory recursively, as a tree."""
     with _remote(address) as (client, path):
-        _write_line(encode_name(address))
+        click.echo(encode_name(address))
         _draw_tree(client, path, b"")
 
 
@@ -354,7 +354,7 @@ def _draw_tree(client: FileClient, path: bytes, indent: bytes) -> None:
     entries = list(client.list(path))
     for number, entry in enumerate(entries, 1):
         is_last = number == len(entries)
-        _write_line(indent + ("└── " if is_last else "├── ").encode() + _shown_name(entry.name))
+        click.echo(indent + ("└── " if is_last else "├── ").encode() + _shown_name(entry.name))
         if _is_directory(entry.attributes):
             below = indent + ("    " if is_last else "│   ").encode()
             _draw_tree(client, path.rstrip(b"/") + b"/" + entry.name, below)
@@ -367,16 +367,12 @@ def _print_entry(name: bytes, found: Attributes, long: bool) -> None:
         rights = stat.filemode(kinds.get(found.kind.name, 0) | found.mode)
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(found.modified_ns / 1e9))
         line = f"{rights}  {found.size:>14,}  {when}  ".encode() + line
-    _write_line(line)
+    click.echo(line)
 
 
 def _shown_name(name: bytes) -> bytes:
     """Return the name, on a terminal without control characters."""
     return humanize.text(decode_name(name)).encode() if sys.stdout.isatty() else name
-
-
-def _write_line(line: bytes) -> None:
-    click.echo(line)
 
 
 @contextmanager

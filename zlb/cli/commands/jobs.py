@@ -335,9 +335,6 @@ def credit(
         click.echo("no peer has contributed anything yet", err=True)
 
 
-ALL = (jobs, wait, status, result, cancel, pause, resume, priority, peers, credit)
-
-
 def _steer(job: JobId | None, status: str, tracker: Endpoints, json: bool) -> None:
     from zlb.protocols.tracker import commands
 

@@ -64,12 +64,12 @@ def is_memory_short(root: str = "/") -> bool:
     return True
 
 
-def measure_machine_memory(root: str = "/") -> tuple[int, int]:
+def measure_machine_memory() -> tuple[int, int]:
     """Return the bytes in use and in all, of the machine or of the cgroup with the lowest limit."""
     import psutil
 
     memory = psutil.virtual_memory()
-    total, used = min([(memory.total, memory.total - memory.available), *_read_cgroup_memory(root)])
+    total, used = min([(memory.total, memory.total - memory.available), *_read_cgroup_memory("/")])
     return used, total
 
 

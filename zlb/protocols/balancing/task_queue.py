@@ -84,8 +84,8 @@ class TaskQueue(Core):
     ) -> None:
         super().__init__()
         self.me, self.slots, self.policy, self.config = me, slots, policy, config
-        self.finished = self.refused = 0
-        """Results of our own slots, and tasks that others refused."""
+        self.refused = 0
+        """Tasks that others refused."""
         self.calls_ns = 0
         """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice."""
         self._rng = rng
@@ -288,7 +288,6 @@ class TaskQueue(Core):
             if result is None:
                 self._tasks.wait(held)
             else:
-                self.finished += 1
                 if held.failures and not result.error:
                     self._failing.on_success(now, self.me, held.task.search.kernel, held.failures)
                 self._finish(held, result)

@@ -145,7 +145,7 @@ class PushServer(Core):
             unread, self.clients[src].unread = self.clients[src].unread, 0
             if message.insists or not message.server or unread >= FEED_REPLAY_MAX:
                 self._tell_servers_to([src])
-                self._replay(now, src, stamp)
+                self._replay(src, stamp)
         else:
             server = self.me if message.insists or message.server else self._choose_server()
             if server == self.me:
@@ -300,7 +300,7 @@ class PushServer(Core):
         for (epoch, previous), sinks in alike.items():
             self._multicast(sinks, FeedPush(self.feed, epoch, previous, *update))
 
-    def _replay(self, now: int, node: NodeId, stamp: tuple[int, int]) -> None:
+    def _replay(self, node: NodeId, stamp: tuple[int, int]) -> None:
         """Push the updates since `stamp` that `node` would have got, then the newest one."""
         client = self.clients[node]
         client.stamp = stamp
@@ -330,7 +330,7 @@ class PushServer(Core):
         sink = NodeId(row.sink)
         self.clients[sink] = _Sink(sink, row, stamp)
         self._tell_servers_to([sink])
-        self._replay(now, sink, stamp)
+        self._replay(sink, stamp)
         self._broadcast([row])
 
     def _take_over(self, now: int, row: Subscription, since: int) -> None:
