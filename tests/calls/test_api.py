@@ -109,10 +109,13 @@ def test_a_call_starts_as_often_as_retries_allows(grid, tmp_path, retries):
 def test_output_is_live_separate_and_complete(grid, capsys, tmp_path):
     wait, lines = make_gate(tmp_path / "go"), "".join(f"{n} {'€' * 20}\n" for n in range(5_000))
     future = grid.submit(lambda: (print("started", file=sys.stderr), wait(), print(lines, end="")))
-    wait_until(lambda: future.running() and sys.stderr.getvalue())
+    wait_until(lambda: future.running() and "started\n" in sys.stderr.getvalue())
     (tmp_path / "go").touch()
     future.result()
-    assert capsys.readouterr() == (lines, "started\n")
+    # Calls that an earlier test has cancelled on this grid may still print, so only this call's lines count.
+    out, err = capsys.readouterr()
+    assert (out.count(lines), out.count("€"), out.count("started")) == (1, lines.count("€"), 0)
+    assert (err.count("started\n"), err.count("€")) == (1, 0), err[-2_000:]
     futures = [grid.submit(print, n) for n in range(100)]
     assert [future.result() or future.output for future in futures] == [f"{n}\n" for n in range(100)]
 
