@@ -61,21 +61,19 @@ class Doubts:
 
     def select_reached(self, variables: Collection[Variable]) -> list[Variable]:
         with self._lock:
-            try:
-                self._walk_pickles()
-                return list(filter(self._walk.has_met, variables))
-            except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
-                return list(variables)
+            return self._find_reached(variables, is_new=True)
+
+    def _find_reached(self, variables: Collection[Variable], is_new: bool) -> list[Variable]:
+        """Variables that are not new can have been reached only if the latest pickles name something new."""
+        try:
+            has_grown = self._walk_pickles()
+            return list(filter(self._walk.has_met, variables)) if has_grown or is_new else []
+        except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
+            return list(variables)
 
     def _warn_about_reached(self, is_new: bool = False) -> None:
         with self._lock:
-            try:
-                if not (self._walk_pickles() or is_new):
-                    return
-                reached = list(filter(self._walk.has_met, self._texts))
-            except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
-                reached = list(self._texts)
-            for variable in reached:
+            for variable in self._find_reached(self._texts, is_new):
                 topic, text = self._texts.pop(variable)
                 warn_once(topic, text)
                 self._on_warning(topic, variable)

@@ -45,12 +45,8 @@ class WorkerReports:
 
     def _compare(self, name: str, digest: str, where: str) -> None:
         value = os.environ.get(name)
-        if digest == digest_text(value):
-            self.environment.setdefault(name, digest)
+        if _note_read(self.environment, name, digest, digest_text(value), where):
             self.agreeing[name] = value
-        else:
-            self.environment[name] = digest
-            _warn(name, where)
 
     def check_environment(self) -> None:
         """Warn if the program has changed a variable since its workers have read it."""
@@ -104,13 +100,19 @@ class LateReports:
                 self._compare(entry[1:], digest, where)
 
     def _compare(self, name: str, digest: str, where: str) -> None:
-        if name in self._expected.sent or len(self.environment) >= VARIABLES_MAX:
-            return
-        if digest == self._expected.environment.get(name, digest_text(None)):
-            self.environment.setdefault(name, digest)
-        else:
-            self.environment[name] = digest
-            _warn(name, where)
+        if name not in self._expected.sent and len(self.environment) < VARIABLES_MAX:
+            ours = self._expected.environment.get(name, digest_text(None))
+            _note_read(self.environment, name, digest, ours, where)
+
+
+def _note_read(read: dict[str, str], name: str, digest: str, ours: str, where: str) -> bool:
+    """Record a worker's digest of an environment variable. Return whether it equals ours, and warn if not."""
+    if digest == ours:
+        read.setdefault(name, digest)
+    else:
+        read[name] = digest
+        _warn(name, where)
+    return digest == ours
 
 
 def explain_variable(name: str, where: str) -> str:

@@ -37,11 +37,6 @@ class Notices:
             self._topics.add(topic)
             self._pending.append((topic, text))
 
-    def restart(self) -> None:
-        """Begin to serve another submitter, of this release."""
-        self.are_understood = True
-        self._topics.clear()
-
     def take(self) -> list[tuple[str, str]]:
         while self.before_next:
             self.before_next.pop()()
