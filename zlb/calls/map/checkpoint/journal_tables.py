@@ -149,6 +149,7 @@ def read_attempts(
         condition += f" AND ({HAS_TEXT})"
     select = f"""SELECT {COLUMNS}, position FROM attempts WHERE position > :after AND position <= :until AND {condition}
         ORDER BY position LIMIT {query.size}"""
+    after = min(after, last)  # a peer may be asked for a position that SQLite cannot hold
     values = {"after": max(after, first - 1), "until": until, "last": last, "text": query.text}
     page: list[Attempt] = []
     size = 0
