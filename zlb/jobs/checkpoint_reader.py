@@ -103,9 +103,8 @@ class _StandIn(SimpleNamespace):
         pass
 
     def __setstate__(self, state: Any) -> None:
-        parts = (
-            state if isinstance(state, tuple) and len(state) == 2 else (state,)
-        )  # the second has the slots
+        # The second of a pair has the slots.
+        parts = state if isinstance(state, tuple) and len(state) == 2 else (state,)
         if all(isinstance(part, dict | None) for part in parts):
             for part in parts:
                 vars(self).update(part or {})

@@ -103,9 +103,7 @@ def begin_job(state_dir: str, job: str) -> int:
 def write_pieces(state_dir: str, job: str, pieces: list[tuple[str, int, bytes]]) -> None:
     """Each piece has the name of its file and its offset. They are durable afterwards."""
     folder = JobFolder.locate(Path(state_dir), job)
-    if (
-        shutil.disk_usage(folder.path).free < KEEPER_FREE_BYTES_MIN
-    ):  # another job has taken the room meanwhile
+    if shutil.disk_usage(folder.path).free < KEEPER_FREE_BYTES_MIN:  # another job has taken the room
         raise OSError(errno.ENOSPC, explain_full(0))
     for name, offset, data in pieces:
         descriptor = os.open(_locate_data(folder, name), os.O_WRONLY | os.O_CREAT | O_BINARY, 0o600)

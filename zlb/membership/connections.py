@@ -94,9 +94,8 @@ def _catch_up(grid: GridMembership) -> None:
     from zlb.membership.catch_up import catch_up
 
     catch_up(grid)
-    if (
-        grid.is_owner and grid.record.revocations
-    ):  # a list of release 0.3.0 lacks signing keys and invitations
+    # A list of release 0.3.0 lacks signing keys and invitations.
+    if grid.is_owner and grid.record.revocations:
         grid.unite_revocations()
 
 

@@ -93,9 +93,8 @@ class Upkeep:
         path = self._grid.state_dir / GRID_FILE
         try:
             status = path.stat()
-        except (
-            OSError
-        ):  # the machine has left the grid; peers stop, and the rest stays a member until it ends
+        except OSError:
+            # The machine has left the grid. Peers stop, and other processes stay members until they end.
             return
         version = status.st_ino, status.st_mtime_ns, status.st_size
         if version == self._version:

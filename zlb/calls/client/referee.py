@@ -51,9 +51,8 @@ class Referee:
 
     def note_guest(self, node: str, endpoint: str) -> None:
         """Note where we have reached a guest."""
-        self._guests = self._guests | {
-            find_machine(node): _find_address(endpoint)
-        }  # other threads iterate over it
+        # It is replaced rather than changed, because other threads iterate over it.
+        self._guests = self._guests | {find_machine(node): _find_address(endpoint)}
 
     def list_aliases(self, node: str) -> set[str]:
         """Return the machines that share one vote with that node, including its own."""

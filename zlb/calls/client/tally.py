@@ -243,13 +243,9 @@ def name_script() -> str:
     if "ipykernel" in sys.modules:
         return "notebook"
     directory, name = os.path.split(sys.argv[0] if sys.argv else "")
-    return (
-        "python"
-        if name in ("", "-", "-c")
-        else os.path.basename(directory)
-        if name == "__main__.py"
-        else name
-    )
+    if name in ("", "-", "-c"):
+        return "python"
+    return os.path.basename(directory) if name == "__main__.py" else name
 
 
 def _fit(text: str, size: int) -> str:

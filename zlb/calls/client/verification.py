@@ -135,10 +135,10 @@ class Poll(ABC):
                 if self._referee.is_volunteer(answer.where):
                     self._referee.credit(answer.where)
             elif is_proven and self._check.is_deterministic and contradict(answer, verdict):
-                earlier = ", and its results that were already delivered may be wrong" * bool(
-                    self._check.share
-                )
-                self._referee.ban(answer.where, f"two trusted runs agree on another result{earlier}")
+                why = "two trusted runs agree on another result"
+                if self._check.share:
+                    why += ", and its results that were already delivered may be wrong"
+                self._referee.ban(answer.where, why)
 
 
 class Quorum(Poll):
@@ -191,7 +191,7 @@ class Quorum(Poll):
         names = ", ".join(given.where for given in answers)
         if all(agree(answers[0], given) for given in answers[1:]):
             has_aliases = any(len(self._referee.list_aliases(given.where)) > 1 for given in answers)
-            remedy = "add a machine" + " (guests at one address count once)" * has_aliases
+            remedy = "add a machine (guests at one address count once)" if has_aliases else "add a machine"
             return f"{needed}, but {f'only {names}' if names else 'none'} can run it: {remedy}"
         if error := next((error for given in answers for error in given.errors.values()), None):
             return f"{needed}, but {names} differ, and one has raised {error!r:.200}"

@@ -319,9 +319,8 @@ def _translate_for_old_peers(code: CommandCode, settings: CommandSettings) -> li
     sends_variables = settings.forced_variables or any(
         value is not None for _, value in settings.named_variables
     )
-    appends = not settings.is_isolated and any(
-        appends for _, appends in code.redirections
-    )  # to a returned file
+    # A command that is not isolated may append to a file that is returned.
+    appends = not settings.is_isolated and any(appends for _, appends in code.redirections)
     if sends_variables or settings.is_live or appends:
         return []
     shell = shlex.quote(settings.shell or "bash")

@@ -85,10 +85,8 @@ class DirectoryRunner:
             self._move_here(f"no peer has shown that it shares {directory}, which leaves out {_count(peers)}")
             return None
         if left_out := answers.count(False):
-            log.warning(
-                "commands run only on peers that share %s, because %s. That leaves out %d of %s. %s",
-                *(directory, reason, left_out, _count(peers), REMEDY),
-            )
+            text = "commands run only on peers that share %s, because %s. That leaves out %d of %s. %s"
+            log.warning(text, directory, reason, left_out, _count(peers), REMEDY)
         return self._token.proof
 
     def _ask(self, queue: CallQueue, peers: list[str], proof: DirectoryProof) -> list[bool]:

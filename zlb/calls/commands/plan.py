@@ -93,11 +93,15 @@ class CommandPlan:
         for word, path in scripts.items():
             if path == os.path.join(self.directory, word):  # not a tool on the PATH
                 self._variables |= list_script_variables(path)
+        self._force_moved_paths()
+
+    def _force_moved_paths(self) -> None:
+        """A variable with the absolute path of a file that is sent must lead to its copy on every machine."""
         for name, value in self._variables.items():
             if value and not MACHINE_VARIABLE.fullmatch(name) and name not in self._forced:
-                self._forced |= (
-                    {name: placed} if (placed := self.transfers.place_text(value)) != value else {}
-                )
+                placed = self.transfers.place_text(value)
+                if placed != value:
+                    self._forced[name] = placed
 
     @property
     def functions(self) -> str:

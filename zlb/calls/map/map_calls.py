@@ -333,9 +333,8 @@ class _MapCall(Call):
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
         if _tells_of_discarded(returned.results) and not self._spec.options.hold_files:
-            delivery = delivery._replace(
-                results=delivery.unpack()
-            )  # which warns, also if nobody takes the results
+            # Unpacking gives the warning, also if nobody takes the results.
+            delivery = delivery._replace(results=delivery.unpack())
         self._deliver_to_map(delivery, self.outputs)
 
     def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:

@@ -323,9 +323,8 @@ class ValueWalk(ValueEncoder):
     def _add_whole_module(self, name: str) -> None:
         """Code that passes a module on, or looks names up in it, can reach all its variables."""
         self._add_sources(name)
-        if (
-            name == "__main__" or name in self._whole or not is_own(name)
-        ):  # a script's globals travel only by name
+        # A script's globals travel only by name.
+        if name == "__main__" or name in self._whole or not is_own(name):
             return
         self._whole.add(name)
         names = []

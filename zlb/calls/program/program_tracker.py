@@ -223,9 +223,8 @@ class ProgramTracker:
         count = len(self._watcher.modules)
         if unwatched := [name.encode() for name in names if name not in self._watcher.modules]:
             self._add_modules(b" ".join(unwatched), has_code=False)
-            for module in filter(
-                sys.modules.__contains__, map(bytes.decode, unwatched)
-            ):  # any class may be in use
+            for module in filter(sys.modules.__contains__, map(bytes.decode, unwatched)):
+                # Any of its classes may be in use.
                 classes = (
                     name for name, value in read_variables(module).items() if issubclass(type(value), type)
                 )

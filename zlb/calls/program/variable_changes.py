@@ -61,12 +61,8 @@ class Comparison:
         homes: Homes,
         import_again: Callable[[], Summary | None],
     ) -> None:
-        self.variable, self.value, self._baseline, self._import_again = (
-            variable,
-            value,
-            baseline,
-            import_again,
-        )
+        self.variable, self.value = variable, value
+        self._baseline, self._import_again = baseline, import_again
         encoder = VariableEncoder(variable, homes)
         self.summary = encoder.summarize(value)
         self._references = encoder.references | {id(value): homes.get(id(value))}

@@ -198,9 +198,7 @@ class WatchedModule:
                 known and (known.value is not value or is_generator(value)) and id(value) not in homes
             )
             if is_assigned or value is UNDEFINED:
-                self._baseline.pop(
-                    variable, None
-                )  # it was assigned, so workers get it even if it is as before
+                self._baseline.pop(variable, None)  # so workers get it, even if it is as before
             again = partial(self._import_again, variable)
             self.comparisons[variable] = Comparison(
                 variable, value, self._baseline.get(variable), homes, again

@@ -80,9 +80,8 @@ class RunningCall:
             elif writing is Writing.UNKNOWN:
                 writing = earlier.writing
             elif writing is Writing.REPLACED and earlier.writing is Writing.UNKNOWN:
-                writing = (
-                    Writing.UNKNOWN
-                )  # it has looked for earlier contents, which it may have meant to keep
+                # It has looked for earlier contents, which it may have meant to keep.
+                writing = Writing.UNKNOWN
         opened[path] = Opened(writing, is_written)
 
     def drop_spooled(self) -> None:

@@ -234,9 +234,8 @@ class WorkerLoop:
     ) -> None:
         self._program.apply(settings, modules)
         self._has_modules = bool(modules)
-        are_files_new = (
-            bool(files) and not self._has_common_files
-        )  # other files mean another generation of workers
+        # Common files are set only once: other ones mean another generation of workers.
+        are_files_new = bool(files) and not self._has_common_files
         if are_files_new:
             self._work_directory.set_common(files)
         if files:

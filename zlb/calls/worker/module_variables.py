@@ -80,10 +80,8 @@ class _Binding:
     """Gives a place the value from the submitter, and can take that back. `value` is what the place then holds."""
 
     def __init__(self, place: Place, value: object, is_in_place: bool) -> None:
-        self.place, self._copy = (
-            place,
-            value,
-        )  # a finalizer of the copy must not run while its state is in use
+        self.place = place
+        self._copy = value  # a finalizer of the copy must not run while its state is in use
         own = _read_place(place)
         self._is_in_place = is_in_place and type(own) is type(value) and can_change_in_place(type(own))
         self.value = own if self._is_in_place else value

@@ -77,9 +77,9 @@ class ValueReporter:
         name = os.fsdecode(key).upper() if sys.platform == "win32" else os.fsdecode(key)
         self._read |= {key, name}
         value = os.environ.get(name)
-        if value == self._environment.get(name) and name.split() == [
-            name
-        ]:  # else the program has set it here
+        was_set_here = value != self._environment.get(name)
+        fits_report = name.split() == [name]
+        if fits_report and not was_set_here:
             self.send({f"${name}": digest_text(value)})
 
     def note_import(self, module: str) -> None:

@@ -80,9 +80,8 @@ class RunReport:
             self._done += 1
             self._resumed += outcome.is_resumed
             return
-        here = (
-            "" if ending.exit_code is None else f", on {self.keeper or 'this machine'}"
-        )  # else it may have run nowhere
+        # Without an exit code, it may have run nowhere.
+        here = "" if ending.exit_code is None else f", on {self.keeper or 'this machine'}"
         where = f", on {outcome.where}" if outcome.where else here
         # The line names the command already, and calls are numbered from 0 but items from 1.
         error = ending.error.replace(f"call {outcome.number} of {self._plan.command.text}", "the command")

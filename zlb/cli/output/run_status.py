@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from zlb.api.status_fields import format_submitted
 from zlb.core import humanize
-from zlb.core.job_summary import Attempt, JobSummary
+from zlb.core.job_summary import Attempt, FailureGroup, JobSummary
 from zlb.core.limits import SECOND
 from zlb.nodes.program_board import ProgramJob
 
@@ -34,18 +34,28 @@ def list_status_lines(summary: JobSummary, is_collectable: bool) -> list[str]:
         f"{item.item} ({humanize.seconds(max(0, now_ns - item.started_wall_ns) / SECOND)})"
         for item in summary.running[:RUNNING_SHOWN]
     ]
-    rows += _label_first("running", running + ["and more"] * (len(summary.running) > RUNNING_SHOWN))
-    failures = [
-        f"{group.count:,} × {group.cause}, such as {group.item}"
-        + f": {group.message}" * (group.message != group.cause)
-        for group in summary.failures
-    ]
-    rows += _label_first("failed", failures)
-    hints = [f"zlb logs {job} --failed"] * bool(failures)
-    hints += [f"zlb wait {job}"] * is_collectable
-    hints += [f"zlb retry {job}"] * bool(summary.keeper and summary.state == "failed" and is_collectable)
-    rows += _label_first("next", hints)
+    if len(summary.running) > RUNNING_SHOWN:
+        running.append("and more")
+    rows += _label_first("running", running)
+    rows += _label_first("failed", [_describe_failures(group) for group in summary.failures])
+    rows += _label_first("next", _list_hints(summary, is_collectable))
     return [f"{label:7} {humanize.text(text)}" for label, text in rows]
+
+
+def _describe_failures(group: FailureGroup) -> str:
+    text = f"{group.count:,} × {group.cause}, such as {group.item}"
+    return text if group.message == group.cause else f"{text}: {group.message}"
+
+
+def _list_hints(summary: JobSummary, is_collectable: bool) -> list[str]:
+    hints = []
+    if summary.failures:
+        hints.append(f"zlb logs {summary.job} --failed")
+    if is_collectable:
+        hints.append(f"zlb wait {summary.job}")
+        if summary.keeper and summary.state == "failed":
+            hints.append(f"zlb retry {summary.job}")
+    return hints
 
 
 def _label_first(label: str, texts: Sequence[str]) -> list[tuple[str, str]]:

@@ -136,9 +136,8 @@ class MissingKernels:
 
     def explain(self, now: int, sent: SentTask) -> str:
         """Return the error with which to refuse a task; empty if its kernel is installed, or may be."""
-        if (
-            sent.kernel in self._installed or ":" in sent.kernel
-        ):  # only a worker process can tell for a family
+        # For a family of kernels, only a worker process can tell.
+        if sent.kernel in self._installed or ":" in sent.kernel:
             return ""
         if now >= self._forget_at:
             self._errors.clear()

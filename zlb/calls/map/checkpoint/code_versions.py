@@ -137,12 +137,11 @@ class CurrentCode:
         return self._walks[kind, move]
 
     def _list_parts(self, walk: ValueWalk) -> dict[str, str]:
-        parts = (
-            {VERSION: walk.parts[VERSION]} if self._is_vouched else walk.parts | {ORDER: walk.order.digest()}
-        )
-        if (
-            not self._is_vouched
-        ):  # only one of two runs may have imported such a module, and set its variables
+        if self._is_vouched:
+            parts = {VERSION: walk.parts[VERSION]}
+        else:
+            parts = walk.parts | {ORDER: walk.order.digest()}
+            # Only one of two runs may have imported such a module, and set its variables.
             for module in walk.late_imports:
                 changed = sorted(walk.parts.keys() & list_changed_variables(module))
                 parts[f"the variables of {module}"] = " ".join(changed).encode()

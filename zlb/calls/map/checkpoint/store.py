@@ -340,10 +340,8 @@ class ResultStore:
 
     def close(self) -> None:
         """Discard what was not committed."""
-        with (
-            self._lock,
-            suppress(sqlite3.Error, AttributeError),
-        ):  # the next reader rolls back; it never opened
+        # After an error the next reader rolls back. There is no connection if the file was never opened.
+        with self._lock, suppress(sqlite3.Error, AttributeError):
             del self._tags[:]  # the input may still be being read
             self._db.close()
         with _closed:
@@ -365,10 +363,8 @@ class ResultStore:
         """Notice a copy that was written over the file, for which SQLite's lock is no obstacle."""
         with suppress(FileNotFoundError):
             now = self.path.stat()
-            if os.path.samestat(now, known) and (now.st_size, now.st_mtime_ns) != (
-                known.st_size,
-                known.st_mtime_ns,
-            ):
+            has_changed = now.st_size != known.st_size or now.st_mtime_ns != known.st_mtime_ns
+            if has_changed and os.path.samestat(now, known):
                 log.warning(
                     "%s was modified by another program during this run, and may be damaged", self.name
                 )

@@ -82,8 +82,7 @@ def find_delegated(root: Path = Path("/")) -> Path | None:
             for line in os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines():
                 if line.startswith("0::/"):
                     own = root / "sys/fs/cgroup" / line.removeprefix("0::/")
-                    top = (
-                        own.parent if own.name == PEER else own
-                    )  # a peer that has restarted has moved already
+                    # A peer that has restarted has moved already.
+                    top = own.parent if own.name == PEER else own
                     return top if os.getxattr(top, "user.delegate") == b"1" else None
     return None
