@@ -16,7 +16,7 @@ from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local, is_relayed, split_relayed
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine
-from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
+from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, PEERS_KNOWN_MAX, TASK_DATA_BYTES_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.core.work import Task
@@ -67,6 +67,8 @@ class CallSubmitter(LinkedNode):
         self.progress = ProgressSender(self._takes_progress)
         self._feed = feed
         self._offered: dict[int, bytes] = {}
+        self._routes: dict[NodeId, Endpoint] = {}
+        """Where we have reached each peer, the latest last."""
         self.uses_volunteers = False
         self.only_machine = ""
         """If set, the peers of all other machines are ignored."""
@@ -91,10 +93,22 @@ class CallSubmitter(LinkedNode):
         return super().on_message(now, src, message)
 
     def on_tick(self, now: int) -> list[Effect]:
+        self._look_for_peers(now)
         effects = super().on_tick(now)
         self.calls.on_tick(now)
         self.progress.on_tick(now, self.calls.sessions.values())
         return effects + self.dispatch(now)
+
+    def _look_for_peers(self, now: int) -> None:
+        """A peer that returns is normally named by a neighbour. Without any, dial all that we have known."""
+        for endpoint in () if self.neighbours.linked else self._routes.values():
+            self._absorb(now, self.neighbours.try_dialling(now, endpoint))
+
+    def _remember_route(self, node: NodeId) -> None:
+        self._routes.pop(node, None)
+        self._routes[node] = Endpoint(self.neighbours.route_of(node))
+        if len(self._routes) > PEERS_KNOWN_MAX:
+            del self._routes[next(iter(self._routes))]
 
     def on_stop(self, now: int) -> list[Effect]:
         """Send the last progress report before saying goodbye."""
@@ -170,6 +184,7 @@ class CallSubmitter(LinkedNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if not self.neighbours.cluster_of(node):
+                self._remember_route(node)
                 if self.only_machine in ("", find_machine(node)):
                     self._on_peer(now, node)
             case NeighbourLost(node, reason):

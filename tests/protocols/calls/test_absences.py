@@ -118,12 +118,25 @@ def test_a_call_waits_for_the_only_peer_that_suits_it(peers, wait_ns, outcome):
     scenario.world.call(3 * SECOND, "p0", Peer.on_stop)
     scenario.world.run(30 * SECOND)
     assert call.outcome is None
+    assert scenario.world.machines["s"].node.calls.explain_wait() == scenario.reasons[1]
     scenario.world.run(60 * SECOND)
     scenario.world.machines["p0"].stopped = False
     scenario.finish()
     assert type(call.outcome) is outcome
     assert scenario.reasons[0] == "p0 has left"
     assert scenario.reasons[1].endswith("without limit" if wait_ns == NEVER else "up to 30 s")
+
+
+def test_a_program_finds_a_returning_peer_although_the_one_that_named_it_is_gone():
+    scenario = start(0, 0, 0)
+    scenario.endpoints = scenario.endpoints[:1]
+    scenario.submit([Call(5 * SECOND, 2, wait_ns=NEVER) for _ in range(4)])
+    for name in scenario.peers:
+        scenario.world.call(3 * SECOND, name, Peer.on_stop)
+    scenario.world.run(90 * SECOND)
+    scenario.world.machines["p1"].stopped = False
+    scenario.finish()
+    assert {(type(call.outcome), call.where) for call in scenario.calls} == {(Finished, "p1")}
 
 
 def test_a_draining_peer_finishes_its_call_takes_no_other_and_stops():

@@ -680,6 +680,10 @@ class CallScheduler(Core):
         able = [session for session in suitable if session in thieves and session.can_start(attempt)]
         return self._choose(now, able, suitable, attempt)
 
+    def explain_wait(self) -> str:
+        """Return what calls have been waiting for, if anything. For any thread."""
+        return next((reason for reason, ticks in self._wait_ticks.items() if ticks >= EXPLAIN_TICKS), "")
+
     def _explain_waits(self, now: int) -> list[str]:
         """Return why batches are not running, other than that this program's own calls fill the slots."""
         reasons = []
