@@ -1,6 +1,7 @@
 """The record that attached maps and `zlb run` leave, and the commands that read and control them."""
 
 import dataclasses
+import errno
 import os
 import signal
 import sqlite3
@@ -14,6 +15,7 @@ import pytest
 import zlb
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
+from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.map.checkpoint import store
 from zlb.calls.map.checkpoint.journal_tables import (
     JournalWriter,
@@ -23,6 +25,7 @@ from zlb.calls.map.checkpoint.journal_tables import (
 )
 from zlb.core.job_summary import Attempt
 from zlb.jobs import folder, recorder
+from zlb.jobs.control import control_job
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
 from zlb.jobs.local_run import CheckpointRun
 
@@ -101,7 +104,26 @@ def test_unwritable_state_directory_costs_only_the_record(desk):
     desk.state_dir.mkdir()
     (desk.state_dir / "jobs").touch()
     answer = desk("run", "echo", ":::", "a")
-    assert answer.out == "a\n" and answer.err.count("will not know this run") == 1
+    assert answer.out == "a\n" and answer.err.count("may not know this run") == 1
+
+
+def test_record_recovers_from_a_full_disk_and_says_what_calls_wait_for(desk, monkeypatch, caplog):
+    def fail(*arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(CallQueue, "explain_wait", lambda self: "a peer")
+    with zlb.Grid(1) as grid:
+        with monkeypatch.context() as full:
+            full.setattr(JobFolder, "write_summary", fail)
+            results = grid.map(time.sleep, [600], checkpoint="k.db")
+            wait_until(lambda: "No space left" in caplog.text)
+        [record] = list_folders(desk.state_dir)
+        wait_until(lambda: record.read_summary().detail == "calls are waiting for a peer")
+        control_job(record, "cancel")
+        with pytest.raises(zlb.JobFailed, match="cancelled"):
+            list(results)
+    assert record.read_summary().state == "cancelled"
+    assert caplog.text.count("No space left") == 1
 
 
 def test_checkpoint_is_read_during_the_run_and_without_its_classes(desk):

@@ -49,7 +49,7 @@ class JobRecorder:
     """A thread beside the map `calls`, from `start` until the map has ended.
 
     It writes the journal itself if no checkpoint does. A folder that cannot be written causes one warning: the run
-    is worth more than its record.
+    is worth more than its record. The journal then ends, but status and control return once there is room.
     """
 
     def __init__(self, folder: JobFolder, journal: Journal, calls: MapCalls, writes_journal: bool) -> None:
@@ -60,7 +60,8 @@ class JobRecorder:
         self._control = JobControl()
         self._has_ended = threading.Event()
         self._thread = threading.Thread(target=self._run, name="zlb-journal", daemon=True)
-        self._is_broken = False
+        self._has_warned = False
+        self._has_lost_journal = False
         self._record: JobRecord | None = None
 
     def start(self, record: JobRecord | None) -> None:
@@ -74,11 +75,11 @@ class JobRecorder:
     def _run(self) -> None:
         try:
             if self._record:
-                self._attempt(self._create)
+                self._has_lost_journal = not self._attempt(self._create)
             while not self._has_ended.wait(TICK_S):
-                self._attempt(self._save)
+                self._save()
                 self._attempt(self._follow_control)
-            self._attempt(self._save)
+            self._save()
             if self._record:
                 self._attempt(self._prune)
         finally:
@@ -88,18 +89,17 @@ class JobRecorder:
                 self._claimed.close()
             self._calls.leave_queue()  # a shutdown waits for this
 
-    def _attempt(self, step: Callable[[], None]) -> None:
+    def _attempt(self, step: Callable[[], None]) -> bool:
+        """Return whether it has succeeded."""
         try:
-            if not self._is_broken:
-                step()
+            step()
         except (OSError, sqlite3.Error, ZlbError) as error:
-            self._is_broken = True
-            why = getattr(error, "strerror", None) or error
-            log.warning(
-                "zlb status will not know this run, because %s cannot be written: %s", self._folder.path, why
-            )
-        if self._is_broken and self._writes_journal:
-            self._journal.drop_pending()
+            if not self._has_warned:
+                self._has_warned = True
+                text = "zlb status may not know this run, because %s cannot be written: %s"
+                log.warning(text, self._folder.path, getattr(error, "strerror", None) or error)
+            return False
+        return True
 
     def _create(self) -> None:
         assert self._record is not None
@@ -115,14 +115,21 @@ class JobRecorder:
 
     def _save(self) -> None:
         is_stored = self._has_ended.is_set()
-        if self._writes_journal and self._journal.has_news:
-            self._db = self._db or open_journal_file(self._folder.path / "journal.db")
-            self._journal.write(self._db)
-            _drop_oldest(self._db)
-            self._db.commit()
+        if self._writes_journal and self._has_lost_journal:
+            self._journal.drop_pending()
+        elif self._writes_journal and self._journal.has_news:
+            self._has_lost_journal = not self._attempt(self._write_journal)
         summary = self._journal.summarize()
+        if summary.is_open and (reason := self._calls.queue.explain_wait()):
+            summary = replace(summary, detail=clip(f"calls are waiting for {reason}"))
         if summary.is_open or is_stored:  # whoever sees the end expects all results to be committed
-            self._folder.write_summary(summary)
+            self._attempt(lambda: self._folder.write_summary(summary))
+
+    def _write_journal(self) -> None:
+        self._db = self._db or open_journal_file(self._folder.path / "journal.db")
+        self._journal.write(self._db)
+        _drop_oldest(self._db)
+        self._db.commit()
 
     def _follow_control(self) -> None:
         control, earlier = self._folder.read_control(), self._control

@@ -83,7 +83,9 @@ class _Round:
         self._store.on_committed = _has_committed.set
         self._rows: dict[int, StoredItem] = {}
         """Those that the map is reading, by the number of their call."""
-        self._summary = self._resume_summary()
+        last = self._store.read_last_summary()
+        self._is_resumed = last is not None and last.retries == number
+        self._summary = self._resume_summary(last)
         read_ending = (
             partial(read_command_ending, self._store.read_tail)
             if self._first.kind == "commands"
@@ -91,14 +93,14 @@ class _Round:
         )
         self._journal = self._store.journal = Journal(self._summary, self._note_item, read_ending)
 
-    def _resume_summary(self) -> JobSummary:
-        first, last = self._first, self._store.read_last_summary()
+    def _resume_summary(self, last: JobSummary | None) -> JobSummary:
+        first = self._first
         ended, failed = self._store.count_ended()
         elapsed_ns = last.progress.elapsed_ns if last else 0
         progress = replace(
             first.progress, done=first.progress.done + ended, failed=failed, elapsed_ns=elapsed_ns
         )
-        failures = last.failures if last and last.retries == self._number else ()
+        failures = last.failures if last and self._is_resumed else ()
         losses = {"repeated": last.repeated, "lost_ns": last.lost_ns} if last else {}
         return replace(first, progress=progress, failures=failures, retries=self._number, **losses)
 
@@ -194,7 +196,7 @@ class _Round:
                     batches_max=rules.workers_max,
                     read_progress=self._queue.tallies.report,
                     uses_volunteers=rules.uses_volunteers,
-                    delegation=Delegation(self._read_grant, frozenset(rules.banned)),
+                    delegation=Delegation(self._read_grant, frozenset(rules.banned), self._is_resumed),
                     follow_order=partial(follow_order, state_dir),
                 )
             except (Refused, Unreachable) as error:

@@ -232,6 +232,10 @@ class CallQueue:
         """Return this machine's fingerprint if calls run on the peers of its grid; otherwise an empty text."""
         return str(getattr(self._runner, "grid_name", ""))
 
+    def explain_wait(self) -> str:
+        """Return what calls on peers have been waiting for, if anything."""
+        return str(getattr(self._runner, "explain_wait", str)())
+
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None
         if self.is_remote and (options.gpus or options.labels) and options.wait is not None:

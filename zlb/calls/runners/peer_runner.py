@@ -125,6 +125,8 @@ class Delegation(NamedTuple):
 
     read_grant: Callable[[], JobGrant | None]
     banned: frozenset[str]
+    is_resumed: bool
+    """Whether an earlier runner was cut off. The peers that suited the job then may still be booting."""
 
 
 class PeerRunner:
@@ -170,6 +172,7 @@ class PeerRunner:
         if delegation:
             signer = signer._replace(read_grant=delegation.read_grant)
             banned |= delegation.banned
+            self._awaits_peers = delegation.is_resumed
         self.grid_name = find_machine(bus.me) if bus.keys and find_machine(bus.me) != bus.me else ""
         self._node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, signer, self._take, random.SystemRandom()
@@ -198,6 +201,8 @@ class PeerRunner:
         self._feed, self._on_output = feed, on_output
         self._failure = ""
         self._is_kicked = False
+        self._awaits_peers = False
+        """Whether any call that fits no peer waits for one."""
         self._batches: dict[int, Batch] = {}
         self._numbers = count(1)
         self._results: dict[NodeId, dict[int, memoryview | Blob | _Dropped]] = {}
@@ -253,9 +258,12 @@ class PeerRunner:
         return not self._failure and self._calls.holds_back(needs)
 
     def explain_misfit(self, needs: Needs) -> str:
-        if self._calls.may_fit_later(time.monotonic_ns(), needs):
+        if self._awaits_peers or self._calls.may_fit_later(time.monotonic_ns(), needs):
             return ""
         return self._calls.explain_misfit(needs)
+
+    def explain_wait(self) -> str:
+        return self._calls.explain_wait()
 
     def kick(self) -> None:
         if self._failure:
@@ -371,6 +379,7 @@ class PeerRunner:
         if batch.gpus or batch.labels:
             attempt.needs = "gpus=" if batch.gpus else "labels="
             attempt.awaits_newcomer = batch.wait_s is not None
+        attempt.awaits_newcomer |= self._awaits_peers
         attempt.name = batch.name
         attempt.may_move = batch.may_move
         attempt.may_hold = batch.may_hold
