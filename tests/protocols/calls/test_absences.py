@@ -128,9 +128,8 @@ def test_a_call_waits_for_the_only_peer_that_suits_it(peers, wait_ns, outcome):
 
 
 def test_a_program_finds_a_returning_peer_although_the_one_that_named_it_is_gone():
-    scenario = start(0, 0, 0)
-    scenario.endpoints = scenario.endpoints[:1]
-    scenario.submit([Call(5 * SECOND, 2, wait_ns=NEVER) for _ in range(4)])
+    scenario = CallsScenario(1, [Call(5 * SECOND, 2, wait_ns=NEVER) for _ in range(4)], peers=2, slots=1)
+    scenario.endpoints = scenario.endpoints[:1]  # the program has not started yet
     for name in scenario.peers:
         scenario.world.call(3 * SECOND, name, Peer.on_stop)
     scenario.world.run(90 * SECOND)
