@@ -57,6 +57,14 @@ IDIOMS = {
         "cfg.lr, cfg.data.parent.is_dir()",
         FROM,
     ),
+    "default factories": Idiom(
+        "from dataclasses import field\nRATE = 1\n@dataclasses.dataclass\nclass Config:\n"
+        " lr: int = field(default_factory=lambda: RATE)\n"
+        " seed: float = field(default_factory=random.random)\n"
+        " lock: object = field(default_factory=threading.Lock)",
+        "config.RATE = v",
+        "config.Config().lr",
+    ),
     "replaced dataclass": Idiom(
         CONFIG, "config.cfg = dataclasses.replace(config.cfg, lr=v)", "config.cfg.lr, cfg.lr", FROM
     ),

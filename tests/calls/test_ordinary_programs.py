@@ -249,14 +249,21 @@ def test_a_checkpoint_compares_large_values_and_a_changed_one_is_always_compared
             assert grid.submit(large_table.script.call, 0).result() == value
 
 
+FACTORY = "@dataclasses.dataclass\nclass f: host: str = dataclasses.field(default_factory={})"
+
+
 @pytest.mark.parametrize(
     "source",
     [
         "if socket.gethostname() == {host!r}:\n def f(): return 1\nelse:\n def f(): return 2",
         "class f:\n def __init__(self, host=socket.gethostname()): self.host = host",
         "class Hosts(enum.Enum): OWN = socket.gethostname()\ndef f(): return Hosts.OWN.value",
+        "HOST = socket.gethostname()\n" + FACTORY.format("lambda: HOST"),
+        FACTORY.format("functools.partial(str, socket.gethostname())"),
+        FACTORY.format("(lambda host: lambda: host)(socket.gethostname())"),
+        "import attrs\n@attrs.define\nclass f: host: str = attrs.Factory(socket.gethostname().lower)",
     ],
-    ids=["branch", "default of a constructor", "enum"],
+    ids=["branch", "default of a constructor", "enum", "factory", "partial", "closure", "attrs"],
 )
 def test_code_that_a_peer_defines_differently_causes_a_warning(peers, make_program, caplog, source):
     program = make_program(source.format(host=socket.gethostname()), "", "bool(config.f())")

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import EnumType
 from hashlib import sha256
-from types import CodeType, FunctionType, ModuleType
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from zlb.calls.worker.imports import is_installed
@@ -166,6 +166,9 @@ class VariableEncoder(ValueEncoder):
             return join(ascii(home), ())
         if value is not self._value and (place := find_place(value)):
             return join(ascii(place), ())
+        is_bound = type(value) in (MethodType, BuiltinMethodType)
+        if is_bound and issubclass(type(self._value), type) and is_generator(value.__self__):
+            return join(value.__name__, ())  # `default_factory=random.random` is meant to differ
         return self._encode_contents(value)
 
     def _encode_contents(self, value: Any) -> bytes:
@@ -216,12 +219,18 @@ def read_function_state(function: FunctionType) -> tuple[object, ...]:
 
 
 def _list_class_settings(kind: type) -> list[object]:
-    """Return what a class has besides its variables: enum values, or the defaults of `__init__`."""
+    """Return what a class has besides its variables: enum values, or the defaults of `__init__` and of fields."""
     if isinstance(kind, EnumType):
         members: Mapping[str, Any] = kind.__members__
         return [(name, member.value) for name, member in members.items()]
-    initialize = vars(kind).get("__init__")
-    return [initialize.__defaults__, initialize.__kwdefaults__] if type(initialize) is FunctionType else []
+    attributes = vars(kind)
+    fields = list(attributes.get("__attrs_attrs__", ()))
+    for table in ("__dataclass_fields__", "__pydantic_fields__"):
+        fields += attributes.get(table, {}).values()
+    settings: list[object] = [(field.default, getattr(field, "default_factory", None)) for field in fields]
+    if type(initialize := attributes.get("__init__")) is FunctionType:
+        settings += initialize.__defaults__, initialize.__kwdefaults__
+    return settings
 
 
 def _find_roots(module: str) -> tuple[str, ...]:
