@@ -41,3 +41,13 @@ def test_a_writable_memmap_causes_a_warning_because_calls_get_a_copy(tmp_path, c
         assert "memmap" not in caplog.text
         assert joblib.Parallel()([joblib.delayed(len)(writable[1:])]) == [2]
     assert "what they write to it is lost" in caplog.text
+
+
+def test_a_preference_for_threads_causes_a_warning_whose_remedy_works(caplog):
+    seen = []
+    with zlb.Grid(1) as grid, grid.joblib():
+        joblib.Parallel(prefer="threads", require="sharedmem")([joblib.delayed(seen.append)(1)])
+        assert not caplog.text
+        joblib.Parallel(prefer="threads")([joblib.delayed(seen.append)(2)])
+    assert seen == [1]
+    assert 'Pass require="sharedmem"' in caplog.text

@@ -35,11 +35,18 @@ class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._context = copy_context()
 
     def configure(self, n_jobs: int = 1, parallel: object = None, **options: Any) -> int:
-        """Refuse the options of joblib's own backends that a call could depend on."""
+        """Refuse the options of joblib's own backends that a call could depend on, or warn about them."""
         if options.get("initializer") is not None:
             raise ValueError(
                 "Parallel(initializer=...) cannot set up the workers of a grid, which may be running already: "
                 "pass initializer and initargs to zlb.Grid"
+            )
+        # scikit-learn means it as a hint, and its forests should run on the grid.
+        if options.get("prefer") == "threads" and not type(parallel).__module__.startswith("sklearn."):
+            warn_once(
+                "joblib threads",
+                'despite prefer="threads", calls run on the grid and get copies of your objects, so their changes '
+                'to those are lost. Pass require="sharedmem" to use threads, or omit prefer.',
             )
         return int(super().configure(n_jobs, parallel))
 
