@@ -22,6 +22,7 @@ from types import SimpleNamespace
 import numpy as np
 import pandas as pd
 import pytest
+from msgspec.structs import replace
 
 import zlb
 from tests.support.waiting import wait_until
@@ -447,6 +448,17 @@ def test_changed_libraries_and_package_data_cause_a_warning(grid, caplog, monkey
     assert run(grid, use, [1])[1] == []
     assert "state of the package sweep_library, the file sweep_package/table. " in caplog.text
     del sys.modules["sweep_library"], sys.modules["sweep_package"]
+
+
+def test_changed_requirements_cause_a_warning_until_they_are_accepted(grid, caplog, monkeypatch):
+    def count_warnings(requirement, **options):
+        program = grid._calls.program  # an engine installs nothing
+        monkeypatch.setattr(program, "setup", replace(program.setup, requirements=(requirement,)))
+        run(grid, abs, [1], **options)
+        return caplog.text.count("another state of the requirements")
+
+    assert [count_warnings(f"solver=={version}") for version in (1, 1, 2)] == [0, 0, 1]
+    assert count_warnings("solver==2", if_changed="reuse") == count_warnings("solver==2") == 1
 
 
 # -- whole programs

@@ -91,7 +91,9 @@ class MapCheckpoint(ResultWriter):
         self._looked_up = self._matched = 0
         self._is_handed_over = False
         self._warned: set[str] = set()
-        self._inputs = WatchedInputs(walk, program.reports, path) if program and version is None else None
+        self._inputs: WatchedInputs | None = None
+        if program and version is None:
+            self._inputs = WatchedInputs(walk, program.reports, path, program.setup.requirements)
         if hooks:
             walk.texts = dict.fromkeys(hooks.common_inputs)
             self._inputs = WatchedInputs(walk, None, path)

@@ -30,6 +30,7 @@ PACKAGE, FILE, ENVIRONMENT, VARIABLE = (
     "the environment variable ",
     "the variable ",
 )
+REQUIREMENTS = "the requirements"
 DIFFERED = "differed in a worker"
 _OWN_DEPENDENCIES = WORKER_PACKAGES | {"pyzmq", "cryptography", "click", "rich"}
 
@@ -79,8 +80,13 @@ class WatchedInputs:
     """Those of a function as a whole. `walk` has been through its code. Commands have no `reports`."""
 
     def __init__(
-        self, walk: ValueWalk, reports: WorkerReports | None, checkpoint: str | os.PathLike[str]
+        self,
+        walk: ValueWalk,
+        reports: WorkerReports | None,
+        checkpoint: str | os.PathLike[str],
+        requirements: Sequence[str] = (),
     ) -> None:
+        self._requirements = "\n".join(requirements)
         self._walk, self._reports = walk, reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
         named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
@@ -109,12 +115,15 @@ class WatchedInputs:
             option = 'if_changed="reuse"' if self._reports else "--if-changed reuse"
             remedy = f"Pass {option} to accept that, or use another checkpoint."
             logging.getLogger("zlb").warning(text, checkpoint, escape_controls(list_some(changed)), remedy)
+        records.setdefault(REQUIREMENTS, [self._requirements])
         for package, (version, _) in packages.items():
             records.setdefault(PACKAGE + package, [version])
         for name in self._files.keys() - records.keys():
             records[name] = _describe_file(self._files[name])
 
     def _differs(self, name: str, record: Sequence[str], packages: dict[str, tuple[str, str]]) -> bool:
+        if name == REQUIREMENTS:
+            return self._requirements != record[0]
         if name.startswith(ENVIRONMENT):
             return digest_text(os.environ.get(name.removeprefix(ENVIRONMENT))) != record[0]
         if name.startswith(FILE):
