@@ -254,3 +254,15 @@ def f(item): return K(item.x + 1)
 for result in (call(f, K(1)), call(lambda item: type(item)(2), K(1)), *grid.map(f, [K(1)] * 30)):
     assert type(result) is K and result.x == 2
 """)
+
+
+def test_costs_with_a_generator_that_changes_its_items_cause_a_warning(grid, caplog):
+    def sweep(copy):
+        settings = {}
+        for settings["rate"] in range(3):
+            yield "run", copy(settings)
+
+    assert len(list(grid.map(str, sweep(dict), costs=[1, 2, 3]))) == 3
+    assert not caplog.text
+    list(grid.map(str, sweep(lambda settings: settings), costs=[1, 2, 3]))
+    assert "Yield copies instead" in caplog.text

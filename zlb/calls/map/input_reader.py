@@ -8,6 +8,7 @@ the read-ahead is bounded. Rows that share a batch are pickles within the batch'
 from __future__ import annotations
 
 import io
+import logging
 import operator
 import pickle
 import sys
@@ -16,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from concurrent.futures import Future
 from functools import partial
-from itertools import chain, islice, repeat
+from itertools import chain, compress, islice, repeat
 from typing import Any, NamedTuple
 
 from zlb.calls.input_files import CallFiles, collect_files
@@ -25,6 +26,7 @@ from zlb.calls.packing.process_state import CallOnLoad
 from zlb.calls.shared import Shared
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 from zlb.calls.worker.results import SCALARS
+from zlb.calls.worker.snapshots import take_fingerprint
 
 SHORT_TEXT = 1024
 """Strings and bytes up to this length, and tuples of up to `SHORT_TUPLE` items, count as having no size."""
@@ -212,12 +214,31 @@ def order_by_cost(
     iterables: tuple[Iterable[Any], ...], costs: Sequence[float]
 ) -> tuple[tuple[Iterable[Any], ...], list[int]]:
     """Return the input with the most expensive calls first, and where each call has gone."""
-    rows = list(zip(*iterables, strict=False))
+    rows = _read_all(iterables)
     if len(costs) != len(rows):
         raise ValueError(f"there are {len(costs)} costs for {len(rows)} calls: give one cost per call")
     long_first = sorted(range(len(rows)), key=lambda number: -costs[number])
     positions = sorted(range(len(rows)), key=long_first.__getitem__)
     return tuple(zip(*(rows[number] for number in long_first), strict=True)), positions
+
+
+def _read_all(iterables: tuple[Iterable[Any], ...]) -> list[tuple[Any, ...]]:
+    """These rows get no snapshots until their turn, so warn if a generator changes one that it has yielded."""
+    rows = zip(*iterables, strict=False)
+    if all(map(_is_collection, iterables)):
+        return list(rows)
+    generated = [not _is_collection(iterable) for iterable in iterables]
+
+    def fingerprint(row: tuple[Any, ...]) -> list[object]:
+        return [take_fingerprint(item) for item in compress(row, generated) if not _is_plain(item)]
+
+    seen = [(row, fingerprint(row)) for row in rows]
+    if any(fingerprint(row) != known for row, known in seen):
+        logging.getLogger("zlb").warning(
+            "the input of this map changes items after it has yielded them. With costs=, it is read at once, so "
+            "calls get their last state. Yield copies instead."
+        )
+    return [row for row, _ in seen]
 
 
 def _is_plain(value: Any) -> bool:
