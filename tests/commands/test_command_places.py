@@ -231,3 +231,27 @@ def test_lines_are_shown_while_their_command_runs(near):
         assert process.stdout.readline() == b"a\tearly\n"
         Path("go").touch()
         assert (process.stdout.read(), process.wait()) == (b"a\tlate", 0)
+
+
+def test_a_changed_mode_is_returned_or_discarded_like_any_change(far, monkeypatch):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    Path("tool").touch()
+    Path("tool").chmod(0o640)
+    ended = zlb_run(*far.option, "--send", "{}", "chmod +x {}", ":::", "tool")
+    assert ended.code == 6 and "such as tool, were discarded" in ended.err
+    for mode, is_withheld in (("750", False), ("777", True)):
+        ended = zlb_run(*far.option, "--send", "{}", "--return", "{}", f"chmod {mode} {{}}", ":::", "tool")
+        assert Path("tool").stat().st_mode & 0o707 == 0o700
+        assert ("use chmod here for tool" in ended.err) == is_withheld
+
+
+def test_deleted_inputs_and_empty_directories_are_reported(far, monkeypatch):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    Path("data/empty").mkdir(parents=True)
+    Path("data/old").touch()
+    Path("../above").touch()
+    words = *far.option, "--quiet", "--send", "{}", "--send", "../above", "--return", "{}"
+    assert zlb_run(*words, "mkdir {}/full; touch {}/full/file", ":::", "data") == (0, "", "")
+    ended = zlb_run(*words, "mv {}/old {}/new; mkdir {}/made", ":::", "data")
+    assert ended.code == 0 and sorted(os.listdir("data")) == ["empty", "full", "new", "old"]
+    assert "such as data/old, leaves yours" in ended.err and "such as data/made, are not" in ended.err

@@ -271,9 +271,14 @@ def _write_draft(results: Blob, output: _Output, draft: Path, target: Path) -> N
     mode = output.row.mode & 0o777 | stat.S_IRUSR
     with suppress(FileNotFoundError):  # like a file that is overwritten, it never becomes more accessible
         if file_type(existing := target.lstat()) == stat.S_IFREG:
-            mode &= existing.st_mode | stat.S_IRWXU
+            executable_for_readers = (existing.st_mode & 0o044) >> 2
+            mode &= existing.st_mode | stat.S_IRWXU | executable_for_readers
     with open(create_file(draft, mode), "wb") as file:
         file.writelines(_read_pieces(results, output.content))
+    is_only_mode_new = output.row.sent == (output.content.stop - output.content.start, output.row.mtime_ns)
+    if is_only_mode_new and output.row.mode & 0o777 & ~draft.stat().st_mode:
+        text = "returned files get no more permissions for others than yours had, or than your umask allows"
+        warn_once("withheld permissions", f"{text}: use chmod here for {to_local(output.row.name)}")
     with suppress(OverflowError):  # a time that cannot be
         os.utime(draft, ns=(output.row.mtime_ns, output.row.mtime_ns))
 

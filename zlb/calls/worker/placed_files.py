@@ -79,6 +79,8 @@ class PlacedFile:
             return False
         has_same_ctime = status.st_ctime_ns == self.status.st_ctime_ns
         if not self.is_shared:
+            if status.st_mode != self.status.st_mode:
+                return False
             return (has_same_ctime and not self.is_racy) or self.begins_as_sent()
         # The links of other workers change its ctime too, so that counts only if this call could write.
         if has_same_ctime or not (was_opened and os.access(self.path, os.W_OK)):

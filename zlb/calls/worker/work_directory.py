@@ -143,6 +143,7 @@ class WorkDirectory:
                 raise PermissionError(f"a call has changed {name}, which calls share: {remedy}")
         if discarded := self._list_discarded(written):
             report_discarded(", ".join(discarded[:NAMED_MAX]))
+        self._report_unreturnable(self._survey.found)
         paths = {name: self._locate(name) for name in written if matches(name, self.patterns)}
         paths = dict(self._list_strays()) | paths
         files = [file for name, path in paths.items() if (file := self._describe(name, path)) is not None]
@@ -246,6 +247,19 @@ class WorkDirectory:
 
     def _list_discarded(self, written: Iterable[str]) -> list[str]:
         return sorted(name for name in written if not ("__pycache__" in name or matches(name, self.patterns)))
+
+    def _report_unreturnable(self, found: dict[str, os.stat_result]) -> None:
+        """Warn of the changes that no pattern can bring back, because only files that exist are returned."""
+        for name in (*self._placed, *self._folders):
+            if name not in found and not os.path.lexists(self._locate(name)):
+                text = f"deleting or renaming a file that was sent, such as {name}, leaves yours in place"
+                notices.add(text, f"{DISCARDED_TOPIC}: deleted")
+        parents = {name.rpartition("/")[0] for name in found}
+        for name in found.keys() - parents - self._folders.keys() - self._initial:
+            if file_type(found[name]) == stat.S_IFDIR:
+                notices.add(
+                    f"empty directories, such as {name}, are not returned", f"{DISCARDED_TOPIC}: empty"
+                )
 
     def _list_strays(self) -> Iterator[tuple[str, str]]:
         """Yield the name and path of declared files that Python code has written through `__file__`.
