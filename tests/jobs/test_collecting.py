@@ -93,3 +93,28 @@ def test_runner_stores_what_has_arrived_before_it_exits_with_its_peer(desk, monk
     wait_until(Path("second").exists)
     runners[0].communicate()
     assert [item["number"] for item in desk("logs", job.id, "--json").events] == [0]
+
+
+def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):
+    for name in ("own", "deleted", "failing", "common"):
+        Path(name).write_text("before")
+    options = "--detach", "--send", "{}", "--send", "common", "--return", "{}"
+    command = "touch stray; [ {} != failing ] && echo after >{}"
+    job = desk("run", *options, command, ":::", "own", "deleted", "failing").out.strip()
+    errors = desk("wait", code=6).err
+    assert errors.count("such as stray, are discarded") == 1 and "as submitted" not in errors
+    Path("deleted").unlink()
+    Path("common").write_text("corrected")
+    assert f"{job} uses {Path('common').resolve()} as submitted" in desk("retry").err
+    Path("failing").write_text("corrected")
+    assert "and 1 other file as submitted" in desk("wait", code=6).err
+
+
+def test_input_that_its_command_has_replaced_is_resumed_without_a_warning(desk):
+    Path("own").write_text("before")
+    words = "--checkpoint", "k.db", "--send", "{}", "--return", "{}", "echo after >{}", ":::", "own"
+    folder = JobFolder.locate(desk.state_dir, desk("run", "--detach", *words).out.strip())
+    wait_until(lambda: not folder.read_summary().is_open)
+    assert "1/1" in desk("wait").err
+    errors = desk("run", *words).err
+    assert "1 item came from" in errors and "has changed" not in errors

@@ -169,6 +169,24 @@ def test_owner_controls_an_attached_run_with_or_without_a_peer_on_its_machine(la
 
 
 @pytest.mark.slow
+def test_default_job_follows_what_has_happened_on_the_keeper(lab):
+    def detach(*words):
+        return lab.zlb("laptop", "run", "--detach", "--keeper", "keeper-host", *words).out.strip()
+
+    uncollected = detach("echo", ":::", "first")
+    cancelled = detach("--workdir", "...", "sleep {}", ":::", "600")
+    newest = detach("echo", ":::", "last")
+    lab.wait_until(lambda: not any(lab.kept(job).read_summary().is_open for job in (uncollected, newest)))
+    lab.zlb("laptop", "cancel", cancelled)
+    answer = lab.zlb("laptop", "wait")
+    assert answer.out == "last\n" and f"zlb wait {uncollected} collects" in answer.err
+    lab.wait_until(lambda: not lab.kept(cancelled).read_summary().is_open)
+    lab.zlb("laptop", "wait", cancelled, code=6)
+    lab.zlb("laptop", "retry", cancelled)
+    assert lab.zlb("laptop", "cancel").out == f"{cancelled} is cancelled\n"
+
+
+@pytest.mark.slow
 def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     pytest.importorskip("sklearn")
     names, ran, gate = [f"{number}.log" for number in range(200)], lab.root / "ran", lab.root / "gate"

@@ -220,6 +220,10 @@ class FileSnapshot:
             self.entries.append(entry._replace(blob=len(self.blobs), offset=offset, size=len(data)))
             offset += len(data)
 
+    def list_files(self) -> list[tuple[str, os.stat_result]]:
+        """Return the path of each regular file on this machine, with the status that it had."""
+        return [(path, status) for path, _, status in self._found if stat.S_ISREG(status.st_mode)]
+
     def sign_others(self, names: Collection[str]) -> list[tuple[str, object]]:
         """Return the signature without these files, and without directories, which change with their entries."""
         others = {name for _, name, status in self._found if stat.S_ISREG(status.st_mode)}.difference(names)

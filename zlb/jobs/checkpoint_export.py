@@ -43,11 +43,19 @@ class LaterKey(NamedTuple):
     order: bytes
     files: Sequence[_Input]
     named_files: Sequence[Sequence[str]]
+    texts: Sequence[str] = ()
+    """The strings among the arguments, to which `named_files` refer. Empty if none names a file."""
 
     @classmethod
     def from_digest(cls, digest: RowDigest, directory: str) -> LaterKey:
         files = [_Input(file, snapshot.digest, snapshot.sign_others(())) for file, snapshot in digest.files]
-        return cls(digest.values, digest.order, files, describe_files(directory, digest.texts))
+        named_files = describe_files(directory, digest.texts)
+        return cls(digest.values, digest.order, files, named_files, digest.texts if named_files else ())
+
+    def list_named_inputs(self, outputs: Collection[str]) -> list[Sequence[str]]:
+        """Return `named_files` without those that the call itself has changed."""
+        own = {str(index) for index, text in enumerate(self.texts) if os.path.normpath(text) in outputs}
+        return [record for record in self.named_files if record[-1] not in own]
 
     def after(self, outputs: Collection[str]) -> bytes:
         """Return the key that the next run will look for, also if the call has changed its own input."""
@@ -95,7 +103,7 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
                     key = item.key.after(names) if item.key and index not in unpacked.errors else b""
                     if key:
                         value = cloudpickle.dumps(unpacked.values[index], 5)
-                        rows.append(NewRow(attempt.number, key, value, item.key.named_files))
+                        rows.append(NewRow(attempt.number, key, value, item.key.list_named_inputs(names)))
                     attempts.append(NewAttempt(attempt, key, item.arguments))
                 store.add(rows, outputs)
                 with store.writing() as db:

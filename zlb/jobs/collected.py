@@ -6,6 +6,7 @@ files `collected-N` beside it. An item points to its latest delivery, which a re
 
 from __future__ import annotations
 
+import logging
 import os
 import pickle
 import sqlite3
@@ -19,9 +20,11 @@ import msgspec
 from msgspec import Struct
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.map.checkpoint.stored_outputs import sign_output
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.program.worker_reports import Expectations, LateReports
 from zlb.calls.worker.buffers import open_source
+from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import JobFolder, list_folders
@@ -40,6 +43,8 @@ SCHEMA = """
     CREATE TABLE written (path BLOB PRIMARY KEY, signature TEXT NOT NULL);
     CREATE TABLE appends (position INTEGER, path BLOB, size INTEGER NOT NULL, PRIMARY KEY (position, path));
 """
+
+log = logging.getLogger("zlb")
 
 
 class SubmissionNote(Struct):
@@ -94,6 +99,8 @@ class Collected:
         self._db = sqlite3.connect(f"{path.as_uri()}?mode=rw", BUSY_S, uri=True, check_same_thread=False)
         if is_new:
             self._db.executescript(SCHEMA)
+        # Jobs that an earlier build has stored lack this table.
+        self._db.execute("CREATE TABLE IF NOT EXISTS sent (path BLOB PRIMARY KEY, signature TEXT NOT NULL)")
         self._resumed = 0
         self._unpacked: tuple[int, KeptDelivery, Unpacked] | None = None
 
@@ -181,6 +188,10 @@ class Collected:
         expected = self.read_note()[0].expected
         return expected and LateReports(expected)
 
+    @cached_property
+    def _holds_commands(self) -> bool:
+        return self.folder.read_record().first_summary.kind == "commands"
+
     def unpack(self, position: int) -> tuple[KeptDelivery, Unpacked]:
         """This loads pickles, and so may import the program's modules."""
         if self._unpacked is None or self._unpacked[0] != position:
@@ -198,9 +209,9 @@ class Collected:
         if kept.is_packed:
             if self.reports:  # another reader of the job in this process may have registered its own
                 self.reports.listen()
-            return MapDelivery(
-                len(kept.numbers), Blob(data) if kept.has_buffers else bytes(data), kept.peer
-            ).unpack()
+            results = Blob(data) if kept.has_buffers else bytes(data)
+            # A keeper unpacks the results of commands, and so has stored their warnings as notices already.
+            return MapDelivery(len(kept.numbers), results, kept.peer).unpack(warns=not self._holds_commands)
         values, errors, causes = pickle.loads(data)
         for index, cause in causes.items():
             errors[index].__cause__ = cause
@@ -213,6 +224,24 @@ class Collected:
 
     def add_written(self, path: os.PathLike[str], signature: str) -> None:
         self._db.execute("REPLACE INTO written VALUES (?, ?)", (os.fsencode(path), signature))
+
+    def add_sent(self, files: Iterable[tuple[str, os.stat_result]]) -> None:
+        rows = [(os.fsencode(os.path.realpath(path)), sign_output(status)) for path, status in files]
+        self._db.executemany("INSERT OR IGNORE INTO sent VALUES (?, ?)", rows)
+
+    def warn_of_changed_inputs(self) -> None:
+        """Files that were deleted, or that the job itself has written, do not count."""
+        changed = []
+        for path, signature in self._db.execute(
+            "SELECT path, signature FROM sent WHERE path NOT IN (SELECT path FROM written)"
+        ).fetchall():
+            with suppress(OSError):
+                if sign_output(os.stat(path)) != signature:
+                    changed.append(os.fsdecode(path))
+        if changed:
+            others = f" and {humanize.count(len(changed) - 1, 'other file')}" if changed[1:] else ""
+            text = "%s uses %s%s as submitted, without your later changes: submit the job again to use those"
+            log.warning(text, self.folder.job, humanize.escape_controls(changed[0]), others)
 
     def begin_append(self, position: int, path: os.PathLike[str], size: int) -> int:
         """Commit the size of a file before a delivery appends to it. Return what the first try has committed."""
@@ -232,8 +261,14 @@ def find_uncollected(state_dir: Path, checkpoint: Path) -> JobFolder | None:
             record = folder.read_record()
             if record.checkpoint and os.path.realpath(record.checkpoint) == os.path.realpath(checkpoint):
                 jobs[record.first_summary.progress.began_wall_ns] = folder
-    if not jobs or not (latest := jobs[max(jobs)]).is_collected_here():
-        return None
-    summary = latest.read_summary()
-    with closing(Collected(latest)) as collected:
-        return latest if summary.is_open or collected.count_ended() < summary.progress.done else None
+    latest = jobs[max(jobs)] if jobs else None
+    return latest if latest and is_uncollected(latest) else None
+
+
+def is_uncollected(folder: JobFolder) -> bool:
+    """Return whether this is a detached job of this machine that may have results which are not here yet."""
+    if not folder.is_collected_here():
+        return False
+    summary = folder.read_summary()
+    with closing(Collected(folder)) as collected:
+        return summary.is_open or collected.count_ended() < summary.progress.done

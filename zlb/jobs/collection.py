@@ -93,6 +93,7 @@ class Collection:
     def _poll(self, waits: bool, deadline: float | None) -> Generator[bool]:
         """Collect page by page. After each, yield whether it is the last."""
         pauses = Backoff(POLL_S_MIN, POLL_S_MAX)
+        was_complete = self.note.is_complete
         try:
             while True:
                 try:
@@ -103,6 +104,9 @@ class Collection:
                     pause_s = RECONNECT_S
                 else:
                     is_last = not has_more and not (waits and self.summary.is_open)
+                    if is_last and not was_complete:
+                        with lock_file(self._folder.path / "collecting"):
+                            self._collected.warn_of_changed_inputs()
                     yield is_last
                     if is_last:
                         return

@@ -37,6 +37,7 @@ from zlb.wire.job_messages import JobGrant
 FORMAT = StoredFormat("job folder", 1)
 JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
 JOBS = "jobs"
+BEING_STOPPED = "it is being stopped"
 NO_RUNNER = "nothing runs it at present"
 ENDED_EARLY = "its program ended early"
 LOCK_RETRY_S = 0.02
@@ -205,7 +206,7 @@ def _apply_control(summary: JobSummary, control: JobControl, is_alive: bool) -> 
     if control.wanted != "cancelled":
         return replace(summary, state=control.wanted, detail=summary.detail if is_alive else NO_RUNNER)
     if is_alive:
-        return replace(summary, state="running", detail="it is being stopped")
+        return replace(summary, state="running", detail=BEING_STOPPED)
     return replace(summary, state="failed" if control.failure else "cancelled", detail=control.failure)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -179,6 +180,8 @@ class KeptRun(PeerRun):
             return
         old = self._folder.read_control().grant
         self._ask(ControlRun(self._job, action, old and sign_grant(self._folder, old.keeper)))
+        with suppress(ZlbError):  # the action has succeeded anyway
+            self.read_summary()  # which updates this machine's copy
 
     def _forget(self) -> None:
         try:

@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, cast
+from weakref import WeakSet
 
 from msgspec.structs import replace
 
@@ -23,6 +24,7 @@ from zlb.calls.commands.shared_directory import (
     DirectoryToken,
     check_proof,
 )
+from zlb.calls.input_files import FileSnapshot
 from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
 from zlb.calls.map.input_reader import CHUNK_ROWS, MapInput, PackedRow, Row, StoredResult
 from zlb.calls.map.journal import ItemNote, NoteItem, note_arguments
@@ -311,6 +313,8 @@ class _Packer:
         self._notes: dict[int, ItemNote] = {}
         self._spec = pack_map(queue, detached.options, detached.function)
         self._tracker, self._files, self._captured = queue.program, self._spec.files, self._spec.program
+        self._noted: WeakSet[FileSnapshot] = WeakSet()
+        """Many items may share one large directory."""
 
     def pack_rows(self) -> None:
         source = MapInput(self._map.iterables, self.name, self._find)
@@ -356,9 +360,18 @@ class _Packer:
         files = self._files.merge(row.files) if self._files else row.files
         packed = files.pack(self._directory, self._map.options.keeps_failed_outputs) if files else ()
         self._writer.add_packed(number, text, row.arguments, packed, files.outputs if files else ())
+        self._note_sent(files.inputs if files else ())
         return files.outputs if files else ()
 
+    def _note_sent(self, snapshots: Iterable[FileSnapshot]) -> None:
+        for snapshot in snapshots:
+            if snapshot not in self._noted:
+                self._noted.add(snapshot)
+                self._collected.add_sent(snapshot.list_files())
+
     def pack_plan(self, rules: RunRules) -> None:
+        common = self._tracker.files
+        self._note_sent(file.snapshot() for file in (common.files if common else ()))
         options = {
             name: value for name, value in self._map.options._asdict().items() if name not in _NOT_COPIED
         }

@@ -42,14 +42,14 @@ class MapDelivery(NamedTuple):
             return self.results.size
         return len(self.results) if isinstance(self.results, bytes) else 0
 
-    def unpack(self) -> Unpacked:
+    def unpack(self, warns: bool = True) -> Unpacked:
         if isinstance(self.results, Unpacked):
             return self.results
         if isinstance(self.results, BaseException):
             error = self.results
         else:
             try:
-                values, errors = unpack_results(self.results, self.where)
+                values, errors = unpack_results(self.results, self.where, warns)
             except (Exception, SystemExit) as raised:  # noqa: BLE001 - unpickling imports modules
                 errors = {-1: raised}
             if -1 not in errors:

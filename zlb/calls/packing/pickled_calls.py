@@ -536,14 +536,16 @@ def describe_call(name: str, packed: PackedArguments) -> str:
     return f"{name}({', '.join(arguments)})"
 
 
-def unpack_results(packed: bytes | Blob, where: str = "") -> tuple[list[Any], dict[int, BaseException]]:
+def unpack_results(
+    packed: bytes | Blob, where: str = "", warns: bool = True
+) -> tuple[list[Any], dict[int, BaseException]]:
     """Return the values of a batch of calls, and its exceptions by the index of the call; -1: all have failed.
 
-    Exceptions say `where` they were raised, if that is a peer.
+    Exceptions say `where` they were raised, if that is a peer. `warns` logs the worker's notices.
     """
     values, errors, each, *notices = _unpack(packed)
     for topic, text in notices:
-        if not pass_on_report(text, where):
+        if not pass_on_report(text, where) and warns:
             warn_once(topic, f"{where}: {text}" if where else text)
     if each:
         values = [value if value is None else _unpack(value) for value in values]

@@ -6,7 +6,7 @@ import pickle
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeGuard
 
@@ -85,17 +85,27 @@ def _open_run(job: JobId | Path) -> Iterator[RunView]:
 
 def find_default(open_only: bool = False) -> JobId | None:
     """Return this machine's only open run, or its newest if none is open, unless `open_only`."""
-    from zlb.jobs.folder import list_folders
+    from zlb.jobs.folder import BEING_STOPPED, list_folders
 
     summaries = [
         folder.read_summary() for folder in list_folders(shared.chosen_state_dir()) if folder.exists()
     ]
     summaries.sort(key=lambda summary: summary.progress.began_wall_ns)
-    found = [summary for summary in summaries if summary.is_open]
+    if any(summary.is_open for summary in summaries[:-1]):  # otherwise the newest is meant in any case
+        summaries = list(map(_refresh, summaries))
+    found = [summary for summary in summaries if summary.is_open and summary.detail != BEING_STOPPED]
     if len(found) > 1:
         raise click.UsageError(f"several jobs may be open; name one of: {' '.join(one.job for one in found)}")
     found = found or ([] if open_only else summaries[-1:])
     return JobId(found[0].job) if found else None
+
+
+def _refresh(summary: JobSummary) -> JobSummary:
+    """This machine's copy of a detached job is open until its keeper is asked. It stays so if that does not answer."""
+    if summary.is_open and summary.keeper:
+        with suppress(ZlbError), _open_run(JobId(summary.job)) as run:
+            return run.read_summary()
+    return summary
 
 
 def _require_run(job: JobId | Path | None, why: str) -> JobId | Path:
@@ -131,6 +141,11 @@ def describe_json(summary: JobSummary) -> str:
 def control(job: JobId | Path, action: JobAction, as_json: bool) -> None:
     with _open_run(job) as run:
         run.control(action)
+        if action == "retry" and run.folder and run.folder.is_collected_here():
+            from zlb.jobs.collected import Collected
+
+            with closing(Collected(run.folder)) as collected:
+                collected.warn_of_changed_inputs()
         if as_json and action == "forget":
             click.echo(shared.as_json({"event": "forgotten", "job": job}))
         else:
@@ -140,6 +155,8 @@ def control(job: JobId | Path, action: JobAction, as_json: bool) -> None:
 def collect(ctx: click.Context, job: JobId | Path, waits: bool, timeout_ns: int | None) -> ExitCode:
     """`zlb wait`, and without `waits` `zlb result`."""
     deadline = None if timeout_ns is None else time.monotonic() + timeout_ns / SECOND
+    if ctx.params["job"] is None and not ctx.params["quiet"]:
+        _name_uncollected(ctx, str(job))
     with _open_run(job) as run:
         folder = run.folder
         if folder is None or not folder.is_collected_here():
@@ -159,6 +176,16 @@ def collect(ctx: click.Context, job: JobId | Path, waits: bool, timeout_ns: int 
     return _collect_detached(ctx, folder, waits, deadline)
 
 
+def _name_uncollected(ctx: click.Context, chosen: str) -> None:
+    """Whoever names no job may believe that all were collected."""
+    from zlb.jobs.collected import is_uncollected
+    from zlb.jobs.folder import list_folders
+
+    for folder in list_folders(shared.chosen_state_dir()):
+        if folder.job != chosen and is_uncollected(folder):
+            shared.complain(ctx, f"{folder.job} has results too: zlb wait {folder.job} collects them")
+
+
 def _collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadline: float | None) -> ExitCode:
     from zlb.jobs.collection import Collection
     from zlb.progress.map_bar import ProgressBar
@@ -168,7 +195,7 @@ def _collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadli
             waits
             and not ctx.params["quiet"]
             and ctx.params["progress"] != "none"
-            and collection.summary.is_open
+            and (collection.summary.is_open or collection.summary.kind == "commands")
         )
         bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
         try:
