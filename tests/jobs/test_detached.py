@@ -45,6 +45,7 @@ def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_
     assert first.out == "did a\ndid c\n" and f"zlb retry {job}" in first.err
     assert [item["item"] for item in desk("logs", job, "--failed", "--json").events] == ["b"]
     (tmp_path / "fixed").touch()
+    assert f"instead of its checkpoint: {job}" in desk("retry", "k.db", code=2).err
     desk("retry", job)
     assert desk("wait", job).out == "did a\ndid b\ndid c\n"
     assert [Path(f"{name}.out").read_text() for name in "abc"] == ["a", "b", "c"]

@@ -314,9 +314,9 @@ def _list_attempts(run: RunView, only: AttemptFilter, follows: bool) -> Iterator
 
 
 @shared.command("retry")
-@click.argument("job", type=JobType(open_only=False), metavar="[JOB]", required=False)
+@click.argument("job", type=JobType(open_only=False, takes_files=True), metavar="[JOB]", required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def retry(job: JobId | None, tracker: tuple[Endpoint, ...], json: bool) -> None:
+def retry(job: JobId | Path | None, tracker: tuple[Endpoint, ...], json: bool) -> None:
     """Run the items of a detached job again that have failed, or were cancelled.
 
     They run with the command and the files that were submitted. After a change to those, submit the job again.
