@@ -238,7 +238,8 @@ def test_a_changed_mode_is_returned_or_discarded_like_any_change(far, monkeypatc
     Path("tool").touch()
     Path("tool").chmod(0o640)
     ended = zlb_run(*far.option, "--send", "{}", "chmod +x {}", ":::", "tool")
-    assert ended.code == 6 and "such as tool, were discarded" in ended.err
+    assert ended.code == 0 and "such as tool, are discarded" in ended.err
+    assert zlb_run(*far.option, "--send", "{}", "chmod +x {}; echo true > {}", ":::", "tool").code == 6
     for mode, is_withheld in (("750", False), ("777", True)):
         ended = zlb_run(*far.option, "--send", "{}", "--return", "{}", f"chmod {mode} {{}}", ":::", "tool")
         assert Path("tool").stat().st_mode & 0o707 == 0o700

@@ -72,6 +72,10 @@ class PlacedFile:
 
     def is_unchanged(self, status: os.stat_result, was_opened: bool = False) -> bool:
         """`status` is from `lstat`. `was_opened` says that the call has opened it for writing."""
+        has_its_mode = self.is_shared or status.st_mode == self.status.st_mode
+        return has_its_mode and self.has_its_contents(status, was_opened)
+
+    def has_its_contents(self, status: os.stat_result, was_opened: bool = False) -> bool:
         if self.is_shared and file_type(status) == stat.S_IFLNK:
             with suppress(OSError):
                 status = os.stat(self.path)
@@ -79,8 +83,6 @@ class PlacedFile:
             return False
         has_same_ctime = status.st_ctime_ns == self.status.st_ctime_ns
         if not self.is_shared:
-            if status.st_mode != self.status.st_mode:
-                return False
             return (has_same_ctime and not self.is_racy) or self.begins_as_sent()
         # The links of other workers change its ctime too, so that counts only if this call could write.
         if has_same_ctime or not (was_opened and os.access(self.path, os.W_OK)):

@@ -100,7 +100,7 @@ class WorkDirectory:
         own, self.patterns, self.rules = _read_manifest(sources)
         self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
         self._fill(own)
-        running.list_discarded = lambda: self._list_discarded(self._scan().written)
+        running.list_discarded = self._list_lost
 
     def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
         """Return `call` for a batch of several, each of which must find the directory as the first one does."""
@@ -247,6 +247,15 @@ class WorkDirectory:
 
     def _list_discarded(self, written: Iterable[str]) -> list[str]:
         return sorted(name for name in written if not ("__pycache__" in name or matches(name, self.patterns)))
+
+    def _list_lost(self) -> list[str]:
+        """Return the discarded files that fail a command. A `chmod +x` of a tool that was sent is no reason to."""
+        written = self._scan().written
+        return [
+            name
+            for name in self._list_discarded(written)
+            if name not in self._placed or not self._placed[name].has_its_contents(written[name])
+        ]
 
     def _report_unreturnable(self, found: dict[str, os.stat_result]) -> None:
         """Warn of the changes that no pattern can bring back, because only files that exist are returned."""
