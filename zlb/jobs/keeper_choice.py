@@ -17,6 +17,8 @@ from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 
+Offers = dict[NodeId, KeeperOffer]
+
 log = logging.getLogger("zlb")
 
 
@@ -50,39 +52,54 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
     has_peers = target.is_named or bool(offers)
     local = KeeperChoice(here, None, None, has_peers, peers.machine, frozenset(map(find_machine, offers)))
     others = {node: offer for node, offer in offers.items() if find_machine(node) != peers.machine}
-    if name is not None:
-        named = {
-            node: offer
-            for node, offer in others.items()
-            if name in (offer.host, node.partition(".")[0], node)
-        }
-        if len(set(map(find_machine, named))) + is_here > 1:
-            raise ZlbError(
-                f"several machines are called {name}: use the name that zlb peers shows", ExitCode.USAGE
-            )
-        if is_here:
-            return local
-        if not named:
-            raise Unreachable(
-                f"no peer called {name} answers, or it has a zlb before 0.4.0, or is a volunteer"
-            )
-        others = named
-    willing = [(node, offer) for node, offer in others.items() if not offer.refusal]
-    if not willing:
-        reasons = "; ".join(
-            f"{_name(node, offer)}: {humanize.text(offer.refusal)}" for node, offer in others.items()
-        )
-        if name is not None:
-            raise Refused(f"a keeper must run your functions unconfined. {reasons}")
-        log.warning(
-            "this machine keeps the job and must stay on, because no other can (%s)",
-            reasons or "none answers",
-        )
+    chosen = _choose_best(others) if name is None else _find_named(others, name, is_here)
+    if chosen is None:
         return local
-    node, offer = max(willing, key=lambda pair: (pair[1].stays_on, pair[1].free_bytes))
-    if name is None and not offer.stays_on:
-        log.warning("%s may not stay on, and the job waits while its keeper is off", _name(node, offer))
-    return local._replace(host=_name(node, offer), node=node, offer=offer)
+    return local._replace(host=_name(chosen, others[chosen]), node=chosen, offer=others[chosen])
+
+
+def _choose_best(offers: Offers) -> NodeId | None:
+    """Return None if this machine has to keep the job."""
+    node = _find_willing(offers)
+    if node is None:
+        reasons = _list_refusals(offers) or "none answers"
+        log.warning("this machine keeps the job and must stay on, because no other can (%s)", reasons)
+    elif not offers[node].stays_on:
+        log.warning(
+            "%s may not stay on, and the job waits while its keeper is off", _name(node, offers[node])
+        )
+    return node
+
+
+def _find_named(offers: Offers, name: str, is_here: bool) -> NodeId | None:
+    """Return None if `name` means this machine."""
+    named = {
+        node: offer for node, offer in offers.items() if name in (offer.host, node.partition(".")[0], node)
+    }
+    if len(set(map(find_machine, named))) + is_here > 1:
+        raise ZlbError(
+            f"several machines are called {name}: use the name that zlb peers shows", ExitCode.USAGE
+        )
+    if is_here:
+        return None
+    if not named:
+        raise Unreachable(f"no peer called {name} answers, or it has a zlb before 0.4.0, or is a volunteer")
+    node = _find_willing(named)
+    if node is None:
+        raise Refused(f"a keeper must run your functions unconfined. {_list_refusals(named)}")
+    return node
+
+
+def _find_willing(offers: Offers) -> NodeId | None:
+    """Prefer a machine that stays on, and then the one with the most room."""
+    willing = [node for node, offer in offers.items() if not offer.refusal]
+    return max(willing, key=lambda node: (offers[node].stays_on, offers[node].free_bytes), default=None)
+
+
+def _list_refusals(offers: Offers) -> str:
+    return "; ".join(
+        f"{_name(node, offer)}: {humanize.text(offer.refusal)}" for node, offer in offers.items()
+    )
 
 
 def _name(node: NodeId, offer: KeeperOffer) -> str:

@@ -169,16 +169,7 @@ class CommandPlan:
 
     def make_function(self, settings: CommandSettings, shares_variables: bool = True) -> ShellCommand:
         """Add the shell and the variables to `settings`. Without `shares_variables`, only those of --env travel."""
-        named, of_machine = [], []
-        for name, value in self._variables.items():
-            if name in self._forced or (value is None and name in WORKER_VARIABLES):
-                continue
-            if not MACHINE_VARIABLE.fullmatch(name):
-                named.append((name, value))
-            elif value is not None:
-                of_machine.append((name, value))
-        unnamed = [name for name in IMPLIED_VARIABLES if name not in self._variables | self._forced]
-        of_machine += [(name, os.environ[name]) for name in unnamed if name in os.environ]
+        named, of_machine = self._divide_variables()
         if not shares_variables:
             if withheld := [name for name, value in named if value is not None]:
                 log.warning(
@@ -197,6 +188,20 @@ class CommandPlan:
         if self._is_shell_word(program) or program in OPTIONLESS_BUILT_INS or self._is_sent(program):
             program = ""
         return ShellCommand.create(self.command.text, self._variants[self._width].code, program, settings)
+
+    def _divide_variables(self) -> tuple[list[tuple[str, str | None]], list[tuple[str, str]]]:
+        """Return the `named_variables` and the `machine_variables` of `CommandSettings`."""
+        named, of_machine = [], []
+        for name, value in self._variables.items():
+            if name in self._forced or (value is None and name in WORKER_VARIABLES):
+                continue
+            if not MACHINE_VARIABLE.fullmatch(name):
+                named.append((name, value))
+            elif value is not None:
+                of_machine.append((name, value))
+        unnamed = [name for name in IMPLIED_VARIABLES if name not in self._variables | self._forced]
+        of_machine += [(name, os.environ[name]) for name in unnamed if name in os.environ]
+        return named, of_machine
 
     def _is_sent(self, program: str) -> bool:
         return self.transfers.place_text(program) != program

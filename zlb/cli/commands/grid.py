@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,6 +21,7 @@ from zlb.drivers.system.init_process import leave_process_one
 
 if TYPE_CHECKING:
     from zlb.membership.grid_membership import GridMembership
+    from zlb.protocols.membership.certificate_authority import Member
 
 GRID, INVITATION, OUTPUT = "Grid", "Invitation", "Output"
 ROLES = "worker", "submitter", "tracker"
@@ -251,21 +252,30 @@ def revoke(**given: Any) -> None:
     told = grid_owner.revoke(found, name)
     click.echo(f"{name} {'was already' if name in before else 'is'} removed from the grid")
     authority = read_members(found.state_dir)
-    if name in before:  # a machine that is invited again gets another name
-        hosts = {one.host for one in authority.members if one.name == name and one.host}
-        for one in authority.members:
-            if one.host in hosts and not one.is_revoked and one.name != found.record.name:
-                click.echo(f"{one.name} has the same host name, and is still a member")
-    keys = {one.signing for one in authority.members if one.name == name}
-    for one in authority.members:
-        if one.is_revoked and one.signing in keys and one.name not in (name, *before):
-            click.echo(f"{one.name} is removed too, because it has the same signing key")
+    for line in _describe_relatives(authority.members, name, before, found.record.name):
+        click.echo(line)
     states = [authority.find_state(int(time.time()), one) for one in authority.record.invitations]
     click.echo("the invitations that it used are withdrawn")
     if "open" in states:
         click.echo("if it has seen others that are still open, withdraw those: see zlb grid invitations")
     if not told:
         click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
+
+
+def _describe_relatives(
+    members: list[Member], name: str, revoked_before: set[str], owner: str
+) -> Iterator[str]:
+    """Yield a line for each other membership that seems to belong to the machine that was revoked."""
+    named = [one for one in members if one.name == name]
+    hosts = {one.host for one in named if one.host}
+    keys = {one.signing for one in named}
+    for one in members:
+        if not one.is_revoked:
+            # A second revocation suggests that the machine was invited again, and has got another name.
+            if name in revoked_before and one.host in hosts and one.name != owner:
+                yield f"{one.name} has the same host name, and is still a member"
+        elif one.signing in keys and one.name != name and one.name not in revoked_before:
+            yield f"{one.name} is removed too, because it has the same signing key"
 
 
 @grid.command("bans")

@@ -67,19 +67,16 @@ def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - th
     merged = heapq.merge(lines, others, key=lambda line: line.submitted_wall_ns)
     shown = [line for line in merged if not open or line.status in OPEN]
     if json:
-        _echo(
-            [
-                runs.describe_json(summaries[line.job]) if line.job in summaries else tables.job_json(line)
-                for line in shown
-            ]
-        )
-    elif shown:
-        _print_table(
-            tables.jobs_lines(shown, {job: summary.progress.failed for job, summary in summaries.items()})
-        )
+        for line in shown:
+            summary = summaries.get(line.job)
+            click.echo(runs.describe_json(summary) if summary else tables.job_json(line))
+        return
+    if shown:
+        failed = {job: summary.progress.failed for job, summary in summaries.items()}
+        _print_table(tables.jobs_lines(shown, failed))
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
-    for summary in () if json else summaries.values():
+    for summary in summaries.values():
         if summary.state == "running" and summary.detail:  # it may only seem to run
             click.echo(f"{summary.job}: {humanize.text(summary.detail)}", err=True)
 

@@ -110,9 +110,7 @@ def read_run(ctx: click.Context) -> CommandRun:
             size or 1,
         )
         names, items = read_items(lists, form)
-        width = None if separator is not None and not names else len(names) or len(lists)
-        if size is not None:
-            width = width * size if width else None if size else 0
+        width = _count_values(len(names), len(lists), separator is not None, size)
         syntax = PlaceholderSyntax(flags["placeholder"], names, flags["plus"])
         files = flags["send"], flags["returns"]
         place = flags["shell"] or "", flags["workdir"] or "", flags["env"]
@@ -120,7 +118,7 @@ def read_run(ctx: click.Context) -> CommandRun:
         if options.halt and options.halt.is_percent and not isinstance(items, Sized):
             items = list(items)
         if isinstance(items, Sized):
-            len(items)
+            len(items)  # raises OverflowError now, instead of in the middle of the run
     except OverflowError:
         raise click.UsageError("the lists have more combinations than can be counted") from None
     except ValueError as error:
@@ -128,6 +126,15 @@ def read_run(ctx: click.Context) -> CommandRun:
             raise
         raise click.UsageError(str(error)) from None
     return CommandRun(plan, items, options)
+
+
+def _count_values(columns: int, lists: int, is_split: bool, group_size: int | None) -> int | None:
+    """Return `CommandLine.width`. Without a header, the number of `columns` is 0."""
+    if group_size == 0:
+        return 0
+    if is_split and not columns:
+        return None
+    return (columns or lists) * (group_size or 1)
 
 
 def _read_options(flags: dict[str, Any]) -> RunOptions:

@@ -89,7 +89,7 @@ class RunReport:
         self._failures.append((number, f"{self._plan.show(item, number)}: {error}{where}"))
 
     def finish(self, repeated: int, lost_ns: int, is_interrupted: bool) -> ExitCode:
-        failed, checkpoint, rule = len(self._failures), self._options.checkpoint, self._options.halt
+        failed, rule = len(self._failures), self._options.halt
         has_found = self.has_halted and rule is not None and not rule.counts_failures
         code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
         if is_interrupted:
@@ -111,16 +111,20 @@ class RunReport:
                 click.echo(f"  {humanize.escape_controls(line)}", err=True)
         if self.has_halted:
             shared.complain(self._ctx, HALTED)
-        if self._resumed and not self._quiet:
+        if not self._quiet:
+            self._give_hints(is_unfinished=bool(code))
+        return code
+
+    def _give_hints(self, is_unfinished: bool) -> None:
+        checkpoint = self._options.checkpoint
+        if self._resumed:
             source = checkpoint or "an earlier job"
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")
-        if code and self.keeper and not self._quiet:
+        if is_unfinished and self.keeper:
             shared.complain(self._ctx, f"zlb retry {self.job} runs only the items that have not succeeded")
-        elif code and checkpoint and not self._quiet:
-            shared.complain(
-                self._ctx, "run the same command again to do only the items that have not succeeded"
-            )
-        return code
+        elif is_unfinished and checkpoint:
+            hint = "run the same command again to do only the items that have not succeeded"
+            shared.complain(self._ctx, hint)
 
     def _describe(self, item: Item, number: int) -> dict[str, object]:
         return {"number": number, "item": list(item), "command": self._plan.show(item, number)}

@@ -118,14 +118,9 @@ class ClusterAdmin(Core):
             return ""
         others = [node for node in voters if node != self.me]
         missing = ", ".join(node for node in others if not links.is_linked(node))
-        if not (self.registry.history or any(links.identity_of(node).history for node in others)):
-            if not (replica.abstains and missing):
-                return ""
-            return (
-                f"{self.me} has an empty log in term {replica.term}, and waits for {missing}: a new cluster needs "
-                f"all its founders once. Start {missing}, or begin with --bootstrap and a new --data, and use "
-                f"'zlb tracker add'; {ADVICE_IF_LOST}"
-            )
+        has_formed = self.registry.history or any(links.identity_of(node).history for node in others)
+        if not has_formed:
+            return self._explain_missing_founders(missing) if replica.abstains and missing else ""
         empty = [node for node in others if node in replica.admission.empty_voters and links.is_linked(node)]
         if replica.abstains:
             empty.append(self.me)
@@ -137,6 +132,13 @@ class ClusterAdmin(Core):
             f"{', '.join(sorted(empty))} started with an empty log and cannot vote until a leader is elected"
         )
         return f"no majority: {why}; {start}{ADVICE_IF_LOST}"
+
+    def _explain_missing_founders(self, missing: str) -> str:
+        return (
+            f"{self.me} has an empty log in term {self.replica.term}, and waits for {missing}: a new cluster needs "
+            f"all its founders once. Start {missing}, or begin with --bootstrap and a new --data, and use "
+            f"'zlb tracker add'; {ADVICE_IF_LOST}"
+        )
 
     def _state(self, waiting: int) -> admin.TrackerState:
         replica, log = self.replica, self.replica.log

@@ -24,6 +24,7 @@ from zlb.calls.program.legacy_digests import LegacyWalk
 from zlb.calls.program.module_state import list_changed_variables
 from zlb.calls.worker.imports import is_installed
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.humanize import list_some
 from zlb.drivers.system.this_process import DirectoryReader
 
 NAMED_MAX = 5
@@ -44,14 +45,9 @@ class CodeChanged(ZlbError):
             'Pass if_changed="restart" to set the old results aside, or if_changed="reuse" to accept them'
         )
         super().__init__(
-            f"{name} was written before a change to {list_some(parts)}. {remedy}", ExitCode.USAGE
+            f"{name} was written before a change to {list_some(parts, NAMED_MAX)}. {remedy}", ExitCode.USAGE
         )
         self.parts = parts
-
-
-def list_some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return ", ".join(names[:NAMED_MAX]) + more
 
 
 class KeyForm(NamedTuple):
@@ -179,15 +175,21 @@ class CurrentCode:
                 text = (
                     "%s: starting afresh after a change to %s. Its %s results are kept for the earlier code."
                 )
-                log.warning(text, name, list_some(serious[0]), f"{counts[stored[0].number]:,}")
+                log.warning(text, name, list_some(serious[0], NAMED_MAX), f"{counts[stored[0].number]:,}")
             version = CodeVersion(max(counts, default=0) + 1, parts=self.parts)
-        accepted = version.salts.setdefault(self.parts[CONTENTS], [])
-        if if_changed == "reuse":
-            accepted[:] = [salt for salt in reversed(version.salts) if salt != self.parts[CONTENTS]]
-        earlier = [form if form.folder else self.form._replace(walk=form.walk) for form in version.forms]
-        version.forms = [*(form for form in earlier if form != self.form), self.form]
+        self._note_run(version, reuses=if_changed == "reuse")
         version.last_run = stored[0].last_run + 1 if stored else 1
         return version
+
+    def _note_run(self, version: CodeVersion, reuses: bool) -> None:
+        """Add today's salt and form. A run that `reuses` accepts the results for all other common files."""
+        salt = self.parts[CONTENTS]
+        accepted = version.salts.setdefault(salt, [])
+        if reuses:
+            accepted[:] = [other for other in reversed(version.salts) if other != salt]
+        # A checkpoint of format 1 does not say where it was, so it is taken to have stayed in place.
+        earlier = [form if form.folder else self.form._replace(walk=form.walk) for form in version.forms]
+        version.forms = [*(form for form in earlier if form != self.form), self.form]
 
     def _report_doubts(
         self, version: CodeVersion, changes: Sequence[str], is_accepted: bool, name: str
@@ -214,7 +216,7 @@ class CurrentCode:
         if unknown:
             text = "reusing %s, although %s cannot be compared with the run that wrote it. %s"
             remedy = 'If that is right, pass if_changed="reuse" or vouch for the code with version=.'
-            log.warning(text, name, list_some(sorted(unknown)), remedy)
+            log.warning(text, name, list_some(sorted(unknown), NAMED_MAX), remedy)
 
 
 class RowKeys:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from zlb.calls.map.checkpoint.code_versions import list_some
+from zlb.calls.map.checkpoint.code_versions import NAMED_MAX
 from zlb.calls.packing.own_modules import list_own_names
 from zlb.calls.packing.package_files import find_files
 from zlb.calls.program.digests import ValueWalk
@@ -21,7 +21,7 @@ from zlb.calls.program.own_code import find_module, is_own
 from zlb.calls.program.worker_reports import WorkerReports
 from zlb.calls.worker.imports import WORKER_PACKAGES, list_modules, list_packages
 from zlb.calls.worker.reports import digest_text
-from zlb.core.humanize import escape_controls
+from zlb.core.humanize import escape_controls, list_some
 from zlb.core.limits import READ_FILE_BYTES_MAX
 
 PACKAGE, FILE, ENVIRONMENT, VARIABLE = (
@@ -114,7 +114,9 @@ class WatchedInputs:
             text = "reusing %s, although its results were computed with another state of %s. %s"
             option = 'if_changed="reuse"' if self._reports else "--if-changed reuse"
             remedy = f"Pass {option} to accept that, or use another checkpoint."
-            logging.getLogger("zlb").warning(text, checkpoint, escape_controls(list_some(changed)), remedy)
+            logging.getLogger("zlb").warning(
+                text, checkpoint, escape_controls(list_some(changed, NAMED_MAX)), remedy
+            )
         records.setdefault(REQUIREMENTS, [self._requirements])
         for package, (version, _) in packages.items():
             records.setdefault(PACKAGE + package, [version])
