@@ -266,3 +266,29 @@ def test_costs_with_a_generator_that_changes_its_items_cause_a_warning(grid, cap
     assert not caplog.text
     list(grid.map(str, sweep(lambda settings: settings), costs=[1, 2, 3]))
     assert "Yield copies instead" in caplog.text
+
+
+def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(run, monkeypatch, tmp_path):
+    (tmp_path / "marks.py").write_text(
+        "UNSET = object()\n"
+        "def is_unset(value): return value is UNSET\n"
+        "class Bad(Exception):\n def __init__(self, n): super().__init__(f'bad {n}')"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    run("""
+        from marks import UNSET, Bad, is_unset
+        AUTO = object()
+        class Worse(Exception):
+            def __init__(self, n, m): super().__init__(f"worse {n} {m}")
+        assert call(is_unset, UNSET) and call(lambda: is_unset(UNSET)) and not call(is_unset, AUTO)
+        assert call(lambda options: options["step"] is AUTO, {"step": AUTO})
+        assert call(str, Bad(1)) == "bad 1"
+        def make(n): return [UNSET, AUTO], Bad(n), {"group": ExceptionGroup("all", [Worse(n, 2)])}
+        for options in ({}, {"checkpoint": "run.db"}, {"checkpoint": "run.db"}):
+            [(marks, bad, rest)] = grid.map(make, [1], **options)
+            assert (marks, str(bad), str(rest["group"].exceptions[0])) == ([UNSET, AUTO], "bad 1", "worse 1 2")
+        for mark in (UNSET, AUTO):
+            assert list(grid.map(is_unset, [mark], checkpoint="marks.db")) == [mark is UNSET]
+    """)
+    del sys.modules["marks"]

@@ -21,6 +21,7 @@ from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.calls.map.checkpoint.watched_inputs import DIFFERED, ENVIRONMENT, VARIABLE, describe_files
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.program.digests import RowDigest
+from zlb.calls.worker.pickling import dump_by_value
 from zlb.calls.worker.value_encoder import KEY_BYTES
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.collected import Collected
@@ -79,8 +80,6 @@ def _renew(known: _Input, outputs: Collection[str]) -> bytes:
 
 def export_results(collected: Collected, path: str | os.PathLike[str], summary: JobSummary) -> list[int]:
     """Add the deliveries that are not marked as exported, and return their positions. Raise `ZlbError`."""
-    import cloudpickle
-
     exported: list[int] = []
     with closing(ResultStore(path)) as store:
         version = _find_version(store, CodeVersion.decode(0, collected.read_note()[0].version))
@@ -102,7 +101,7 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
                     item = collected.find_item(attempt.number)
                     key = item.key.after(names) if item.key and index not in unpacked.errors else b""
                     if key:
-                        value = cloudpickle.dumps(unpacked.values[index], 5)
+                        value = dump_by_value(unpacked.values[index])
                         rows.append(NewRow(attempt.number, key, value, item.key.list_named_inputs(names)))
                     attempts.append(NewAttempt(attempt, key, item.arguments))
                 store.add(rows, outputs)

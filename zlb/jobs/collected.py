@@ -24,6 +24,7 @@ from zlb.calls.map.checkpoint.stored_outputs import sign_output
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.program.worker_reports import Expectations, LateReports
 from zlb.calls.worker.buffers import open_source
+from zlb.calls.worker.pickling import dump_by_value
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.private_files import create_file
@@ -127,11 +128,9 @@ class Collected:
         )
 
     def add_resumed(self, number: int, item: SubmittedItem, value: object) -> None:
-        import cloudpickle
-
         self.add_item(number, item)
         self._resumed += 1
-        kept = KeptDelivery([number], is_packed=False, results=cloudpickle.dumps(([value], {}, {}), 5))
+        kept = KeptDelivery([number], is_packed=False, results=dump_by_value(([value], {}, {})))
         self.add_delivery(self._resumed - (1 << 62), kept, "[]", is_exported=True)
 
     def add_delivery(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import operator
 import pickle
-import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import copy_context
@@ -16,8 +15,8 @@ from joblib._parallel_backends import AutoBatchingMixin  # what all backends of 
 from joblib.parallel import ParallelBackendBase
 
 from zlb.calls.packing.pickled_calls import pack_value, warn_once
-from zlb.calls.packing.process_state import CallOnLoad
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
+from zlb.calls.worker.pickling import CallOnLoad
 
 
 class GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
@@ -95,7 +94,6 @@ def _split_arguments(batch: Any) -> Any:
     replacements: dict[int, object] = {}
 
     def split(value: object) -> object:
-        _warn_if_writable_memmap(value)
         if id(value) not in replacements and hasattr(value, "__len__"):
             buffers: list[pickle.PickleBuffer] = []
             packed = pack_value(value, buffers)
@@ -109,14 +107,3 @@ def _split_arguments(batch: Any) -> Any:
         for function, arguments, keywords in batch.items
     ]
     return batch
-
-
-def _warn_if_writable_memmap(value: object) -> None:
-    """joblib's own workers map the same file, and its manual recommends that for collecting results."""
-    numpy = sys.modules.get("numpy")
-    if numpy and isinstance(value, numpy.memmap) and value.mode in ("r+", "w+"):
-        warn_once(
-            "joblib memmap",
-            f"calls get a copy of the numpy.memmap {value.filename}, so what they write to it is lost. "
-            'Return the values instead. If the calls only read it, open it with mode="r".',
-        )

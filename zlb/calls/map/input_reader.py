@@ -22,9 +22,9 @@ from typing import Any, NamedTuple
 
 from zlb.calls.input_files import CallFiles, collect_files
 from zlb.calls.packing.pickled_calls import PackedArguments, pack_calls
-from zlb.calls.packing.process_state import CallOnLoad
 from zlb.calls.shared import Shared
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
+from zlb.calls.worker.pickling import CallOnLoad
 from zlb.calls.worker.results import SCALARS
 from zlb.calls.worker.snapshots import take_fingerprint
 

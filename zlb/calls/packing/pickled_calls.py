@@ -32,10 +32,12 @@ from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.misleading_copies import CopyReview
 from zlb.calls.packing.own_modules import find_own_modules
-from zlb.calls.packing.process_state import CallOnLoad, list_reducers, reduce_singleton, refer_to_libraries
+from zlb.calls.packing.process_state import list_reducers, reduce_singleton, refer_to_libraries
 from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.module_variables import SHARED, Place
+from zlb.calls.worker.pickling import CallOnLoad, reduce_faithfully
 from zlb.calls.worker.results import REPORT_MARK, SCALARS
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.core.grid_errors import RemoteTraceback
@@ -149,6 +151,24 @@ def _reduce_cached(function: Any) -> str | tuple[object, ...]:
     return str(function.__qualname__)
 
 
+def _reduce_first(pickler: Any, value: object) -> Any:
+    """The part of `reducer_override` that both picklers have."""
+    if type(value) in pickler.reducers:
+        return pickler.reducers[type(value)](value)
+    pickler.review.see(value)
+    return reduce_faithfully(value, _may_import)
+
+
+def _may_import(module: str) -> bool:
+    return not travels_by_value(module)
+
+
+class _PlainPickler(pickle.Pickler):
+    reducers: Reducers
+    review: CopyReview
+    reducer_override = _reduce_first
+
+
 @cache
 def _load_pickler() -> type[pickle.Pickler]:
     """Return cloudpickle's pickler with what it lacks.
@@ -176,10 +196,11 @@ def _load_pickler() -> type[pickle.Pickler]:
 
         reducers: Reducers
         classes: list[type]
+        review: CopyReview
 
         def reducer_override(self, value: object) -> Any:
-            if type(value) in self.reducers:
-                return self.reducers[type(value)](value)
+            if (reduced := _reduce_first(self, value)) is not NotImplemented:
+                return reduced
             if isinstance(value, Future):
                 place = _FutureBuffer(1)
                 place.future = value
@@ -258,12 +279,14 @@ def pack(
     reducers: Reducers | None = None,
     classes: list[type] | None = None,
     places: Mapping[int, Place] | None = None,
+    review: CopyReview | None = None,
 ) -> bytes:
     """Pickle a value so that another process can read it. Raises an exception of any kind if that cannot be done.
 
     Buffers of at least `smallest` bytes, and places for futures, replace the content of `buffers` without a copy.
     Classes that travel by value are added to `classes`. Objects that have `places` in modules are marked as shared.
     """
+    review = review or CopyReview(warn_once)
 
     def stays_inside(buffer: pickle.PickleBuffer) -> bool:
         view = memoryview(buffer)
@@ -276,8 +299,9 @@ def pack(
 
     try:
         buffers.clear()
-        pickler = pickle.Pickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
-        pickler.dispatch_table = list_reducers() | reducers if reducers else list_reducers()
+        pickler = _PlainPickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
+        pickler.dispatch_table = list_reducers()
+        pickler.reducers, pickler.review = reducers or {}, review
         pickler.dump(value)
         packed = plain.getvalue()
         if not any(map(packed.__contains__, _by_value)) and not (places and _find_shared(pickler, places)):
@@ -290,6 +314,7 @@ def pack(
         packed_by_value = io.BytesIO()
         by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
         by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
+        by_value.review = review
         for part in shared:
             _dump_shared(by_value, packed_by_value, part, (places or {})[id(part)])
         by_value.dump(value)
@@ -403,9 +428,10 @@ def pack_calls(
         if len(packed) < BUFFER_BYTES_MIN:
             return PackedArguments((), packed, ()), {}
     buffers: list[pickle.PickleBuffer] = []
+    review = CopyReview(warn_once)
     try:
         is_single = len(rows) == 1  # else searching all rows first would cost more than pickling twice
-        packed = pack(_split_texts(rows, keywords) if is_single else (rows, keywords), buffers)
+        packed = pack(_split_texts(rows, keywords) if is_single else (rows, keywords), buffers, review=review)
         if len(packed) >= BUFFER_BYTES_MIN and not is_single:
             packed = pack(_split_texts(rows, keywords), buffers)
     except Exception as error:
@@ -416,6 +442,7 @@ def pack_calls(
                         f"cannot send argument {key} of {name} to another process: {what}"
                     ) from error
         raise TypeError(f"cannot send the arguments of {name} to another process: {error}") from error
+    review.check_generators()
     head: tuple[Blob, ...] = ()
     if len(packed) >= BUFFER_BYTES_MIN:
         cut = (len(packed) - BUFFER_BYTES_MIN) // HEAD_STEP * HEAD_STEP

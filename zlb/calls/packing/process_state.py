@@ -27,6 +27,7 @@ from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleT
 from typing import Any
 
 from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.pickling import CallOnLoad
 
 _STATELESS = (type, ModuleType, FunctionType, Number, Enum, str, bytes, tuple, frozenset, type(None))
 _METHODS = (MethodType, BuiltinMethodType)
@@ -107,16 +108,6 @@ def refer_to_libraries(function: FunctionType, slots: dict[str, Any]) -> None:
         slots["__defaults__"] = tuple(map(refer, slots["__defaults__"]))
     if slots["__closure__"]:
         slots["__closure__"] = tuple(map(_refer_cell, slots["__closure__"], function.__code__.co_freevars))
-
-
-class CallOnLoad:
-    """Is unpickled as `function(*arguments)`."""
-
-    def __init__(self, function: Callable[..., object], *arguments: object) -> None:
-        self._call = function, arguments
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._call
 
 
 def _refer_cell(cell: CellType, variable: str) -> CellType:

@@ -30,6 +30,7 @@ from zlb.calls.program.own_code import (
 )
 from zlb.calls.shared import Shared
 from zlb.calls.worker.module_variables import Variable, can_change_in_place
+from zlb.calls.worker.pickling import find_sentinel
 from zlb.calls.worker.value_encoder import KEY_BYTES, SCALARS, ValueEncoder, join, shorten
 
 ORDER_BYTES = 8
@@ -186,6 +187,8 @@ class ValueWalk(ValueEncoder):
         return super()._reduce(value) if reduced is NotImplemented else list(reduced)
 
     def _take_apart(self, value: Any) -> Iterable[object]:
+        if type(value) is object and (place := find_sentinel(value)):
+            return object, place[1]
         reduced = reduce_singleton(value)
         return super()._take_apart(value) if reduced is NotImplemented else list(reduced)
 

@@ -9,7 +9,7 @@ from operator import getitem, methodcaller
 from pkgutil import resolve_name
 
 from zlb.calls.packing.pickled_calls import warn_once
-from zlb.calls.packing.process_state import CallOnLoad
+from zlb.calls.worker.pickling import CallOnLoad
 
 EnvArgument = Mapping[str, str | os.PathLike[str] | None] | Iterable[str] | str | None
 Values = dict[str, str | None]

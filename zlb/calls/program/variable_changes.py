@@ -14,7 +14,7 @@ from operator import attrgetter, getitem, methodcaller
 from types import SimpleNamespace
 from typing import Any
 
-from zlb.calls.packing.process_state import CallOnLoad, is_library_object, refer
+from zlb.calls.packing.process_state import is_library_object, refer
 from zlb.calls.worker.module_digests import (
     Homes,
     Summary,
@@ -27,6 +27,7 @@ from zlb.calls.worker.module_digests import (
     name_entry,
 )
 from zlb.calls.worker.module_variables import Variable, find_owner
+from zlb.calls.worker.pickling import CallOnLoad
 from zlb.calls.worker.snapshots import UNDEFINED
 
 Keys = tuple[str, ...]

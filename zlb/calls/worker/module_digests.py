@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.worker.imports import is_installed
 from zlb.calls.worker.module_variables import Variable, can_change_in_place, find_owner
+from zlb.calls.worker.snapshots import cache_by_type
 from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join
 
 FIELDS_MAX = 256
@@ -105,7 +106,11 @@ def list_fields(value: Any) -> Mapping[str, Any] | None:
 
 
 def is_generator(value: object) -> bool:
-    kind = type(value)
+    return is_generator_type(type(value))
+
+
+@cache_by_type
+def is_generator_type(kind: type) -> bool:
     is_of_numpy = str(kind.__module__).startswith("numpy.random") and kind.__name__ in (
         "Generator",
         "RandomState",

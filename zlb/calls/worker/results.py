@@ -6,10 +6,10 @@ import os
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
-from types import MemberDescriptorType
 from typing import Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
+from zlb.calls.worker.pickling import dump_by_name, dump_by_value
 
 SCALARS = frozenset((int, float, bool, type(None)))
 DISCARDED_TOPIC = "zlb: discarded files"
@@ -79,22 +79,20 @@ def pack_values(
     if len(values) == 1 and type(values[0]) in SCALARS:
         return pickle.dumps((values, errors, False, *news), 5)
     with suppress(Exception):  # it needs cloudpickle
-        together, buffers = _dump(pickle.dumps, (values, errors, False, *news), large is not None)
+        together, buffers = _dump(dump_by_name, (values, errors, False, *news), large is not None)
         if b"__main__" not in together:
             if large is not None:
                 large += buffers
             return together
-    import cloudpickle
-
     with suppress(Exception):  # some value cannot be pickled at all
-        together, buffers = _dump(cloudpickle.dumps, (values, errors, False, *news), large is not None)
+        together, buffers = _dump(dump_by_value, (values, errors, False, *news), large is not None)
         if large is not None:
             large += buffers
         return together
     packed: list[Any] = []
     for index, value in enumerate(values):
         try:
-            packed.append(cloudpickle.dumps(value, 5))
+            packed.append(dump_by_value(value))
         except Exception as error:  # noqa: BLE001
             why = (
                 f"the result, a {type(value).__name__}, cannot be sent back: {type(error).__name__}: {error}"
@@ -113,7 +111,7 @@ def _dump(dumps: Callable[..., bytes], value: object, splits: bool) -> tuple[byt
         buffers.append(buffer.raw())
         return False
 
-    return dumps(value, 5, buffer_callback=stays_inside if splits else None), buffers
+    return dumps(value, buffer_callback=stays_inside if splits else None), buffers
 
 
 def describe_error(error: BaseException) -> tuple[bytes, str]:
@@ -134,33 +132,6 @@ def describe_error(error: BaseException) -> tuple[bytes, str]:
         from zlb.calls.worker.plain_data import encode_error
 
         return encode_error(error, text), text
-    from copy import copy
-
-    import cloudpickle
-
     with suppress(Exception):
-        # otherwise it, or one of its group, could not be unpickled either
-        if str(copy(error)) == str(error) and not isinstance(error, BaseExceptionGroup):
-            return cloudpickle.dumps(error.with_traceback(None), 5), text
-    with suppress(Exception):
-        return cloudpickle.dumps(_WithoutInit(error), 5), text
+        return dump_by_value(error.with_traceback(None)), text
     return pickle.dumps(RuntimeError(message), 5), text
-
-
-class _WithoutInit:
-    """Becomes that exception in another process, where its `__init__` is not called again.
-
-    Pickle would call it with what it has passed to its base class, such as a message, and not with its own arguments.
-    """
-
-    def __init__(self, error: BaseException) -> None:
-        self._error = error
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        error, kind = self._error, type(self._error)
-        if isinstance(error, BaseExceptionGroup):
-            return kind, (error.message, list(map(_WithoutInit, error.exceptions)))
-        names = [name for name in dir(kind) if isinstance(getattr(kind, name), MemberDescriptorType)]
-        state = {name: getattr(error, name, None) for name in names}
-        state = {name: value for name, value in state.items() if value is not None}
-        return kind.__new__, (kind,), {"args": error.args, **state, **error.__dict__}

@@ -25,6 +25,7 @@ from zlb.calls.packing.output_files import sync_outputs
 from zlb.calls.program.digests import FUNCTION, RowDigest
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
+from zlb.calls.worker.pickling import dump_by_name, load_value_pickler
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.drivers.system.this_process import DirectoryReader
@@ -274,13 +275,11 @@ class MapCheckpoint(ResultWriter):
     def _dump(self, value: object) -> bytes:
         """Name the program's classes instead of copying them, so that a stored result is an instance of today's."""
         try:
-            return pickle.dumps(value, 5)
+            return dump_by_name(value)
         except (pickle.PicklingError, AttributeError, TypeError):
-            import cloudpickle
+            names = {id(kind): name for name, kind in self._classes.items()}
 
-        names = {id(kind): name for name, kind in self._classes.items()}
-
-        class LocalPickler(cloudpickle.Pickler):  # type: ignore[misc]
+        class LocalPickler(load_value_pickler()):  # type: ignore[misc]
             def persistent_id(self, part: object) -> str | None:
                 return names.get(id(part))
 
