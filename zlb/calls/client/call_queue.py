@@ -29,13 +29,14 @@ from zlb.calls.client.printed_output import show_output
 from zlb.calls.client.tally import ProgramTallies
 from zlb.calls.packing.blobs import Blob, RecentBlobs
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput, Program
-from zlb.calls.packing.output_files import OutputWriter, Written
+from zlb.calls.packing.output_files import Written
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.program.function_cache import FunctionCache
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.core.capacity import Needs
 from zlb.core.devices import read_gpus, read_labels, to_amount
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
+from zlb.drivers.step_thread import StepThread
 from zlb.drivers.system.signals import limit_wait
 
 if TYPE_CHECKING:
@@ -205,7 +206,7 @@ class CallQueue:
         self._runner: Runner | None = None
         self.is_remote = False
         """That of the runner, once there is one."""
-        self._output_writer: OutputWriter | None = None
+        self._output_writer: StepThread | None = None
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""
@@ -258,10 +259,15 @@ class CallQueue:
             self.check_open()
             self._open[work] = None
 
-    def open_output_writer(self) -> OutputWriter:
-        """Called at `submit`, because no thread can be started while the interpreter exits."""
+    def open_output_writer(self) -> StepThread:
+        """Return the thread that writes output files, and decodes large data.
+
+        Called at `submit`, because no thread can be started while the interpreter exits.
+        """
         with self._lock:
-            self._output_writer = self._output_writer or OutputWriter()
+            self._output_writer = self._output_writer or StepThread(
+                "zlb-outputs", "delivering the output files of a call failed"
+            )
             return self._output_writer
 
     def enqueue(self, work: BatchSource) -> None:
@@ -346,14 +352,13 @@ class CallQueue:
         """See `NextBatch`. Called by one thread at a time."""
         for queue in filter(None, reversed(self._queues)):
             while queue:
-                if self._side_queues and (side := self._choose_side_queue(queue[0].options.priority)):
-                    source = side
-                elif queue[0].options.labels and self._is_held_back(queue[0].options.resources):
-                    work = queue.popleft()
+                options = queue[0].options
+                side = self._choose_side_queue(options.priority) if self._side_queues else None
+                if not side and options.labels and self._is_held_back(options.resources):
+                    work = queue.popleft()  # another thread may have put a retry in front meanwhile
                     self._find_side_queue(work.options).append(work)
                     continue
-                else:
-                    source = queue
+                source = side or queue
                 if ahead_ns and not source[0].can_wait(ahead_ns):
                     return None
                 if (batch := source.popleft().take()) is not None:

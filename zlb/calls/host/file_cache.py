@@ -9,24 +9,20 @@ it is hashed before each use. All peers of one user share the cache.
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 import shutil
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
 
 from zlb.calls.packing.blobs import Blob, create_file_blob
 from zlb.core import limits
+from zlb.drivers.step_thread import StepThread
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.locks import lock_file, lock_folder
 
 CACHE_NAME = "inputs-v1"
-
-log = logging.getLogger("zlb")
 
 
 class FileCache:
@@ -69,38 +65,25 @@ class FileCache:
         return cache_directory() / CACHE_NAME / hashlib.sha256(self._key + digest).hexdigest()
 
 
-class CacheThread:
-    """Serves one run, because hashing and copying would make the reactor miss its heartbeats."""
+class CacheThread(StepThread):
+    """Hashes and copies the files of one run."""
 
     def __init__(self, key: bytes) -> None:
+        super().__init__("zlb-file-cache", "the cache of input files cannot be used")
         self._cache = FileCache(key)
-        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        threading.Thread(target=self._run, name="zlb-file-cache", daemon=True).start()
 
     def take(self, digest: bytes, size: int, on_taken: Callable[[Blob | None], None]) -> None:
-        def job() -> None:
+        def step() -> None:
             blob = None
             try:
                 blob = self._cache.take(digest, size)
             finally:
                 on_taken(blob)
 
-        self._jobs.put(job)
+        self.submit(step)
 
     def keep(self, digest: bytes, blob: Blob) -> None:
-        self._jobs.put(partial(self._cache.keep, digest, blob))
-
-    def close(self) -> None:
-        """End the thread after the jobs that it has."""
-        self._jobs.put(None)
-
-    def _run(self) -> None:
-        while job := self._jobs.get():
-            try:
-                job()
-            except OSError as error:
-                log.warning("the cache of input files cannot be used: %s", error)
-            del job  # with its blob
+        self.submit(partial(self._cache.keep, digest, blob))
 
 
 def _link_or_copy(source: Path | str, target: Path | str, may_link: bool) -> None:

@@ -13,16 +13,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import os
 import stat
 import struct
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from queue import SimpleQueue
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -118,24 +115,18 @@ def write_outputs(
             drafts[draft] = target, row
             _write_draft(results, output, draft, target)
         for draft, (target, row) in drafts.items() if is_wanted() else ():
-            name = to_local(row.name)
-            if spool and SPOOLED_NAME.fullmatch(name):
+            if spool and SPOOLED_NAME.fullmatch(row.name):
                 spool.add(draft, target)
                 spooled.append(
                     str(target.relative_to(directory) if target.is_relative_to(directory) else target)
                 )
-                continue
-            if row.writing is Writing.APPENDED and not (has_failed and row.sent):
-                extended += [name] if _find_existing(target) else []
+            elif row.writing is Writing.APPENDED and not (has_failed and row.sent):
+                if _find_existing(target):
+                    extended.append(to_local(row.name))
                 _append(draft, target, row, late)
-            elif has_failed:
-                name += _put_failed(draft, target)
-            elif late and os.path.lexists(target) and (suffix := late.choose_suffix(draft, target)):
-                move_into_place(draft, target.with_name(target.name + suffix))
-                name += suffix
+                names.append(to_local(row.name))
             else:
-                _replace(draft, target, row)
-            names.append(name)
+                names.append(to_local(row.name) + _put_in_place(draft, target, row, has_failed, late))
     finally:
         for draft in drafts:
             draft.unlink(missing_ok=True)
@@ -160,6 +151,18 @@ def _find_existing(target: Path) -> os.stat_result | None:
 
 def _was_sent(existing: os.stat_result, row: _Row) -> bool:
     return row.sent == (existing.st_size, existing.st_mtime_ns)
+
+
+def _put_in_place(draft: Path, target: Path, row: _Row, has_failed: bool, late: LateDelivery | None) -> str:
+    """Store a whole file. Return the suffix that it has got if the existing one had to stay."""
+    if has_failed:
+        return _put_failed(draft, target)
+    suffix = late.choose_suffix(draft, target) if late and os.path.lexists(target) else ""
+    if suffix:
+        move_into_place(draft, target.with_name(target.name + suffix))
+    else:
+        _replace(draft, target, row)
+    return suffix
 
 
 def _replace(draft: Path, target: Path, row: _Row) -> None:
@@ -298,23 +301,3 @@ def sync_outputs(directory: str, names: Iterable[str]) -> None:
     for folder in folders:
         with suppress(PermissionError):  # above an absolute path; we have not changed it either
             sync_folder(folder)
-
-
-class OutputWriter:
-    """The thread that writes a grid's output files, and decodes large data. The runner's would miss its heartbeats."""
-
-    def __init__(self) -> None:
-        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self.submit = self._jobs.put
-        threading.Thread(target=self._run, name="zlb-outputs", daemon=True).start()
-
-    def close(self) -> None:
-        self._jobs.put(None)
-
-    def _run(self) -> None:
-        while job := self._jobs.get():
-            try:
-                job()
-            except BaseException:
-                logging.getLogger("zlb").exception("delivering the output files of a call failed")
-            del job  # with the call's results

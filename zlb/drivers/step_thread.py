@@ -1,0 +1,34 @@
+"""A thread for slow steps, such as writing files, which would make a reactor miss its heartbeats."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from queue import SimpleQueue
+
+
+class StepThread:
+    """Runs steps in the order of `submit`. One that raises is logged with the text `failure`, and the next follows."""
+
+    def __init__(self, name: str, failure: str) -> None:
+        self._failure = failure
+        self._steps: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        threading.Thread(target=self._run, name=name, daemon=True).start()
+
+    def submit(self, step: Callable[[], None]) -> None:
+        self._steps.put(step)
+
+    def close(self) -> None:
+        """End the thread after the steps that it has."""
+        self._steps.put(None)
+
+    def _run(self) -> None:
+        while step := self._steps.get():
+            try:
+                step()
+            except OSError as error:
+                logging.getLogger("zlb").warning("%s: %s", self._failure, error)
+            except BaseException:
+                logging.getLogger("zlb").exception("%s", self._failure)
+            del step  # it may hold large data
