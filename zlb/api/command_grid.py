@@ -18,7 +18,7 @@ from zlb.calls.commands.endings import read_command_ending
 from zlb.calls.commands.halting import HaltingCalls
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.running import CommandRows, CommandRun
-from zlb.calls.map.journal import ItemNote, Journal, clip
+from zlb.calls.map.journal import ItemNote, Journal
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
@@ -26,6 +26,7 @@ from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.humanize import clip
 from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_target import GridTarget, find_target
 

@@ -6,7 +6,7 @@ import re
 from collections import deque
 from collections.abc import Sequence
 
-from zlb.core.limits import SECOND
+from zlb.core.limits import SECOND, TEXT_BYTES_MAX
 
 SPEED_WINDOW_NS = 5 * SECOND
 """Workers report once a second, so that a shorter window would show the reports and not the speed."""
@@ -104,6 +104,13 @@ def accusation(node: str, why: str, job: str, again: int) -> str:
 def text(words: str) -> str:
     """Return a text of somebody else without control characters that a terminal would obey."""
     return words if words.isprintable() else ascii(words)[1:-1]
+
+
+def clip(words: str, size: int = TEXT_BYTES_MAX) -> str:
+    """Return the start of a text, as valid UTF-8 of at most `size` bytes. File names may contain surrogates."""
+    if words.isascii() and len(words) <= size:
+        return words
+    return words.encode(errors="backslashreplace")[:size].decode(errors="ignore")
 
 
 def escape_controls(words: str) -> str:

@@ -15,10 +15,11 @@ from msgspec.structs import replace
 
 from zlb.calls.client.tally import name_script
 from zlb.calls.map.checkpoint.journal_tables import FAILED, open_journal_file
-from zlb.calls.map.journal import Journal, clip
+from zlb.calls.map.journal import Journal
 from zlb.core.call_progress import CallProgress
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
+from zlb.core.humanize import clip
 from zlb.core.job_summary import JobKind, JobSummary
 from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTES_MAX
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
@@ -34,10 +35,10 @@ PRUNE_EVERY = 16
 log = logging.getLogger("zlb")
 
 
-def describe_new_job(kind: JobKind, name: str, total: int | None = None, keeper: str = "") -> JobSummary:
+def describe_new_job(kind: JobKind, name: str, keeper: str = "") -> JobSummary:
     job = draw_job_id(RUN_PREFIX)
     progress = CallProgress(
-        clip(name), "running", total, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
+        clip(name), "running", None, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
     )
     progress = replace(progress, is_detached=bool(keeper))
     return JobSummary(

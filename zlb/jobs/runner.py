@@ -26,7 +26,7 @@ from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.commands.endings import read_command_ending
 from zlb.calls.commands.halting import HaltingCalls, HaltRule
 from zlb.calls.map.input_reader import PackedInput, Row
-from zlb.calls.map.journal import ItemNote, Journal, clip, read_exception
+from zlb.calls.map.journal import ItemNote, Journal, read_exception
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import NextBatch, OnOutput, Program
 from zlb.calls.packing.file_blobs import name_for_caches
@@ -37,6 +37,7 @@ from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
+from zlb.core.humanize import clip
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.core.timers import Backoff

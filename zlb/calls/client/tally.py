@@ -18,11 +18,11 @@ from collections.abc import Callable
 from operator import add
 
 from zlb.core.call_progress import CallProgress, CallsState, ProgramProgress, TimelineRow
+from zlb.core.humanize import clip
 from zlb.core.limits import (
     MS,
     PROGRESS_JOBS_MAX,
     SECOND,
-    TEXT_BYTES_MAX,
     TIMELINE_COLUMNS,
     TIMELINE_PEERS_MAX,
     TRACEBACK_BYTES_MAX,
@@ -161,7 +161,7 @@ class CallTally:
             computed, elapsed_ns = self._done - self._resumed, now - self._began_at
             timeline = self._timeline.read(elapsed_ns)
             return CallProgress(
-                _fit(self.name, TEXT_BYTES_MAX),
+                clip(self.name),
                 self.state,
                 self.total,
                 self._done,
@@ -170,7 +170,7 @@ class CallTally:
                 self._measure_rate(now, computed) if is_running else computed * SECOND / max(elapsed_ns, MS),
                 elapsed_ns,
                 len(self._timeline.peers),
-                _fit(self._error, TRACEBACK_BYTES_MAX),
+                clip(self._error, TRACEBACK_BYTES_MAX),
                 self._error_peer,
                 self.number,
                 self._began_wall_ns,
@@ -235,7 +235,7 @@ class ProgramTallies:
             sequence = self._report.sequence + 1 if self._report else 1
             jobs = tuple(tally.read() for tally in shown)
             self._versions = versions
-            self._report = ProgramProgress(sequence, _fit(self.script or name_script(), TEXT_BYTES_MAX), jobs)
+            self._report = ProgramProgress(sequence, clip(self.script or name_script()), jobs)
         return self._report
 
 
@@ -246,8 +246,3 @@ def name_script() -> str:
     if name in ("", "-", "-c"):
         return "python"
     return os.path.basename(directory) if name == "__main__.py" else name
-
-
-def _fit(text: str, size: int) -> str:
-    """Return valid UTF-8 of at most `size` bytes. File names and arguments may contain surrogates."""
-    return text.encode(errors="backslashreplace")[:size].decode(errors="ignore")

@@ -26,13 +26,13 @@ from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.calls.worker.results import SCALARS
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.grid_errors import RemoteTraceback
+from zlb.core.humanize import clip
 from zlb.core.job_summary import Attempt, FailureGroup, JobState, JobSummary, RunningItem
 from zlb.core.limits import (
     FAILURE_GROUPS_MAX,
     JOURNAL_ARGUMENTS_BYTES_MAX,
     JOURNAL_TEXT_BYTES_MAX,
     RUNNING_ITEMS_MAX,
-    TEXT_BYTES_MAX,
 )
 from zlb.protocols.calls.attempts import RAISED, RETURNED, AttemptRecord
 
@@ -259,13 +259,6 @@ def _describe(
         ending.message and clip(ending.message),
         attempt.devices and clip(attempt.devices),
     )
-
-
-def clip(text: str) -> str:
-    """Return the start of a text, as valid UTF-8 that fits a message."""
-    if text.isascii() and len(text) <= TEXT_BYTES_MAX:
-        return text
-    return _encode(text)[:TEXT_BYTES_MAX].decode(errors="ignore")
 
 
 def _encode(text: str) -> bytes:

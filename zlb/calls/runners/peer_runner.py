@@ -449,9 +449,8 @@ class PeerRunner:
                 log.warning("%s", text)
             case OrderReceived(order):
                 report = self._node.progress.read()
-                if report and any(
-                    progress.job == order.job for progress in report.jobs
-                ):  # not another program's
+                is_ours = report and any(progress.job == order.job for progress in report.jobs)
+                if is_ours:
                     self._follow_order(order)
             case CallsWait(reason):
                 log.warning("calls are waiting for %s", reason)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeGuard
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from zlb.jobs.folder import JobFolder
     from zlb.jobs.local_run import RunView
     from zlb.jobs.lookup import RunFinder
+    from zlb.progress.map_bar import ProgressBar
     from zlb.wire.job_messages import AttemptFilter
 
 AT = "Where"
@@ -200,7 +201,7 @@ def _collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadli
         bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
         try:
             if collection.summary.kind == "commands":
-                return _print_commands(ctx, collection, waits, deadline, bar.close if bar else bool)
+                return _print_commands(ctx, collection, waits, deadline, bar)
             collection.collect(waits, deadline)
         except TimeoutError:
             shared.complain(ctx, f"{folder.job} goes on: zlb wait {folder.job} follows it again")
@@ -218,7 +219,7 @@ def _print_commands(
     collection: Collection,
     waits: bool,
     deadline: float | None,
-    close_bar: Callable[[], object],
+    bar: ProgressBar | None,
 ) -> ExitCode:
     """Print as the attached run would have."""
     from zlb.calls.commands.halting import HALTED
@@ -231,17 +232,16 @@ def _print_commands(
     with closing(collection.follow(request.options.keeps_order, waits, deadline)) as items:
         for item, outcome in items:
             report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)
-    close_bar()
+    if bar:
+        bar.close()  # before the summary
     summary = collection.summary
     if summary.is_open:
         shared.complain(ctx, f"{summary.job} is still {summary.state}: {summary.progress.describe_count()}")
         return ExitCode.TIMEOUT
     report.has_halted = summary.detail == HALTED
     if summary.state == "cancelled" or (summary.detail and not report.has_halted):
-        report.failure = JobFailed(
-            f"{summary.job} {'was cancelled' if summary.state == 'cancelled' else 'has failed'}"
-            + f": {humanize.text(summary.detail)}" * bool(summary.detail)
-        )
+        text = f"{summary.job} {'was cancelled' if summary.state == 'cancelled' else 'has failed'}"
+        report.failure = JobFailed(f"{text}: {humanize.text(summary.detail)}" if summary.detail else text)
     return report.finish(summary.repeated, summary.lost_ns, is_interrupted=False)
 
 

@@ -25,8 +25,8 @@ from zlb.core import endpoints
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import Notice
+from zlb.core.humanize import clip
 from zlb.core.ids import NodeId
-from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.node import Core
 from zlb.core.replica import FoundingRefused
 from zlb.protocols.membership.links import Links
@@ -197,7 +197,7 @@ class Founding(Core):
             advice = f"'zlb tracker add {node}={self._links.listen_of(node)}' makes it a member"
         why = self._conflicts[node] = f"the --cluster lists differ: {text}; {advice}"
         self._report(node, f"{node} is refused: {why}")
-        detail = why.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
+        detail = clip(why)
         self._send(node, ErrorReply(ErrorCode.WRONG_FOUNDERS, detail))
 
     def _warn_about_aliases(self, node: NodeId, difference: str) -> None:
