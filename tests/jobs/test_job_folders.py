@@ -1,28 +1,36 @@
 """Rules about a job's folder and journal that need no process."""
 
+import errno
 import os
+import pickle
+from concurrent.futures import Future
 from contextlib import closing
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.journal_tables import open_journal_file
 from zlb.calls.map.journal import OTHER_CAUSES, Ending, Journal
-from zlb.core.grid_errors import Unreachable
+from zlb.core.errors import ZlbError
+from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.curve import own_curve_key
 from zlb.jobs import keeper_disk
-from zlb.jobs.collected import Collected, SubmissionNote
+from zlb.jobs.collected import Collected, SubmissionNote, SubmittedItem
 from zlb.jobs.collection import Collection
 from zlb.jobs.control import control_job, sign_grant
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord
+from zlb.jobs.folder import DISK_FULL, NO_RUNNER, JobControl, JobFolder, JobRecord
+from zlb.jobs.keeper_service import KeeperService
 from zlb.jobs.keeper_store import KeeperStore
 from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.access import hide_items
 from zlb.protocols.membership.admission import sign_payload
+from zlb.wire.job_messages import ControlRun
 from zlb.wire.membership_messages import Revocation
 
 KEEPER_KEY = b"k" * 32
@@ -119,3 +127,85 @@ def test_collecting_does_not_wait_for_a_keeper_after_a_revocation(folder, monkey
     monkeypatch.setattr(Collection, "_connect", fail)
     with closing(Collection(folder)) as collection, pytest.raises(Unreachable, match=f"{who} .*removed"):
         collection.collect(waits=True, deadline=0)
+
+
+def make_delivery(value, round_number):
+    errors = {0: value} if isinstance(value, Exception) else {}
+    results = pickle.dumps(([value], errors, {}))
+    return keeper_disk.KeptDelivery([0], round_number, list(errors), is_packed=False, results=results)
+
+
+def collect_one_item(folder, monkeypatch, earlier, replies):
+    """Follow a job whose item was collected as `earlier`. Its keeper gives these `replies`, or raises them."""
+
+    def submit(function, *arguments):
+        future, reply = Future(), replies.pop(0)
+        (future.set_exception if isinstance(reply, Exception) else future.set_result)(reply)
+        return future
+
+    with closing(Collected(folder, is_new=True)) as collected:
+        collected.write_note(SubmissionNote(str(folder.path), "", 0, ""), 1)
+        collected.add_item(0, SubmittedItem())
+        collected.add_delivery(1, make_delivery(earlier, 0), "[]")
+        collected.commit()
+    monkeypatch.setattr("zlb.jobs.collection.RECONNECT_S", 0)
+    monkeypatch.setattr(Collection, "_connect", lambda self: SimpleNamespace(submit=submit))
+    with closing(Collection(folder)) as collection:
+        return [outcome.value for _, outcome in collection.follow(is_ordered=True)]
+
+
+def make_page(folder, *deliveries, **changes):
+    summary = folder.read_summary()
+    summary = replace(summary, progress=replace(summary.progress, total=1), **changes)
+    return keeper_disk.DeliveryPage(summary, [(2, msgspec.msgpack.encode(one)) for one in deliveries])
+
+
+def test_failure_from_before_a_retry_is_not_reported_while_the_keeper_is_down(folder, monkeypatch):
+    ended = {"state": "complete", "retries": 1}
+    replies = [Unreachable("it reboots"), make_page(folder, make_delivery(7, 1), **ended)]
+    replies += [make_page(folder, **ended), None]
+    assert collect_one_item(folder, monkeypatch, KeyError(), replies) == [7]
+
+
+def test_failure_is_reported_while_the_job_goes_on(folder, monkeypatch):
+    replies = [make_page(folder), make_page(folder, make_delivery(7, 1), state="failed", retries=1)]
+    replies.append(make_page(folder, state="failed", retries=1))
+    assert list(map(type, collect_one_item(folder, monkeypatch, KeyError(), replies))) == [KeyError]
+
+
+def test_collecting_names_a_full_keeper_once_and_succeeds_although_its_copy_stays(
+    folder, monkeypatch, caplog
+):
+    replies = [make_page(folder, detail=DISK_FULL)] * 2 + [make_page(folder, state="complete")]
+    replies.append(OSError(errno.ENOSPC, "No space left"))
+    assert collect_one_item(folder, monkeypatch, 7, replies) == [7]
+    assert caplog.text.count(DISK_FULL) == 1 and f"zlb forget {folder.job}" in caplog.text
+
+
+def test_error_of_the_keepers_disk_is_not_taken_for_ours(folder, monkeypatch):
+    with pytest.raises(JobFailed, match=r"the keeper reports: .*No space left"):
+        collect_one_item(folder, monkeypatch, 7, [OSError(errno.ENOSPC, "No space left")])
+
+
+def test_release_frees_a_disk_that_is_too_full_to_record_it(folder, monkeypatch):
+    def fail(self, change):
+        raise OSError(errno.ENOSPC, "No space left")
+
+    (folder.path / "result-1").touch()
+    monkeypatch.setattr(JobFolder, "change_control", fail)
+    with pytest.raises(OSError, match="No space"):
+        keeper_disk.release_job(str(folder.state_dir), folder.job)
+    assert not (folder.path / "result-1").exists()
+
+
+@pytest.mark.parametrize(("void_grant", "why"), [("it was revoked", "it was revoked"), ("", DISK_FULL)])
+def test_keeper_refuses_a_retry_that_would_fail_at_once(folder, monkeypatch, void_grant, why):
+    owners = SimpleNamespace(explain_void_grant=lambda grant, wall_ns: void_grant)
+    service = KeeperService(None, None, folder.state_dir, owners, stays_on=True)
+    assert folder.read_summary().detail == NO_RUNNER
+    monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
+    assert folder.read_summary().detail == DISK_FULL and why in service._describe(folder).obstacle
+    control_job(folder, "cancel")
+    with pytest.raises(ZlbError, match=f"cannot be retried, because {why}"):
+        service._control(folder, ControlRun(folder.job, "retry"))
+    assert folder.read_summary().state == "cancelled"

@@ -31,13 +31,13 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
 from zlb.core.ids import Endpoint
 from zlb.core.limits import JOB_PIECE_BYTES, RUNNER_CRASHES_MAX
-from zlb.core.timers import Backoff
+from zlb.core.timers import NEVER, Backoff
 from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
 from zlb.jobs.checkpoint_export import export_results
 from zlb.jobs.collected import Collected, CollectedItem, SubmittedItem
 from zlb.jobs.control import describe_lost_keeper, explain_revocation, start_runner
-from zlb.jobs.folder import JobFolder
+from zlb.jobs.folder import DISK_FULL, JobFolder
 from zlb.jobs.job_peers import KeeperCalls, RemoteKeeperCalls
 from zlb.jobs.keeper_disk import KeptDelivery
 from zlb.membership.grid_target import find_grid_peers
@@ -62,12 +62,15 @@ class Collection:
         self.spool = Spool(self.note.spool, keeps_all=True)
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
+        self._round = NEVER
+        """How often the job has been retried. Until the keeper has told, any failure here may be outdated."""
         self._calls: KeeperCalls | None = None
         self._placement = _Placement(self._collected, self.note.began_wall_ns)
         self._outputs: set[str] = set()
         self._runner_starts = 0
         self._start_runner_at = time.monotonic() + POLL_S_MAX
         self._has_said_unreachable = False
+        self._has_room = True
 
     def close(self) -> None:
         self._disconnect()
@@ -86,9 +89,7 @@ class Collection:
         with closing(self._poll(waits, deadline)) as polls:
             for is_last in polls:
                 is_over = is_last and not self.summary.is_open
-                yield from map(
-                    self._read_outcome, cursor.take(None if is_over else self.summary.retries, is_last)
-                )
+                yield from map(self._read_outcome, cursor.take(None if is_over else self._round, is_last))
 
     def _poll(self, waits: bool, deadline: float | None) -> Generator[bool]:
         """Collect page by page. After each, yield whether it is the last."""
@@ -173,7 +174,11 @@ class Collection:
             self._store_deliveries(
                 [(number, keeper_disk.decode_delivery(data)) for number, data in page.deliveries]
             )
+            if page.summary.detail == DISK_FULL and self._has_room:
+                log.warning("%s waits, because %s", self._folder.job, DISK_FULL)
+            self._has_room = page.summary.detail != DISK_FULL
             self.summary = page.summary
+            self._round = page.summary.retries
             if self._record.keeper:
                 self._folder.write_summary(page.summary)
             if page.summary.state == "complete" and not page.deliveries:
@@ -276,7 +281,11 @@ class Collection:
         if self.note.token:
             with suppress(OSError):  # the user has removed it
                 os.rmdir(self.note.token)
-        _await(self._connect().submit(keeper_disk.release_job))
+        try:
+            _await(self._connect().submit(keeper_disk.release_job))
+        except (OSError, ZlbError) as error:
+            text = "%s is collected, but its keeper still has a copy (%s): zlb forget %s deletes it"
+            log.warning(text, self._folder.job, error, self._folder.job)
         keeper_disk.release_job(os.fspath(self._folder.state_dir), self._folder.job)
 
     def _keep_runner_alive(self) -> None:
@@ -313,6 +322,10 @@ def _await(future: Future[T]) -> T:
         return future.result()
     except JobFailed as error:
         raise Unreachable(error.reason) from None
+    except OSError as error:
+        if isinstance(error, ZlbError):
+            raise
+        raise OSError(f"the keeper reports: {error}") from None
 
 
 class _Placement:

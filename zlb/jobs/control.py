@@ -121,7 +121,8 @@ def describe_lost_keeper(folder: JobFolder) -> str:
     record = folder.read_record()
     return explain_revocation(folder) or (
         f"{humanize.text(record.first_summary.keeper)}, the keeper of {folder.job}, does not answer. The job goes on "
-        "when it returns. If it is lost for good, submit the job again, which reuses the results that were collected"
+        "when it returns, unless either machine was revoked. If it is lost for good, submit the job again, which "
+        "reuses the results that were collected"
     )
 
 

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.job_summary import JobSummary
-from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX
+from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.drivers.system.durable_files import move_into_place, replace_file
 from zlb.drivers.system.locks import claim_file, lock_folder
@@ -40,6 +40,7 @@ JOBS = "jobs"
 BEING_STOPPED = "it is being stopped"
 NO_RUNNER = "nothing runs it at present"
 ENDED_EARLY = "its program ended early"
+DISK_FULL = "the disk of its keeper is full"
 LOCK_RETRY_S = 0.02
 ABANDONED_S = 24 * 3600
 
@@ -135,10 +136,17 @@ class JobFolder:
         if record.keeper:
             return summary
         if record.is_detached:
-            return _apply_control(summary, self.read_control(), is_alive)
+            summary = _apply_control(summary, self.read_control(), is_alive)
+            if summary.detail == NO_RUNNER and self.is_disk_full():  # no runner could record that
+                return replace(summary, detail=DISK_FULL)
+            return summary
         if summary.is_open and not is_alive:
             return mark_ended_early(summary)
         return summary
+
+    def is_disk_full(self) -> bool:
+        """Return whether a keeper may store nothing more here."""
+        return shutil.disk_usage(self.path).free < KEEPER_FREE_BYTES_MIN
 
     def find_journal(self) -> Path:
         record = self.read_record()

@@ -103,7 +103,7 @@ def begin_job(state_dir: str, job: str) -> int:
 def write_pieces(state_dir: str, job: str, pieces: list[tuple[str, int, bytes]]) -> None:
     """Each piece has the name of its file and its offset. They are durable afterwards."""
     folder = JobFolder.locate(Path(state_dir), job)
-    if shutil.disk_usage(folder.path).free < KEEPER_FREE_BYTES_MIN:  # another job has taken the room
+    if folder.is_disk_full():  # another job has taken the room
         raise OSError(errno.ENOSPC, explain_full(0))
     for name, offset, data in pieces:
         descriptor = os.open(_locate_data(folder, name), os.O_WRONLY | os.O_CREAT | O_BINARY, 0o600)
@@ -166,11 +166,12 @@ def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list
 def release_job(state_dir: str, job: str) -> None:
     """Delete all but the record of a job whose items have all succeeded and were collected, and end its grant."""
     folder = JobFolder.locate(Path(state_dir), job)
-    folder.change_control(lambda control: replace(control, grant=None, is_released=True))
     for path in folder.path.iterdir():
         if DATA_FILE.fullmatch(path.name):
             with suppress(PermissionError):  # Windows: its runner has not quite exited
                 path.unlink(missing_ok=True)
+    # Last, because a full disk has no room for it before.
+    folder.change_control(lambda control: replace(control, grant=None, is_released=True))
 
 
 def decode_delivery(record: bytes) -> KeptDelivery:

@@ -23,7 +23,7 @@ from zlb.core.limits import JOBS_LISTED_MAX, TEXT_BYTES_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import control_job, start_child_runner
-from zlb.jobs.folder import JobFolder, list_folders
+from zlb.jobs.folder import DISK_FULL, JobFolder, list_folders
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
@@ -32,6 +32,7 @@ from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AskToKeep,
     ControlRun,
+    JobGrant,
     JobReply,
     KeeperOffer,
     ListRuns,
@@ -114,8 +115,16 @@ class KeeperService:
     def _describe(self, folder: JobFolder) -> KeptJob:
         summary, control = folder.read_summary(), folder.read_control()
         is_open = summary.is_open and control.wanted != "cancelled"
-        obstacle = self._owners.explain_void_grant(control.grant, time.time_ns()) if control.grant else ""
+        obstacle = self._find_obstacle(folder, control.grant) if is_open else ""
         return KeptJob(folder.job, is_open, is_open and folder.has_runner(), summary.progress.done, obstacle)
+
+    def _find_obstacle(self, folder: JobFolder, grant: JobGrant | None) -> str:
+        """On a disk that is too full even to record the failure, the job waits, and goes on once there is room."""
+        if why := grant and self._owners.explain_void_grant(grant, time.time_ns()):
+            return why
+        if folder.is_disk_full() and not folder.has_runner():
+            return f"{DISK_FULL}: make room there, and then use zlb retry"
+        return ""
 
     # -- requests
 
@@ -133,15 +142,20 @@ class KeeperService:
                     page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only, ask.query)
                     return JobReply(number, attempts=tuple(page))
                 case ControlRun():
-                    control_job(self._open(event, ask.job), ask.action, ask.grant)
+                    self._control(self._open(event, ask.job), ask)
                     self._reactor.call(self._peer.on_jobs_changed)
                     return JobReply(number)
                 case _:
                     raise AssertionError(f"the peer's core answers {ask}")
         except (OSError, ZlbError) as error:
-            return JobReply(
-                number, str(error).encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
-            )
+            why = str(error) if isinstance(error, ZlbError) else f"on {read_host_name()}: {error}"
+            return JobReply(number, why.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore"))
+
+    def _control(self, folder: JobFolder, ask: ControlRun) -> None:
+        grant = ask.grant or folder.read_control().grant
+        if ask.action == "retry" and (why := self._find_obstacle(folder, grant)):
+            raise ZlbError(f"{folder.job} cannot be retried, because {why}", ExitCode.FAILED)
+        control_job(folder, ask.action, ask.grant)
 
     def _find_access(self, event: AnswerRequest, folder: JobFolder) -> Access:
         record = folder.read_record()
