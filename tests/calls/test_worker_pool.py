@@ -276,6 +276,19 @@ def test_a_reply_that_the_owner_has_not_collected_is_no_timeout(pool):
     assert (call.result(), call.expired) == (4, False)
 
 
+@pytest.mark.parametrize(("is_peer", "was_stopped"), [(True, True), (True, False), (False, True)])
+def test_the_time_for_which_a_peer_was_stopped_does_not_count_as_timeout(pool, is_peer, was_stopped):
+    call, hour_ns = Call(time.sleep, 600), 3600 * 10**9
+    call.timeout_ns = hour_ns
+    pool.submit(group := WorkerGroup(is_direct=is_peer), [call])
+    wait_until(lambda: pool.collect() or (group.workers and group.workers[0].is_ready))
+    with pool._lock:
+        group.workers[0].since -= 2 * hour_ns
+        pool._checked_at = time.monotonic_ns() - 2 * hour_ns * was_stopped
+        pool._check(time.monotonic_ns())
+    assert call.expired != (is_peer and was_stopped)
+
+
 def test_an_error_while_collecting_only_restarts_the_workers(pool, monkeypatch, caplog):
     pid = run(pool, group := WorkerGroup(is_direct=True), os.getpid)
     with monkeypatch.context() as patch:

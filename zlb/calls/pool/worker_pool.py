@@ -58,6 +58,8 @@ OUTDATED_IDLE_NS = 2 * SECOND
 UNRESTRICTED = LendingPolicy(nice=0)
 CHECK_NS = 20 * MS
 """The period of checks while a batch is being interrupted. Otherwise it is a second."""
+STOPPED_NS = 5 * SECOND
+"""A peer that has not checked a busy worker for this long was stopped with it, or its machine was suspended."""
 DISPATCH_WAIT_S = 2.0
 """Bounds the wait for the pool's thread, which a callback of the program may block."""
 RECOVERY_S = 0.5
@@ -80,6 +82,7 @@ class WorkerPool:
         self._freezer = Freezer(lending.share)
         self._device_holders = DeviceHolders()
         self._check_at = NEVER
+        self._checked_at = 0
         self._closing = False
         self._events = ProcessEvents()
         self.wake = self._events.wake
@@ -458,7 +461,13 @@ class WorkerPool:
 
     def _check(self, now: int) -> None:
         self._check_at = NEVER
+        checked_at = self._checked_at
+        self._checked_at = now
         for worker, group in self._workers.items():
+            unseen_ns = now - max(checked_at, worker.since)
+            # Not in a program's own pool, whose thread the program may hold up while the workers go on.
+            if unseen_ns > STOPPED_NS and group.is_direct and not group.suspended_at:
+                worker.since += unseen_ns
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
             self._check_by(worker.enforce_memory(now))
         self._check_by(self._freezer.update(now, self._workers))
