@@ -1,6 +1,7 @@
 """Collecting a detached job after an interruption, or after the user has changed things."""
 
 import shutil
+import signal
 import time
 from contextlib import closing
 from pathlib import Path
@@ -8,7 +9,9 @@ from pathlib import Path
 import pytest
 
 import zlb
+from tests.support.processes import start_peer
 from tests.support.waiting import wait_until
+from zlb.calls.map.checkpoint.journal_tables import open_to_read, read_summary
 from zlb.jobs.collected import find_uncollected
 from zlb.jobs.collection import Collection
 from zlb.jobs.control import start_child_runner
@@ -118,3 +121,22 @@ def test_input_that_its_command_has_replaced_is_resumed_without_a_warning(desk):
     assert "1/1" in desk("wait").err
     errors = desk("run", *words).err
     assert "1 item came from" in errors and "has changed" not in errors
+
+
+def test_resumed_job_waits_for_a_peer_as_large_as_the_one_before_the_reboot(desk, spawn):
+    def has_begun():
+        with open_to_read(folder.path / "journal.db") as db:
+            return db and read_summary(db)
+
+    more = {"ZLB_STATE_DIR": str(desk.state_dir)}
+    peer = start_peer(spawn, "--slots", "2", more=more)
+    words = "--detach", "--peer", peer.endpoint, "--cores", "2", "--workdir", "..."
+    job = desk("run", *words, "sleep 600; echo", ":::", "a").out.strip()
+    folder = JobFolder.locate(desk.state_dir, job)
+    wait_until(lambda: folder.read_summary().running and has_begun())
+    peer.end(signal.SIGTERM)
+    for runner in desk.list_runners():
+        runner.kill()
+    start_peer(spawn, listen=peer.endpoint, more=more)
+    wait_until(lambda: "another peer" in (now := folder.read_summary()).detail or not now.is_open)
+    assert folder.read_summary().is_open

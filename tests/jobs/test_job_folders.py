@@ -205,6 +205,8 @@ def test_keeper_refuses_a_retry_that_would_fail_at_once(folder, monkeypatch, voi
     assert folder.read_summary().detail == NO_RUNNER
     monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
     assert folder.read_summary().detail == DISK_FULL and why in service._describe(folder).obstacle
+    with folder.claim():  # a runner finds out itself whether results fit
+        assert service._describe(folder).obstacle == void_grant
     control_job(folder, "cancel")
     with pytest.raises(ZlbError, match=f"cannot be retried, because {why}"):
         service._control(folder, ControlRun(folder.job, "retry"))
