@@ -34,6 +34,7 @@ from zlb.wire.job_messages import ControlRun
 from zlb.wire.membership_messages import Revocation
 
 KEEPER_KEY = b"k" * 32
+NO_REPLY = object()
 
 
 @pytest.fixture
@@ -135,12 +136,13 @@ def make_delivery(value, round_number):
     return keeper_disk.KeptDelivery([0], round_number, list(errors), is_packed=False, results=results)
 
 
-def collect_one_item(folder, monkeypatch, earlier, replies):
+def collect_one_item(folder, monkeypatch, earlier, replies, deadline=None):
     """Follow a job whose item was collected as `earlier`. Its keeper gives these `replies`, or raises them."""
 
     def submit(function, *arguments):
         future, reply = Future(), replies.pop(0)
-        (future.set_exception if isinstance(reply, Exception) else future.set_result)(reply)
+        if reply is not NO_REPLY:
+            (future.set_exception if isinstance(reply, Exception) else future.set_result)(reply)
         return future
 
     with closing(Collected(folder, is_new=True)) as collected:
@@ -151,7 +153,7 @@ def collect_one_item(folder, monkeypatch, earlier, replies):
     monkeypatch.setattr("zlb.jobs.collection.RECONNECT_S", 0)
     monkeypatch.setattr(Collection, "_connect", lambda self: SimpleNamespace(submit=submit))
     with closing(Collection(folder)) as collection:
-        return [outcome.value for _, outcome in collection.follow(is_ordered=True)]
+        return [outcome.value for _, outcome in collection.follow(is_ordered=True, deadline=deadline)]
 
 
 def make_page(folder, *deliveries, **changes):
@@ -180,6 +182,12 @@ def test_collecting_names_a_full_keeper_once_and_succeeds_although_its_copy_stay
     replies.append(OSError(errno.ENOSPC, "No space left"))
     assert collect_one_item(folder, monkeypatch, 7, replies) == [7]
     assert caplog.text.count(DISK_FULL) == 1 and f"zlb forget {folder.job}" in caplog.text
+
+
+def test_deadline_holds_while_the_keeper_pauses(folder, monkeypatch):
+    monkeypatch.setattr("zlb.jobs.collection.PAGE_S_MIN", 0)
+    with pytest.raises(TimeoutError):
+        collect_one_item(folder, monkeypatch, 7, [NO_REPLY], deadline=0)
 
 
 def test_error_of_the_keepers_disk_is_not_taken_for_ours(folder, monkeypatch):

@@ -15,7 +15,7 @@ import sqlite3
 import time
 from collections import deque
 from collections.abc import Generator, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
@@ -44,6 +44,8 @@ from zlb.membership.grid_target import find_grid_peers
 
 POLL_S_MIN, POLL_S_MAX = 0.05, 1.0
 RECONNECT_S = 5.0
+PAGE_S_MIN = 15.0
+"""How long a keeper has for a page even if a deadline is nearer."""
 RUNNER_START_S = 10.0
 FILES_IN_FLIGHT = 4
 CHANGES_NAMED = 5
@@ -98,7 +100,7 @@ class Collection:
         try:
             while True:
                 try:
-                    has_more = self._collect_page()
+                    has_more = self._collect_page(deadline)
                 except (Unreachable, WorkerLost) as error:
                     yield not waits  # what is here already
                     self._on_unreachable(error, waits)
@@ -160,14 +162,21 @@ class Collection:
             self._calls.close()
         self._calls = None
 
-    def _collect_page(self) -> bool:
+    def _collect_page(self, deadline: float | None) -> bool:
         """Return whether it has brought anything."""
         with lock_file(self._folder.path / "collecting"):
             self.note, position = self._collected.read_note()
             if self.note.is_complete:
                 self.summary = self._folder.read_summary()
                 return False
-            page = _await(self._connect().submit(keeper_disk.read_deliveries, position))
+            request = self._connect().submit(keeper_disk.read_deliveries, position)
+            # A keeper that pauses takes the request only afterwards.
+            if (
+                deadline is not None
+                and not wait([request], max(deadline - time.monotonic(), PAGE_S_MIN)).done
+            ):
+                raise TimeoutError(f"the keeper of {self._folder.job} has not answered yet")
+            page = _await(request)
             if page is None:
                 raise JobFailed(f"{self.summary.keeper} no longer has {self._folder.job}: submit it again")
             self._has_said_unreachable = False
