@@ -268,7 +268,9 @@ def test_costs_with_a_generator_that_changes_its_items_cause_a_warning(grid, cap
     assert "Yield copies instead" in caplog.text
 
 
-def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(run, monkeypatch, tmp_path):
+def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(
+    run, monkeypatch, tmp_path, caplog
+):
     (tmp_path / "marks.py").write_text(
         "UNSET = object()\n"
         "def is_unset(value): return value is UNSET\n"
@@ -292,3 +294,4 @@ def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(run,
             assert list(grid.map(is_unset, [mark], checkpoint="marks.db")) == [mark is UNSET]
     """)
     del sys.modules["marks"]
+    assert "cannot be loaded" not in caplog.text
