@@ -600,9 +600,8 @@ class Grid(Executor):
         """Find out where this grid is, once."""
         if self._target is None:
             state_dir = Path(self._state_dir or default_state_dir())
-            if not self._where and (
-                self._worker_limit or call_depth()
-            ):  # a call keeps to its share of the cores
+            # A call keeps to its share of the cores.
+            if not self._where and (self._worker_limit or call_depth()):
                 self._target = GridTarget(state_dir, self._worker_limit or cores_here())
             else:
                 self._target = find_target(self._where, state_dir, cores_here())

@@ -73,9 +73,8 @@ class Publications:
 
     def unsubscribe(self, node: NodeId) -> None:
         if node in self.publishers:
-            with suppress(
-                zmq.ZMQError
-            ):  # an inproc endpoint ends with its socket: nothing is left to disconnect
+            # An inproc endpoint ends with its socket, so nothing may be left to disconnect.
+            with suppress(zmq.ZMQError):
                 self.sub.disconnect(add_source(self.publishers.pop(node)))
 
     def find_source(self, message: Message) -> NodeId:

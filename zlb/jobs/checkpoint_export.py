@@ -13,6 +13,7 @@ from contextlib import closing
 from hashlib import sha256
 from typing import NamedTuple
 
+from zlb.calls.client.map_delivery import Unpacked
 from zlb.calls.input_files import File
 from zlb.calls.map.checkpoint.code_versions import CodeVersion
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
@@ -25,6 +26,7 @@ from zlb.calls.worker.pickling import dump_by_value
 from zlb.calls.worker.value_encoder import KEY_BYTES
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.collected import Collected
+from zlb.jobs.keeper_disk import KeptDelivery
 
 NOT_LOADABLE = (
     "{path} lacks results that need your program's modules: zlb.Grid().job({job!r}).result() adds them"
@@ -94,16 +96,8 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
                     continue
                 exported.append(position)
                 outputs = [StoredOutput(*output) for output in json.loads(described)]
-                names = [output.name for output in outputs]
                 version.shared_outputs += set(kept.shared_outputs).difference(version.shared_outputs)
-                rows, attempts = [], []
-                for index, attempt in enumerate(kept.attempts):
-                    item = collected.find_item(attempt.number)
-                    key = item.key.after(names) if item.key and index not in unpacked.errors else b""
-                    if key:
-                        value = dump_by_value(unpacked.values[index])
-                        rows.append(NewRow(attempt.number, key, value, item.key.list_named_inputs(names)))
-                    attempts.append(NewAttempt(attempt, key, item.arguments))
+                rows, attempts = _convert_delivery(collected, kept, unpacked, outputs)
                 store.add(rows, outputs)
                 with store.writing() as db:
                     journal.add(db, attempts)
@@ -116,6 +110,23 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
         store.write_version(version)
         store.commit()
     return exported
+
+
+def _convert_delivery(
+    collected: Collected, kept: KeptDelivery, unpacked: Unpacked, outputs: list[StoredOutput]
+) -> tuple[list[NewRow], list[NewAttempt]]:
+    """Return a checkpoint's rows for the items that have succeeded, and a journal entry for every item."""
+    names = [output.name for output in outputs]
+    rows, attempts = [], []
+    for index, attempt in enumerate(kept.attempts):
+        item = collected.find_item(attempt.number)
+        key = b""
+        if item.key and index not in unpacked.errors:
+            key = item.key.after(names)
+            value = dump_by_value(unpacked.values[index])
+            rows.append(NewRow(attempt.number, key, value, item.key.list_named_inputs(names)))
+        attempts.append(NewAttempt(attempt, key, item.arguments))
+    return rows, attempts
 
 
 def _find_version(store: ResultStore, ours: CodeVersion) -> CodeVersion:

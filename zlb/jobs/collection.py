@@ -269,9 +269,8 @@ class Collection:
                 note.is_verified,
                 self._placement,
             )[1]
-        except (
-            ValueError
-        ) as error:  # the item's own fault, unlike a full disk: it fails, as it would when attached
+        except ValueError as error:
+            # The item's own fault, unlike a full disk: it fails, as it would when attached.
             failure = JobFailed(f"its output files cannot be stored: {error}")
             count = len(kept.numbers)
             kept.failed, kept.is_packed, kept.results_file = list(range(count)), False, ""
@@ -353,7 +352,7 @@ class _Placement:
             return ""
         self._changed_files += 1
         if self._changed_files <= CHANGES_NAMED:
-            more = " Further such files are not named." * (self._changed_files == CHANGES_NAMED)
+            more = " Further such files are not named." if self._changed_files == CHANGES_NAMED else ""
             text = "%s has changed since the job was submitted, and is kept. The job's version is %s.%s.%s"
             log.warning(text, humanize.text(str(target)), humanize.text(target.name), job, more)
         return f".{job}"

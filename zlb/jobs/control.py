@@ -54,10 +54,12 @@ def _explain_refusal(folder: JobFolder, summary: JobSummary, action: JobAction) 
         return f"{job} is {summary.state}: end it first, with zlb cancel {job}" if summary.is_open else ""
     if action != "retry":
         is_done = action == "cancel" and summary.state == "cancelled"  # the request may have been repeated
-        hint = f": zlb retry {job} runs the items that have not succeeded" * (
-            bool(summary.keeper) and summary.state != "complete"
-        )
-        return "" if summary.is_open or is_done else f"{job} has already ended, as {summary.state}{hint}"
+        if summary.is_open or is_done:
+            return ""
+        why = f"{job} has already ended, as {summary.state}"
+        if summary.keeper and summary.state != "complete":
+            why += f": zlb retry {job} runs the items that have not succeeded"
+        return why
     if not summary.keeper:
         how = "repeat its command" if folder.read_record().checkpoint else "use --detach or a checkpoint"
         return f"{job} was not detached, so zlb does not have its items: {how} to run only those that have failed"

@@ -127,10 +127,8 @@ class HistoryClients:
             result = ask()
             returned_at = time.monotonic_ns()
         except TrackersRefuse as refusal:
-            result, returned_at = (
-                refusal.why.value,
-                time.monotonic_ns(),
-            )  # which no order of operations explains
+            result = refusal.why.value  # which no order of operations explains
+            returned_at = time.monotonic_ns()
         except ZlbError:
             pass  # the outcome is unknown, and so it is written down
         with self._lock:

@@ -330,9 +330,8 @@ def call_all(
     try:
         numeric, submitter, changes = (settings, None, ({}, ())) if isinstance(settings, bytes) else settings
         apply_settings(numeric)
-        if (
-            submitter is None or submitter != _identify_process()
-        ):  # threads of the submitter have its modules themselves
+        # Threads of the submitter have its modules themselves.
+        if submitter is None or submitter != _identify_process():
             with _variables_lock:
                 _variables.apply(*changes)
         _thread.loader.load_function(hash(function) & ~IS_MAP, [function])

@@ -218,9 +218,9 @@ def _make_builtin_error(name: str, text: str) -> Exception:
     kind = vars(builtins).get(name)
     if not (isinstance(kind, type) and issubclass(kind, Exception)) or kind is ExceptionGroup:
         return RuntimeError(f"{_clean(name)}: {text}")
-    return (
-        UnicodeError(text) if issubclass(kind, UnicodeError) else kind(text)
-    )  # the others need five arguments
+    if issubclass(kind, UnicodeError):  # its subclasses need five arguments
+        return UnicodeError(text)
+    return kind(text)
 
 
 def _clean(text: object) -> str:

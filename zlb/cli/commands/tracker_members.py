@@ -102,9 +102,8 @@ def remove(**given: Any) -> None:
             lambda: f"{node} is still a member: is the cluster busy with another change",
         ):
             heirs = [other for other in state.members if other.votes and other.linked and other.node != node]
-            if (
-                state.leader == node and heirs
-            ):  # who knows only this tracker learns so where the next leader is
+            # After a handover, a client that knows only this tracker learns where the next leader is.
+            if state.leader == node and heirs:
                 heir = max(heirs, key=lambda other: other.match).node
                 say.steer(
                     trackers,

@@ -186,10 +186,8 @@ def list_interpreter_paths(python: str) -> list[str]:
 
 
 def _list_parts(prefix: Path) -> Iterator[str]:
-    if prefix.resolve() in (
-        _find_home(),
-        _find_home() / ".local",
-    ):  # shared with other software
+    home = _find_home()
+    if prefix.resolve() in (home, home / ".local"):  # shared with other software
         yield from map(str, (*prefix.glob("lib*/*python3*"), prefix / "pyvenv.cfg"))
     elif (prefix / "pyvenv.cfg").exists() or any(prefix.glob("lib*/python3*")):
         data = ("share", "ssl") if (prefix / "conda-meta").exists() else ()
