@@ -209,12 +209,14 @@ def test_release_frees_a_disk_that_is_too_full_to_record_it(folder, monkeypatch)
 @pytest.mark.parametrize(("void_grant", "why"), [("it was revoked", "it was revoked"), ("", DISK_FULL)])
 def test_keeper_refuses_a_retry_that_would_fail_at_once(folder, monkeypatch, void_grant, why):
     owners = SimpleNamespace(explain_void_grant=lambda grant, wall_ns: void_grant)
-    service = KeeperService(None, None, folder.state_dir, owners, stays_on=True)
-    assert folder.read_summary().detail == NO_RUNNER
-    monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
-    assert folder.read_summary().detail == DISK_FULL and why in service._describe(folder).obstacle
-    with folder.claim():  # a runner finds out itself whether results fit
-        assert service._describe(folder).obstacle == void_grant
+    reactor = SimpleNamespace(call=lambda step: step(0))
+    service = KeeperService(None, reactor, folder.state_dir, owners, stays_on=True)
+    if not void_grant:
+        assert folder.read_summary().detail == NO_RUNNER
+        monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
+        assert folder.read_summary().detail == DISK_FULL
+        with folder.claim():  # a runner finds out itself whether results fit
+            assert not service._describe(folder)[0].obstacle
     control_job(folder, "cancel")
     with pytest.raises(ZlbError, match=f"cannot be retried, because {why}"):
         service._control(folder, ControlRun(folder.job, "retry"))

@@ -75,7 +75,11 @@ class Lab:
         for name in ("keeper", "worker"):
             self.start_peer(name)
 
-    def start_peer(self, name):
+    def restart_peer(self, name, trusted="laptop"):
+        self.peers[name].end(signal.SIGKILL)
+        self.start_peer(name, trusted)
+
+    def start_peer(self, name, trusted="laptop"):
         self._start(
             name,
             "joined",
@@ -84,7 +88,7 @@ class Lab:
             "--nice",
             "0",
             "--functions-from",
-            self.machines["laptop"].fingerprint,
+            self.machines[trusted].fingerprint,
         )
 
     def _start(self, name, word, *options):
@@ -277,6 +281,22 @@ def check_lost_keeper(lab):
     assert ran.read_text().split().count("early") == 1
 
 
+@pytest.mark.slow
+def test_keeper_starts_no_runner_for_a_submitter_that_it_no_longer_trusts(lab):
+    gate = lab.root / "gate-3"
+    lab.restart_peer("keeper")
+    command = f"until test -e {gate}; do sleep 0.1; done; echo {{}}"
+    words = "run", "--detach", "--keeper", "keeper", "--workdir", "...", command, ":::", "late"
+    job = lab.zlb("laptop", *words).out.strip()
+    lab.restart_peer("keeper", trusted="hub")
+    lab.wait_until(lambda: lab.kept(job).read_summary().state == "failed")
+    assert "no longer runs its submitter's code" in lab.kept(job).read_summary().detail
+    gate.touch()
+    lab.restart_peer("keeper")
+    lab.zlb("laptop", "retry", job)
+    assert lab.zlb("laptop", "wait", job).out == "late\n"
+
+
 class Revocations:
     def __init__(self):
         self.keys = set()
@@ -306,6 +326,16 @@ def test_grant_gives_a_keeper_the_rights_of_its_submitter_and_no_more(tmp_path):
         assert "revoked" in open_run(keeper, grant)
     keepers_own_peer = FunctionOwners((tmp_path / "keeper",), rules=revoked)
     assert keepers_own_peer.explain_void_grant(grant, time.time_ns()) == "the job's keeper was revoked"
+
+
+def test_restarted_keeper_learns_from_the_grant_that_the_submitter_is_the_owners(tmp_path):
+    grant = sign_grant(JobFolder.locate(tmp_path, "r-222222"), bytes(32))
+    rules, known = Revocations(), []
+    rules.introduce = known.append
+    rules.is_owners_signer = lambda key, now_s: bool(known)
+    owners = FunctionOwners(rules=rules, trusts_owner=True)
+    assert "no longer runs" in owners.explain_unwelcome(grant)
+    assert owners.explain_unwelcome(replace(grant, certificate="of the submitter")) == ""
 
 
 @pytest.mark.parametrize(("is_own", "option"), [(True, "--trust-owner"), (False, "--functions-from")])

@@ -9,14 +9,16 @@ import logging
 import subprocess
 import threading
 import time
+from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 
 from msgspec.structs import replace
 
 from zlb.calls.host.function_owners import FunctionOwners
-from zlb.core.effects import Send
+from zlb.core.effects import Effect, Send
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOBS_LISTED_MAX, TEXT_BYTES_MAX
@@ -38,6 +40,9 @@ from zlb.wire.job_messages import (
     ListRuns,
     ReadAttempts,
 )
+
+REACTOR_S = 5.0
+"""Bounds a wait for the reactor's thread, which may have stopped."""
 
 log = logging.getLogger("zlb")
 
@@ -81,8 +86,7 @@ class KeeperService:
     def _follow(self, event: KeeperEvent) -> None:
         match event:
             case ScanJobs():
-                jobs = self._scan()
-                self._reactor.call(lambda now: self._peer.on_jobs_scanned(now, jobs))
+                self._reactor.call(partial(self._on_scanned, self._scan()))
             case StartRunner(job):
                 self._runners.append(start_child_runner(JobFolder.locate(self._state_dir, job)))
             case FailJob(job, why):
@@ -97,7 +101,7 @@ class KeeperService:
             self._reported.add(problem)
             log.warning("cannot look after a detached job: %s", problem)
 
-    def _scan(self) -> list[KeptJob]:
+    def _scan(self) -> list[tuple[KeptJob, JobGrant | None]]:
         for runner in [runner for runner in self._runners if runner.poll() is not None]:
             runner.communicate()
             self._runners.remove(runner)
@@ -112,19 +116,27 @@ class KeeperService:
                 self._report(str(error))
         return jobs
 
-    def _describe(self, folder: JobFolder) -> KeptJob:
+    def _describe(self, folder: JobFolder) -> tuple[KeptJob, JobGrant | None]:
         summary, control = folder.read_summary(), folder.read_control()
         is_open = summary.is_open and control.wanted != "cancelled"
-        obstacle = self._find_obstacle(folder, control.grant) if is_open else ""
-        return KeptJob(folder.job, is_open, is_open and folder.has_runner(), summary.progress.done, obstacle)
+        job = KeptJob(folder.job, is_open, is_open and folder.has_runner(), summary.progress.done)
+        # On a disk that is too full even to record the failure, the job waits, and goes on once there is room.
+        if not job.has_runner and folder.is_disk_full():
+            job = job._replace(obstacle=f"{DISK_FULL}: make room there, and then use zlb retry")
+        return job, control.grant
 
-    def _find_obstacle(self, folder: JobFolder, grant: JobGrant | None) -> str:
-        """On a disk that is too full even to record the failure, the job waits, and goes on once there is room."""
-        if why := grant and self._owners.explain_void_grant(grant, time.time_ns()):
+    def _on_scanned(self, found: list[tuple[KeptJob, JobGrant | None]], now: int) -> list[Effect]:
+        """Runs in the reactor's thread, which owns the certificates."""
+        jobs = [job._replace(obstacle=self._find_obstacle(job, grant)) for job, grant in found]
+        return self._peer.on_jobs_scanned(now, jobs)
+
+    def _find_obstacle(self, job: KeptJob, grant: JobGrant | None) -> str:
+        if job.obstacle or grant is None or not job.is_open:
+            return job.obstacle
+        if why := self._owners.explain_void_grant(grant, time.time_ns()):
             return why
-        if folder.is_disk_full() and not folder.has_runner():
-            return f"{DISK_FULL}: make room there, and then use zlb retry"
-        return ""
+        # A runner ends with its peer. One that is alive may belong to another peer here, with other options.
+        return "" if job.has_runner else self._owners.explain_unwelcome(grant)
 
     # -- requests
 
@@ -152,10 +164,21 @@ class KeeperService:
             return JobReply(number, why.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore"))
 
     def _control(self, folder: JobFolder, ask: ControlRun) -> None:
-        grant = ask.grant or folder.read_control().grant
-        if ask.action == "retry" and (why := self._find_obstacle(folder, grant)):
+        if ask.action == "retry" and (why := self._foresee_obstacle(folder, ask.grant)):
             raise ZlbError(f"{folder.job} cannot be retried, because {why}", ExitCode.FAILED)
         control_job(folder, ask.action, ask.grant)
+
+    def _foresee_obstacle(self, folder: JobFolder, renewed: JobGrant | None) -> str:
+        """Return what the next scan would find if the job were open again."""
+        job, grant = self._describe(folder)
+        obstacle: Future[str] = Future()
+
+        def step(now: int) -> list[Effect]:
+            obstacle.set_result(self._find_obstacle(job._replace(is_open=True), renewed or grant))
+            return []
+
+        self._reactor.call(step)
+        return obstacle.result(REACTOR_S)
 
     def _find_access(self, event: AnswerRequest, folder: JobFolder) -> Access:
         record = folder.read_record()

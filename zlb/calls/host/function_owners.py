@@ -100,6 +100,16 @@ class FunctionOwners:
         is_keeper_revoked = self._rules is not None and self._rules.is_signer_revoked(grant.keeper)
         return "the job's keeper was revoked" if is_keeper_revoked and grant.keeper != grant.submitter else ""
 
+    def explain_unwelcome(self, grant: JobGrant) -> str:
+        """Return why this peer does not keep the job of a grant; empty if it does.
+
+        A job's runner is not confined. It loads the submitter's pickles, and runs the calls that check volunteers.
+        """
+        if grant.certificate and self._rules is not None:
+            self._rules.introduce(grant.certificate)
+        why = self.explain_refusal(grant.submitter)
+        return why and f"the keeper no longer runs its submitter's code: {why}"
+
     def _is_revoked(self, key: bytes) -> bool:
         """A removed machine can still use its own peer."""
         return self._rules is not None and self._rules.is_signer_revoked(key) and not self._is_ours(key)

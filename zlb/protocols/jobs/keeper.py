@@ -44,7 +44,7 @@ class KeptJob(NamedTuple):
     done: int
     """How many items have ended."""
     obstacle: str = ""
-    """Why it may not go on: its grant has expired, its submitter or keeper was revoked, or the disk is full."""
+    """Why it may not go on: its grant is void, this peer no longer takes its submitter's code, or the disk is full."""
 
 
 class KeeperEvent(CallEvent, frozen=True):
