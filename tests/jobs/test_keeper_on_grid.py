@@ -19,6 +19,7 @@ from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.jobs.control import sign_grant
 from zlb.jobs.folder import JobFolder, list_folders
+from zlb.membership.bans import read_bans
 from zlb.membership.signing_key import own_key
 from zlb.protocols.membership.admission import GridRole
 from zlb.wire.call_messages import RunOpen
@@ -70,6 +71,7 @@ class Lab:
         self.machines |= {
             name: machines.add(name, peers=known, nat=True) for name in ("laptop", "keeper", "worker")
         }
+        self.machines["liar"] = machines.add("liar", GridRole.WORKER, known)
         self.peers = {}
         self._start("hub", "listening", "--listen", "tcp://*:7401", "--slots", "1")
         for name in ("keeper", "worker"):
@@ -295,6 +297,22 @@ def test_keeper_starts_no_runner_for_a_submitter_that_it_no_longer_trusts(lab):
     lab.restart_peer("keeper")
     lab.zlb("laptop", "retry", job)
     assert lab.zlb("laptop", "wait", job).out == "late\n"
+
+
+@pytest.mark.slow
+def test_ban_by_a_detached_job_belongs_to_its_submitter(lab):
+    lab.restart_peer("keeper")
+    lab.start_peer("liar")
+    gate = lab.root / "gate-4"
+    lie = f"test $(hostname) = liar-host && touch {gate} && echo forged {{}}"
+    command = f"{lie}; until test -e {gate}; do sleep 0.1; done"
+    options = "--detach", "--keeper", "keeper", "--workdir", "...", "--volunteers", "--verify", "spot:0.5"
+    job = lab.zlb("laptop", "run", *options, command, ":::", *"abcdefghijklmnop").out.strip()
+    assert lab.zlb("laptop", "wait", job).out == ""
+    (ban,) = read_bans(lab.machines["laptop"].state_dir).values()
+    assert ban.node.startswith("liar.")
+    assert list(read_bans(lab.kept(job).path).values()) == [ban]
+    assert not read_bans(lab.machines["keeper"].state_dir)
 
 
 class Revocations:

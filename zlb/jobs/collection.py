@@ -40,6 +40,7 @@ from zlb.jobs.control import describe_lost_keeper, explain_revocation, start_run
 from zlb.jobs.folder import DISK_FULL, JobFolder
 from zlb.jobs.job_peers import KeeperCalls, RemoteKeeperCalls
 from zlb.jobs.keeper_disk import KeptDelivery
+from zlb.membership.bans import save_ban
 from zlb.membership.grid_target import find_grid_peers
 
 POLL_S_MIN, POLL_S_MAX = 0.05, 1.0
@@ -200,7 +201,9 @@ class Collection:
         names = [name for _, kept in deliveries for name in (kept.results_file, kept.files) if name]
         files = self._fetch_files(names)
         for position, kept in deliveries:
-            if kept.notice:
+            if kept.ban:
+                save_ban(self._folder.state_dir, kept.ban)
+            elif kept.notice:
                 log.warning("%s", humanize.escape_controls(kept.notice))
             else:
                 if kept.results_file:

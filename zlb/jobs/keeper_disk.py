@@ -32,6 +32,7 @@ from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_BYTES_MAX, KEEPER_FREE_BYTES
 from zlb.drivers.system.durable_files import sync_file, sync_folder
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders, prune_records
+from zlb.membership.bans import Ban
 
 LIMIT_VARIABLE = "ZLB_KEEPER_BYTES"
 DATA_FILE = re.compile(r"plan|rows|blobs|blob-\d+|result-\w+")
@@ -44,7 +45,7 @@ SCHEMA = (
 
 
 class KeptDelivery(Struct, array_like=True):
-    """What has come of one batch. Without `numbers` it is a warning of the runner's, in `notice`."""
+    """What has come of one batch. Without `numbers` it is a `notice` of the runner's, or a `ban`."""
 
     numbers: list[int]
     round: int = 0
@@ -67,6 +68,7 @@ class KeptDelivery(Struct, array_like=True):
     """For the submitter's checkpoint, without the output of those that have succeeded."""
     shared_outputs: list[str] = []
     """Set by the submitter: those of its files that other items write too."""
+    ban: Ban | None = None
 
 
 class DeliveryPage(NamedTuple):

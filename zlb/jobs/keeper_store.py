@@ -31,6 +31,7 @@ from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.inert_pickles import peek_errors
 from zlb.jobs.keeper_disk import SCHEMA, KeptDelivery, explain_full, measure_room
+from zlb.membership.bans import Ban, save_ban
 
 FAILED_MARK = "_failed"
 TAILS_MAX = 1_000
@@ -51,6 +52,7 @@ class KeeperStore(ResultWriter):
         """The thread that reads the input looks items up."""
         self.on_committed: Callable[[], None] = lambda: None
         self.notices: deque[str] = deque()
+        self._bans: deque[Ban] = deque()
         self._tails: dict[str, bytes] = {}
         """The end of each large output of a command, by its name, until its attempt is recorded."""
         self._unsynced: list[str] = []
@@ -83,6 +85,11 @@ class KeeperStore(ResultWriter):
                 self._tails[name] = bytes(container.read(start, content.stop - start))
         name = self._write_file(container, FAILED_MARK * has_failed)
         return results, Written(spooled=[name])
+
+    def add_ban(self, ban: Ban) -> None:
+        """Keep a ban in the job's folder for its later runners, and pass it on to the submitter."""
+        self._bans.append(ban)
+        save_ban(self._folder.path, ban)
 
     def read_tail(self, spooled: str) -> bytes:
         return self._tails.pop(spooled, b"(large output, which zlb wait prints)")
@@ -162,6 +169,8 @@ class KeeperStore(ResultWriter):
         with self._using():
             sync_outputs(os.fspath(self._folder.path), [*outputs, *self._unsynced])
             self._unsynced.clear()
+            while self._bans:
+                self._insert(KeptDelivery([], ban=self._bans.popleft()))
             while self.notices:
                 self._insert(KeptDelivery([], notice=self.notices.popleft()))
             if self.journal.has_news:

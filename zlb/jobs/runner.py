@@ -46,6 +46,7 @@ from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_store import KeeperStore
 from zlb.jobs.recorder import JobRecorder
 from zlb.jobs.stored_map import MapReader, StoredItem
+from zlb.membership.bans import read_bans
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.job_messages import JobGrant
 
@@ -157,6 +158,8 @@ class _Round:
         if referee is not None:
             from zlb.calls.client.verification import Check
 
+            if self._read_grant():
+                referee.save_ban = self._store.add_ban
             options = options._replace(check=Check(referee, rules.copies, rules.spot_share))
         return options
 
@@ -185,6 +188,7 @@ class _Round:
         rules, state_dir = self._rules, self._folder.state_dir
         if rules.endpoints == ():
             return LocalRunner(rules.workers_max or cores_here(), feed, _ignore_output)
+        banned = frozenset([*rules.banned, *read_bans(self._folder.path)])
         pauses = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
         while self._folder.read_control().wanted != "cancelled":
             endpoints = tuple(map(Endpoint, rules.endpoints or ())) or find_grid_peers(state_dir)
@@ -197,7 +201,7 @@ class _Round:
                     batches_max=rules.workers_max,
                     read_progress=self._queue.tallies.report,
                     uses_volunteers=rules.uses_volunteers,
-                    delegation=Delegation(self._read_grant, frozenset(rules.banned), self._is_resumed),
+                    delegation=Delegation(self._read_grant, banned, self._is_resumed),
                     follow_order=partial(follow_order, state_dir),
                 )
             except (Refused, Unreachable) as error:

@@ -224,8 +224,10 @@ class CallSubmitter(LinkedNode):
         role = self.neighbours.role_of(node)
         if why := explain_denial(role, Operation.RUN_FUNCTIONS):
             return why
+        is_account = isinstance(role, LocalRole)
+        if self.only_machine and not is_account:
+            return "it no longer has the role submitter, which a keeper needs: invite it again, or submit the job again"
         if not self.uses_volunteers:
-            is_account = isinstance(role, LocalRole)
             return explain_denial(role, Operation.RETURN_PICKLES) if is_account else IDLE_VOLUNTEER
         return (
             "" if self.neighbours.supports(node, Capability.CALLS) else "a volunteer needs zlb 0.3.0 or newer"

@@ -10,6 +10,7 @@ import shlex
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from ipaddress import IPv6Address, ip_address
 from weakref import WeakMethod
 
@@ -36,6 +37,8 @@ class Referee:
         self._changed: set[NodeId] = set()
         self.banned = frozenset(list_bans(state.path)) - {self._machine}
         """Machines, as `find_machine` names them."""
+        self.save_ban: Callable[[Ban], None] = partial(save_ban, state.path)
+        """May raise `ZlbError`. A keeper replaces it, because its bans are those of the job's submitter."""
         self._guests: dict[str, str] = {}
         """The address of each machine that is only a guest, and so can make any number of keys."""
         self.lock = threading.RLock()
@@ -87,7 +90,7 @@ class Referee:
             if on_ban := watcher():
                 on_ban(machine)
         try:
-            save_ban(self._state.path, Ban(node, why, int(time.time())))
+            self.save_ban(Ban(node, why, int(time.time())))
         except ZlbError as error:
             log.warning("the ban ends with this program: %s", error)
 
