@@ -46,7 +46,7 @@ from zlb.jobs.job_peers import JobPeers, KeeperCalls, RemoteKeeperCalls
 from zlb.jobs.keeper_choice import choose_keeper
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.stored_map import MapWriter, RunRules
-from zlb.membership.bans import read_bans
+from zlb.membership.bans import list_bans, read_bans
 from zlb.membership.grid_target import GridTarget
 from zlb.wire.job_messages import ControlRun
 
@@ -200,9 +200,8 @@ class Submission:
                 )
             return rules._replace(endpoints=(), workers_max=rules.workers_max or target.slots)
         follows_grid = self.keeper.node is not None or target.follows_grid
-        return rules._replace(
-            endpoints=None if follows_grid else target.endpoints, banned=tuple(read_bans(target.state_dir))
-        )
+        bans = list_bans(target.state_dir) if rules.uses_volunteers else read_bans(target.state_dir)
+        return rules._replace(endpoints=None if follows_grid else target.endpoints, banned=tuple(bans))
 
     def _make_note(
         self, detached: DetachedMap, checkpoint: MapCheckpoint, program: ProgramTracker
