@@ -81,6 +81,11 @@ def test_pages_have_each_matching_item_once(run, monkeypatch, search_s, show, te
     assert all((item["status"] == "failed") == (item["number"] % 10 == 3) for item in found)
 
 
+@pytest.mark.parametrize("text", ["", "disk"])
+def test_a_position_that_sqlite_cannot_hold_is_past_the_end(run, text):
+    assert run.read_attempts(2**64 - 1, "all", PageQuery(text=text)) == []
+
+
 def test_one_request_searches_only_a_part_of_the_journal(run, monkeypatch):
     monkeypatch.setattr(journal_tables, "JOURNAL_SEARCH_SPAN", 100)
     assert [attempt.number for attempt in run.read_attempts(0, "all", PageQuery(text="disk"))] == [0, 99]
