@@ -18,10 +18,11 @@ from queue import SimpleQueue
 from msgspec.structs import replace
 
 from zlb.calls.host.function_owners import FunctionOwners
+from zlb.core import humanize
 from zlb.core.effects import Effect, Send
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobSummary
-from zlb.core.limits import JOBS_LISTED_MAX, TEXT_BYTES_MAX
+from zlb.core.limits import JOBS_LISTED_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import control_job, start_child_runner
@@ -161,7 +162,7 @@ class KeeperService:
                     raise AssertionError(f"the peer's core answers {ask}")
         except (OSError, ZlbError) as error:
             why = str(error) if isinstance(error, ZlbError) else f"on {read_host_name()}: {error}"
-            return JobReply(number, why.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore"))
+            return JobReply(number, humanize.clip(why))
 
     def _control(self, folder: JobFolder, ask: ControlRun) -> None:
         if ask.action == "retry" and (why := self._foresee_obstacle(folder, ask.grant)):
@@ -211,7 +212,7 @@ class KeeperService:
 
         key = own_key(self._state_dir).public
         if refusal := self._owners.explain_refusal(ask.key, ask.python):
-            return KeeperOffer(read_host_name(), key, refusal[:TEXT_BYTES_MAX], False, 0, "")
+            return KeeperOffer(read_host_name(), key, humanize.clip(refusal), False, 0, "")
         stays_on = self._stays_on and not _has_battery()
         return KeeperOffer(
             read_host_name(), key, "", stays_on, measure_room(self._state_dir), str(self._state_dir)
