@@ -9,7 +9,7 @@ from zlb.core.limits import SECOND
 from zlb.core.work import Measure, Measured, Pattern, Searched, SearchRange
 from zlb.sim.engine.cpu import START_NS, Cpu
 from zlb.sim.engine.cpu_speed import DISTURBED_LOSS, DisturbedSpeed, DutyCycle, SteadySpeed
-from zlb.sim.engine.known_hits import KnownHits, digest, samples, splitmix64, word
+from zlb.sim.engine.known_hits import KnownHits, SampleFinder, digest, samples, splitmix64, word
 from zlb.sim.scenarios.cheaters import CheatingCpu, SimulatedCheat
 from zlb.sim.scenarios.churn import HOUR_NS, SETI
 
@@ -38,6 +38,13 @@ def test_samples_are_all_there_are(start: int) -> None:
     )
     assert samples(PATTERNS, start, stop) == wanted
     assert all(wanted)
+
+
+def test_samples_that_were_found_ahead_are_those_of_the_range_and_patterns_asked_for() -> None:
+    finder = SampleFinder()
+    for patterns in (PATTERNS, PATTERNS[::-1]):
+        for start in (*range(1_000, 9_000, 700), 0, 1):
+            assert tuple(finder.find(patterns, start, start + 700)) == samples(patterns, start, start + 700)
 
 
 def test_an_oracle_knows_hits_and_words() -> None:

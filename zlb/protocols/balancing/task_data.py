@@ -144,7 +144,7 @@ class TaskData(Core):
 
     def deadline(self) -> int:
         """Return the time in ns at which to repeat a request, or to drop data."""
-        due_at = next((kept.used_at + self._keep_ns for kept in self._kept.values()), NEVER)
+        due_at = next(iter(self._kept.values())).used_at + self._keep_ns if self._kept else NEVER
         for fetch in self._fetches.values():
             due_at = min(due_at, fetch.wake_at, *(holder.repeat_at for holder in fetch.holders.values()))
         return due_at

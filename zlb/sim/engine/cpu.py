@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
+from operator import add
 
 from zlb.core.ids import RunId, Span
+from zlb.core.interval_set import count_integers
 from zlb.core.work import Failed, Hit, Measure, Measured, Outcome, Searched, SearchRange, Work
 from zlb.sim.engine.cpu_speed import CpuSpeed, SteadySpeed
-from zlb.sim.engine.known_hits import KnownHits, digest, samples
+from zlb.sim.engine.known_hits import KnownHits, SampleFinder, digest
 
 START_NS = 20_000
 """The time that a run takes in addition to its hashing."""
@@ -43,11 +45,12 @@ class Cpu:
         self._stopped: dict[RunId, Outcome] = {}
         self._measuring: dict[RunId, int] = {}
         self._hashed_by_ended = 0
+        self._samples = SampleFinder()
 
     def count_hashed(self, now: int) -> int:
         """Return the integers that were hashed by `now`, whether they are reported or not."""
         active = [
-            min(self.speed.count_tests(run.started_at, now), _measure(run.spans))
+            min(self.speed.count_tests(run.started_at, now), count_integers(run.spans))
             for run in self._active.values()
         ]
         return self._hashed_by_ended + sum(active)
@@ -146,16 +149,12 @@ class Cpu:
     def _make_outcome(self, active: ActiveRun, stopped_at: int, busy_ns: int) -> Searched:
         search = active.search
         spans = [(low, min(high, stopped_at)) for low, high in active.spans if low < stopped_at]
-        self._hashed_by_ended += _measure(spans)
+        self._hashed_by_ended += count_integers(spans)
         found_samples: tuple[tuple[int, ...], ...] = ()
         if search.patterns:
-            found = [samples(search.patterns, *span) for span in spans]
-            found_samples = tuple(
-                tuple(n for part in found for n in part[i]) for i in range(len(search.patterns))
-            )
+            found_samples = ((),) * len(search.patterns)
+            for start, stop in spans:
+                found = self._samples.find(search.patterns, start, stop)
+                found_samples = tuple(map(add, found_samples, found))
         hits = tuple(Hit(n, digest(n)) for n in self._list_hits(search, spans))
         return self._report(search, Searched(stopped_at, hits, busy_ns, found_samples))
-
-
-def _measure(spans: list[Span]) -> int:
-    return sum(stop - start for start, stop in spans)

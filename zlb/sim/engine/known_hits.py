@@ -12,6 +12,8 @@ from zlb.core.work import Oracle, Pattern
 WORD_MASK = 0xFFFF_FFFF
 CHUNK = 1 << 16
 """The number of words that are computed at a time. They fit the CPU's cache."""
+AHEAD = 2048
+"""So many more words cost about as much as the calls of NumPy for a single one."""
 _ALL = (1 << 64) - 1
 _STEP, _FIRST, _SECOND = 0x9E3779B97F4A7C15, 0xBF58476D1CE4E5B9, 0x94D049BB133111EB
 
@@ -41,10 +43,26 @@ def samples(patterns: tuple[Pattern, ...], start: int, stop: int) -> tuple[tuple
         count = min(CHUNK, stop - start)
         words = _words(start, count)
         for pattern, mine in zip(patterns, found, strict=True):
-            at = np.flatnonzero(words & np.uint64(pattern.mask) == np.uint64(pattern.value))
+            (at,) = (words & np.uint64(pattern.mask) == np.uint64(pattern.value)).nonzero()
             mine += [start + offset for offset in at.tolist()]
         start += count
     return tuple(tuple(mine) for mine in found)
+
+
+class SampleFinder:
+    """Finds the samples of one machine's runs. It looks `AHEAD`, as the next run usually continues the same lease."""
+
+    def __init__(self) -> None:
+        self._patterns: tuple[Pattern, ...] = ()
+        self._start = self._stop = 0
+        self._found: tuple[tuple[int, ...], ...] = ()
+
+    def find(self, patterns: tuple[Pattern, ...], start: int, stop: int) -> list[tuple[int, ...]]:
+        """Return the `samples` of `[start, stop)`."""
+        if not (self._start <= start and stop <= self._stop and patterns == self._patterns):
+            self._patterns, self._start, self._stop = patterns, start, stop + AHEAD
+            self._found = samples(patterns, start, self._stop)
+        return [some[bisect_left(some, start) : bisect_left(some, stop)] for some in self._found]
 
 
 def _words(start: int, count: int) -> NDArray[np.uint64]:
