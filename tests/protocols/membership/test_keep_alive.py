@@ -68,6 +68,18 @@ def test_a_peer_whose_load_goes_over_its_links_sends_only_a_rare_hello():
     assert not any(peer.count(KeepAlive))
 
 
+def test_a_peer_does_not_hurry_a_busy_hub_for_the_answer_to_a_routine_hello():
+    links = Links("me", 1, "", "", [HUB], NeighboursConfig(), random.Random(1))
+    links.has_heartbeat = True
+    links.on_start(0)
+    links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", (), software=CURRENT))
+    now = 3 * SECOND
+    links.on_heard(now, "p0", LoadUpdate("p0", 1, 1, 0, 1.0, 0, 1))
+    now = links.deadline()
+    assert [type(send.message) for send in links.on_tick(now)] == [Hello]
+    assert links.on_tick(now + SECOND) == []
+
+
 def test_older_peers_get_hello_each_time():
     program = IdleDialler(software=UNANNOUNCED)
     program.run(8)

@@ -4,6 +4,7 @@ import random
 
 from zlb.core.ids import Endpoint
 from zlb.core.limits import PEERS_MENTIONED_MAX, SECOND
+from zlb.core.timers import NEVER
 from zlb.protocols.membership.partial_view import FAILURES_MAX, PartialView
 
 ME = "tcp://10.0.0.1:1"
@@ -70,6 +71,17 @@ def test_a_referred_peer_dials_only_its_best_members_and_none_worse_than_its_lin
     dialled = {endpoint for second in range(6, 90) for endpoint in mine.choose(second * SECOND, [at(5)])}
     assert dialled == {at(4), at(5), at(6), at(7)}
     assert all(len(mine.choose(second * SECOND, [at(5)])) <= 2 for second in range(90, 300))
+
+
+def test_a_referred_peer_sleeps_only_while_it_is_linked_with_its_best_member() -> None:
+    mine = view(15)
+    mine.on_full(0, at(0), [at(1), at(2)])
+    mine.choose(0, [at(1)])
+    assert at(2) not in mine.choose(5 * SECOND, [at(1)]) and mine.deadline() < 7 * SECOND
+    mine.choose(6 * SECOND, [at(2)])
+    assert mine.deadline() == NEVER
+    mine.on_lost(7 * SECOND)
+    assert mine.deadline() < 9 * SECOND and at(1) in mine.choose(mine.deadline(), ())
 
 
 def test_a_refusal_without_a_referral_leaves_the_view_random() -> None:

@@ -77,6 +77,8 @@ class DialState(Struct):
     """Why it refused us, as was last reported."""
     is_put_off: bool = False
     """Whether it is dialled rarely, because another link does as well."""
+    was_full: bool = False
+    """Whether it has sent us elsewhere for lack of room since its last WELCOME."""
     welcomed_at: int = 0
     said: Hello | None = None
     """Our last HELLO; None if the listener may have forgotten it, so that a KEEP_ALIVE would not do."""

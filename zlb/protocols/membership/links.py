@@ -225,6 +225,8 @@ class Links(Core):
             if call.node is not None and self._linked[call.node].route != endpoint:
                 call.hello_at, call.said = NEVER, None
                 self._out.append(HangUp(endpoint))
+            elif call.was_full and not call.is_put_off and self._is_spare(endpoint):  # it would refuse again
+                self._dialler.put_off(now, endpoint, link_quota.SPARE_RETRY_NS)
             elif not self._keep_alive(now, endpoint, call, turn):
                 self._dialler.retry(now, endpoint, call)
         if now >= self._dialler.cleanup_at:
@@ -289,12 +291,12 @@ class Links(Core):
         return f"{why}: {link_quota.advise_on_full(is_tracker=bool(self.cluster.name))}"
 
     @property
-    def _is_crowded(self) -> bool:
+    def is_crowded(self) -> bool:
         is_peer = self.has_quota and not self.cluster.name
         return is_peer and len(self._linked) > self.config.neighbours_max // link_quota.CROWDED_SHARE
 
     def _is_dispensable(self, node: NodeId, hello: Hello) -> bool:
-        return hello.is_spare and self._is_crowded and not self.permits(node, Operation.COORDINATE)
+        return hello.is_spare and self.is_crowded and not self.permits(node, Operation.COORDINATE)
 
     def _is_spare(self, endpoint: Endpoint) -> bool:
         """Return whether we have a better link than that with `endpoint`, with a peer that can sublease."""
@@ -328,6 +330,7 @@ class Links(Core):
             self._attach(node, endpoint, message)
             self._remember(now, node, endpoint, message, message.listen or endpoint)
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
+            call.was_full = False
             call.welcomed_at, call.hello_at = now, now + find_period_ns(self.config, bool(message.cluster))
             self._dialler.schedule_cleanup(now, call)
             route = self._linked[node].route
@@ -367,6 +370,8 @@ class Links(Core):
     def on_goodbye(self, now: int, src: NodeId, message: Goodbye) -> list[Effect]:
         """End the link with `src`, which leaves."""
         if src in self._linked:
+            if message.reason == CROWDED and (call := self._find_call(src)):
+                call.was_full = True
             self._lose(now, src, message.reason or "left")
         return self.flush()
 
@@ -392,6 +397,7 @@ class Links(Core):
                 self._lose(now, NodeId(where), message.detail)
             if call is not None:
                 call.hello_at = now + self.config.hello_ns_max
+                call.was_full = call.node is None and self.has_quota and bool(message.elsewhere)
             if linked := self._find_call(where):  # it may have been restarted, and not know our role
                 linked.said = None
         return self.flush()
@@ -418,7 +424,10 @@ class Links(Core):
         is_overdue = reported_at is None or now - reported_at >= self.config.silence_ns * 3 // 4
         if is_overdue or self._is_seeking:
             return False
-        if self._turns.needs_hello(now, self._make_hello(endpoint), turn):
+        hello = self._make_hello(endpoint)
+        if self._turns.needs_hello(now, hello, turn):
+            if self.has_heartbeat and hello == call.said:  # nothing is urgent, and a busy hub answers late
+                call.wait_ns = self.config.hello_ns_max
             return False
         if not self.has_heartbeat:
             self._send(node, KeepAlive())
@@ -548,7 +557,7 @@ class Links(Core):
                 and (names_trackers or not neighbour.cluster.name)
             }
             # A few reachable members would be lost among hundreds of volunteers.
-            useful = self._is_crowded and [
+            useful = self.is_crowded and [
                 listen for node, listen in listens.items() if link_quota.is_backbone(self.role_of(node))
             ]
             self._dialable = useful or list(listens.values())

@@ -113,9 +113,12 @@ class PartialView:
                 self._put_off(now, endpoint)
         new = self._choose_ranked(now, linked) if self._is_referred else self._choose_random(now, linked)
         self._chosen |= dict.fromkeys(new, now)
-        wanted = self._chosen if len(linked) >= self._links else self._known
-        self._is_settled = not self._is_referred and all(endpoint in linked for endpoint in wanted)
-        if not self._known:
+        if self._is_referred:
+            wanted: Iterable[Endpoint] = [*self._chosen, *self._list_better(self._known, linked)]
+        else:
+            wanted = self._chosen if len(linked) >= self._links else self._known
+        self._is_settled = all(endpoint in linked for endpoint in wanted)
+        if not self._known or (self._is_settled and self._is_referred):
             self._choose_at = NEVER
         elif self._is_settled:
             self._choose_at = min(self._drop_at, self._mix_at)
@@ -137,11 +140,14 @@ class PartialView:
         return self._rng.sample(candidates, min(max(0, missing), len(candidates)))
 
     def _choose_ranked(self, now: int, linked: Collection[str]) -> list[Endpoint]:
-        best = max((self._rank(Endpoint(endpoint)) for endpoint in linked), default=b"")
-        better = [endpoint for endpoint in self._list_candidates(now, linked) if self._rank(endpoint) > best]
+        better = self._list_better(self._list_candidates(now, linked), linked)
         unanswered = sum(endpoint not in linked for endpoint in self._chosen)
         room = (1 if linked else RANKED_DIALS) - unanswered
         return sorted(better, key=self._rank, reverse=True)[: max(0, room)]
+
+    def _list_better(self, endpoints: Iterable[Endpoint], linked: Collection[str]) -> list[Endpoint]:
+        best = max((self._rank(Endpoint(endpoint)) for endpoint in linked), default=b"")
+        return [endpoint for endpoint in endpoints if self._rank(endpoint) > best]
 
     def _list_candidates(self, now: int, linked: Collection[str]) -> list[Endpoint]:
         return [
