@@ -163,10 +163,9 @@ class Peer(MonitoredNode):
         self.neighbours.accepts_circuits = self.neighbours.has_quota = True
         self.neighbours.has_heartbeat = not publish
         self.gossip = Gossip(me, incarnation, config.gossip)
-        self.neighbours.is_working = self.gossip.is_working
         self.capacity = Capacity(config.worker.slots, config.memory, config.gpus, config.all_labels)
         self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
-        self.worker.subleasing.is_permitted = self._may_sublease
+        self._connect_parts()
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
         slots = config.worker.slots
         self.view = PartialView(listen, config.links, rng, partial(rank_endpoint, me))
@@ -198,6 +197,11 @@ class Peer(MonitoredNode):
         """The ask that takes us off the roster."""
         self._busy_at: int | None = None
         """When there was something to do last, or we started."""
+
+    def _connect_parts(self) -> None:
+        self.neighbours.is_working = self.gossip.is_working
+        self.worker.subleasing.is_permitted = self._may_sublease
+        self.worker.subleasing.is_crowded = lambda: self.neighbours.is_crowded
 
     def _list_parts(self) -> tuple[TimedCore, ...]:
         working = self.worker, self.tasks, self.data, self.calls, self.keeper

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from zlb.core.config import NeighboursConfig, PeerConfig
-from zlb.core.effects import Emit, Send
+from zlb.core.effects import Emit, Publish, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.limits import SECOND
 from zlb.nodes.peer import Peer
@@ -13,7 +13,18 @@ from zlb.protocols.membership.distance import make_probe
 from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import CROWDED
 from zlb.protocols.membership.permissions import GridRole, LocalRole
-from zlb.wire.messages import ErrorReply, Goodbye, Hello, LoadUpdate, Welcome
+from zlb.wire.messages import (
+    ErrorReply,
+    Goodbye,
+    Hello,
+    JobAdvert,
+    JobSpec,
+    LeaseGrant,
+    LoadUpdate,
+    TaskRequest,
+    TaskTransfer,
+    Welcome,
+)
 
 LIMIT = 8
 WORSE, BETTER = sorted(("tcp://10.0.0.1:1", "tcp://10.0.0.2:1"), key=lambda at: rank_endpoint("me", at))
@@ -103,6 +114,42 @@ def test_a_refused_spare_link_is_quietly_put_off_until_the_better_one_is_lost():
     assert list_sent(peer.on_tick(3 * SECOND), Hello, WORSE) == []
     peer.on_message(3 * SECOND, "relay", Goodbye("stopped"))
     assert [hello.is_spare for hello in list_sent(peer.on_tick(5 * SECOND), Hello, WORSE)] == [False]
+
+
+@pytest.mark.parametrize(("role", "hellos"), [(GridRole.SUBMITTER, 0), (GridRole.WORKER, 1)])
+@pytest.mark.parametrize(
+    "answers",
+    [
+        [(WORSE, ErrorReply(ErrorCode.FULL, "full", (BETTER,)))],
+        [(WORSE, Welcome("full", 1, WORSE, WORSE, "", ())), ("full", Goodbye(CROWDED))],
+    ],
+)
+def test_a_peer_that_had_no_room_is_not_asked_for_a_spare_link(answers, role, hellos):
+    peer = link_with_better(role)
+    for source, message in answers:
+        peer.on_message(0, source, message)
+    assert len(list_sent(peer.neighbours.on_tick(3 * SECOND), Hello, WORSE)) == hellos
+
+
+def test_a_link_that_was_put_off_is_tried_again_in_the_end():
+    peer = link_with_better(GridRole.SUBMITTER)
+    peer.on_message(0, WORSE, ErrorReply(ErrorCode.FULL, "full", (BETTER,)))
+    hellos = []
+    for second in range(1, 125):
+        peer.on_message(second * SECOND, "relay", LoadUpdate("relay", 1, 1 + second, 0, 0.0, 0, 1))
+        hellos += [second for _ in list_sent(peer.on_tick(second * SECOND), Hello, WORSE)]
+    assert len(hellos) == 1 and hellos[0] > 60
+
+
+@pytest.mark.parametrize(("volunteers", "is_prompt"), [(1, False), (2, True)])
+def test_only_a_crowded_peer_passes_a_job_on_at_once(volunteers, is_prompt):
+    peer = make_peer(GridRole.SUBMITTER, volunteers)
+    greet(peer, "c")
+    peer.on_message(0, "c", JobAdvert("c", 1, 1, "j", "k", 9, 0, 5))
+    (request,) = list_sent(peer.on_tick(0), TaskRequest)
+    peer.on_message(0, "c", TaskTransfer("j", request.sequence, (LeaseGrant(0, 9, 1),), JobSpec("k", b"", 0)))
+    published = [effect.message for effect in peer.on_tick(1) if isinstance(effect, Publish)]
+    assert any(isinstance(message, JobAdvert) for message in published) == is_prompt
 
 
 @pytest.mark.parametrize(("source", "hellos"), [(WORSE, 1), ("from stranger", 0)])

@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.assigned_jobs import ME, J, Office, V, W
 from zlb.core.effects import Send
+from zlb.core.ids import NodeId
 from zlb.core.limits import HITS_PER_JOB_MAX, SECOND
 from zlb.core.work import StopRule
 from zlb.protocols.scheduling import assigned_jobs
@@ -68,6 +69,21 @@ def test_credit_of_all_workers_is_in_the_log_before_the_job_ends(monkeypatch: py
         assigned.answer()
     assert seen == ["Checkpoint", "Checkpoint", "Finish"]
     assert assigned.registry.jobs[J].credit == assigned.registry.credit == {W: 10, V: 10}
+
+
+def test_the_credit_of_many_workers_delays_the_end_by_one_checkpoint() -> None:
+    assigned = Office()
+    assigned.begin(stop=2_001)
+    for number in range(200):
+        worker = NodeId(f"w{number}")
+        assigned.report(*assigned.lease(src=worker), src=worker)
+    seen = []
+    for _ in range(3):
+        assigned.tick(SECOND)
+        seen += assigned.commands
+        assigned.answer()
+    assert seen == ["Checkpoint", "Checkpoint", "Finish"]
+    assert sum(assigned.registry.jobs[J].credit.values()) == 2_000
 
 
 def test_job_closed_answers_whoever_asks_after_the_end() -> None:

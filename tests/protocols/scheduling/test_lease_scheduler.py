@@ -11,7 +11,7 @@ from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
-from zlb.protocols.scheduling.lease_scheduler import ASK_AGAIN_NS, SPLIT_RTTS, LeaseScheduler
+from zlb.protocols.scheduling.lease_scheduler import ASK_AGAIN_NS, CROWD, SPLIT_RTTS, LeaseScheduler
 from zlb.protocols.scheduling.ledger import Lease, Ledger
 from zlb.protocols.scheduling.spot_checks import SpotChecks
 from zlb.protocols.scheduling.voting_ledger import new_ledger
@@ -303,6 +303,45 @@ def test_the_seeds_scheme_neither_splits_nor_backs_up_nor_tells_anybody() -> Non
     assert bench.scheduler.deadline() == NEVER
     bench.ledger.end(bench.ledger.leases[1], silent=True)  # type: ignore[index]
     assert bench.scheduler.take_underserved(LATE) == []
+
+
+# -- crowds
+
+
+def make_crowd(measured: float) -> Bench:
+    """Return 100 workers with a lease each, whose shortest leases last 1 s. One has shown the rate `measured`."""
+    bench = Bench(chunk=None, shortest_ns_per_worker=10 * MS)
+    for number in range(100):
+        record = bench.hand(NodeId(f"w{number}"), rate=measured or 20.0)
+        record.tested = int(measured > 0 and number == 0)
+        bench.grant(record.node)
+    return bench
+
+
+@pytest.mark.parametrize(("measured", "size"), [(0.0, 5), (40.0, 40), (200.0, 100)])
+def test_a_first_lease_in_a_crowd_is_as_long_as_the_rates_shown_in_the_job_allow(
+    measured: float, size: int
+) -> None:
+    bench = make_crowd(measured)
+    bench.hand(A, rate=100.0)
+    assert bench.grant(A)[0].size == size
+
+
+@pytest.mark.parametrize(("rate", "slots", "seconds"), [(20, CROWD, 1), (20, 40, 5), (400, 40, 1.5)])
+def test_a_hub_in_a_crowd_gets_longer_leases_as_far_as_the_job_lasts(
+    rate: int, slots: int, seconds: float
+) -> None:
+    bench = make_crowd(rate)
+    bench.hand(A, rate, slots=slots)
+    assert bench.grant(A)[0].size == rate * seconds
+
+
+def test_leases_in_a_crowd_may_be_shorter_when_few_are_held() -> None:
+    bench = make_crowd(20.0)
+    assert bench.scheduler.shortest_ns == SECOND
+    for lease in list(bench.ledger.leases.values()):
+        bench.ledger.end(lease, silent=False)
+    assert bench.scheduler.shortest_ns == CROWD * 10 * MS
 
 
 # -- spot checks and samples

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.support.subleases import Bench, C, J, K, part
+from tests.support.subleases import Bench, C, D, J, K, bench, part
 from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.worker.held_leases import HeldJob
@@ -27,6 +27,19 @@ def ask(hub, child, slots, sequence=1):
         hub.core.on_subworker(hub.now, child, TaskRequest("j", 1, sequence, 1, 1e3, True, 0, slots))
     )
     return next(message.leases for _, message in sent if isinstance(message, TaskTransfer))
+
+
+def list_recalled(sent):
+    return [to for to, message in sent if isinstance(message, JobAdvert)]
+
+
+def test_a_volunteer_that_the_coordinator_has_no_room_for_turns_to_a_hub():
+    volunteer = bench(epoch=1)
+    volunteer.hear(node=D, ancestors=(C,))
+    assert volunteer.core.busy_with == {J: C}
+    volunteer.do(volunteer.core.on_goodbye(0, C))
+    volunteer.hear(node=D, ancestors=(C,))
+    assert [to for to, message in volunteer.tick(MS) if isinstance(message, TaskRequest)] == [D]
 
 
 def test_the_total_of_slots_follows_requests_and_losses():
@@ -52,15 +65,38 @@ def test_many_slots_are_presented_as_fewer_and_faster_ones():
     assert done.busy_ns // 4 in [one.busy_ns for report in reports for one in report.parts]
 
 
-def test_a_transfer_recalls_only_some_waiting_subworkers():
+@pytest.mark.parametrize(("size", "recalled"), [(10_000, 16), (30 * 2_800, 30)])
+def test_a_transfer_recalls_only_the_waiting_subworkers_that_it_has_work_for(size, recalled):
     hub = make_hub(size=300)
     assert not any(ask(hub, f"n{number}", 1) for number in range(40))
     hub.tick(MS)
     transfer = TaskTransfer(
-        "j", hub.core._jobs[J].request.message.sequence, (LeaseGrant(300, 10**6, 2),), None
+        "j", hub.core._jobs[J].request.message.sequence, (LeaseGrant(300, size, 2),), None
     )
     sent = hub.do(hub.core.on_task_transfer(hub.now, C, transfer))
-    assert [to for to, message in sent if isinstance(message, JobAdvert)] == [f"n{n}" for n in range(16)]
+    assert list_recalled(sent) == [f"n{number}" for number in range(recalled)]
+
+
+@pytest.mark.parametrize(("slots", "recalled"), [(HUB_SLOTS, ["idle"]), (4, [])])
+def test_an_idle_hub_gives_a_silent_sublease_to_others_sooner(slots, recalled):
+    hub = make_hub(size=310)
+    hub.tick(2 * SECOND)
+    assert ask(hub, K, slots) and not ask(hub, "idle", 1)
+    assert list_recalled(hub.tick(1_400 * MS)) == []
+    assert list_recalled(hub.tick(200 * MS)) == recalled
+
+
+def test_a_busy_hub_waits_the_full_time_for_a_silent_subworker():
+    hub = make_hub(size=300 + HUB_SLOTS * 40)
+    hub.tick(2 * SECOND)
+    assert sum(bool(ask(hub, f"n{number}", 1)) for number in range(HUB_SLOTS)) in range(20, HUB_SLOTS)
+    assert list_recalled(hub.tick(2_900 * MS)) == []
+
+
+@pytest.mark.parametrize(("size", "count"), [(10_000, 20), (3 * 10**6, 3_000)])
+def test_a_hub_makes_subleases_long_only_while_it_has_work_for_all_its_slots(size, count):
+    (grant,) = ask(make_hub(size), K, 1_000)
+    assert grant.count == pytest.approx(count, rel=0.01)
 
 
 def test_a_peer_advertises_only_while_its_role_may_sublease():

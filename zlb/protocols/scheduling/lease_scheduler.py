@@ -28,6 +28,11 @@ MANY = 256
 """With more workers, stragglers are looked for less often: a look at 10,000 takes some 10 ms."""
 CROWD = 32
 """With more workers, a coordinator that bounds its messages no longer tells all of them of every returned integer."""
+HUB_LEASE_NS = 5 * SECOND
+"""In a crowd, a worker with as many slots as a crowd gets leases this long from the start, unless its share is less. It
+probably subleases, and has to give each of its slots two subleases of seconds before any of its leases can end."""
+HUB_FACTOR = 1.5
+"""For the same reason, its shortest leases are this much longer than those of others."""
 RECALLED_MAX = 4
 """Waiting workers of a crowd that are told of new work in each `CoordinatorConfig.split_ns`."""
 VICTIMS = 64
@@ -64,13 +69,16 @@ class LeaseScheduler(Core):
         """The lease that the next idle worker searches, too."""
         self._look_at = NEVER
         self._recall_at = 0
+        self._measured_rate = 0.0
+        """The highest rate that a slot has shown in this job."""
 
     @property
     def shortest_ns(self) -> int:
-        """The shortest lease that is worth its messages, by the number of workers; 0 unless they are a crowd."""
+        """The shortest lease that is worth its messages, by the number of busy workers; 0 unless there is a crowd."""
         if len(self.workers) <= CROWD:
             return 0
-        return min(len(self.workers) * self.config.shortest_ns_per_worker, self.config.chunk_ns)
+        busy = min(len(self.workers), max(len(self.ledger.leases), CROWD))
+        return min(busy * self.config.shortest_ns_per_worker, self.config.chunk_ns)
 
     def deadline(self) -> int:
         """Return the time in ns of the next look for stragglers."""
@@ -163,9 +171,17 @@ class LeaseScheduler(Core):
         config = self.config
         count = record.sizer.next_count(self.ledger.unleased.measure, power, record.rtt_ns)
         is_fixed = config.chunk_count is not None or config.scheme is Scheme.ROUND_TRIP
-        if is_fixed or not record.tested:  # until it has reported, its rate is only a claim
+        if record.tested:
+            self._measured_rate = max(self._measured_rate, record.sizer.rate)
+        lasts_ns: float = self.shortest_ns
+        if is_fixed or not lasts_ns:
             return count
-        return max(count, int(record.sizer.rate * self.shortest_ns / SECOND))
+        if record.slots > CROWD and power:
+            share_ns = self.ledger.unleased.measure * SECOND / power / config.batches
+            lasts_ns = min(max(HUB_FACTOR * lasts_ns, min(share_ns, HUB_LEASE_NS)), config.chunk_ns)
+        # Until it has reported, its rate is a claim about the kernel, and this job may be much slower.
+        rate = min(record.sizer.rate, self._measured_rate)
+        return max(count, int(rate * lasts_ns / SECOND))
 
     def _is_plenty(self, record: WorkerRecord, size: int) -> bool:
         """Whether `size` integers are enough for one request, whatever was asked for: leases may have grown since."""

@@ -219,7 +219,7 @@ class HeldJob(Struct):
             return False
         if advert.epoch > self.epoch > 0:
             return True
-        if advert.epoch != self.epoch or advert.node == self.coordinator or not self.ancestors:
+        if advert.epoch != self.epoch or advert.node == self.coordinator:
             return False
         idle = not (self.leases or self.reports or self.request)
         return self.silent or (idle and self.is_farther_than(me, advert))

@@ -41,12 +41,15 @@ from zlb.wire.messages import (
     patterns_to_wire,
 )
 
-SHORTEST_NS_PER_SLOT = 2 * MS
-"""A sublease lasts at least this long for each slot below us: at most 500 end in a second, even late in a job."""
+HUB_SLOTS = 32
+"""A peer with this many slots below it is a hub: it trades a little latency for fewer messages."""
+SHORTEST_NS_PER_SLOT = 3 * MS
+"""A sublease lasts at least this long for each busy slot below us: at most 333 end in a second, even late in a job."""
 LONGEST_NS_PER_SLOT = 4 * MS
 """It may last this long for each slot, if that exceeds `sublease_ns`: usually 250 end in a second."""
 RECALLED_MAX = 16
-"""Waiting subworkers that are told of one transfer. If all were, most would ask in vain; the others hear the advert."""
+"""Waiting subworkers that are told of one transfer, unless it has a whole sublease for more of them. If all were, most
+would ask in vain; the others hear the advert."""
 COUNTED_LEASES_MAX = 16
 """With more leases, what is left of them is counted at each transfer and tick, not for each request."""
 SLOTS_COUNTED_MAX = 2_500
@@ -113,18 +116,27 @@ class SubleaseServer(LeaseServer):
         self._left = self.job.left
         if not self._left:
             return []
-        underserved = list(islice(self._underserved, RECALLED_MAX))
+        subleases = int(self._left * SECOND / self.job.rate / self.config.chunk_ns) if self.job.rate else 0
+        underserved = list(islice(self._underserved, min(max(RECALLED_MAX, subleases), CHILDREN_MAX)))
         for node in underserved:
             del self._underserved[node]
         return underserved
 
-    def on_tick(self, now: int) -> None:
-        """Take back what silent subworkers hold."""
+    def on_tick(self, now: int) -> bool:
+        """Take back what silent subworkers hold. Return whether there were any.
+
+        Of a hub's many subworkers, one usually leaves just before the job ends. So while most have nothing to do, a
+        hub waits only half as long. A false alarm then costs nothing but idle time.
+        """
         self._left = 0
-        for lease_id in self._renewals.find_silent(now):
+        is_idle = self._slots_below >= HUB_SLOTS and len(self._subleases) < self._slots_below // 2
+        early_ns = self._renewals.silence_ns // 2 if is_idle and self.has_underserved else 0
+        silent = self._renewals.find_silent(now + early_ns)
+        for lease_id in silent:
             sublease = self._subleases[lease_id]
             self._emit(Notice(f"{sublease.worker} is silent: its part of job {self.job_id} is taken back"))
             self._end(sublease)
+        return bool(silent)
 
     def on_task_request(self, now: int, src: NodeId, message: TaskRequest) -> None:
         """Lease parts of what we hold to `src`, unless we get the job from there."""
@@ -243,8 +255,10 @@ class SubleaseServer(LeaseServer):
         if not (rate and power > 0):
             return count
         slots = min(self._slots_below, SLOTS_COUNTED_MAX)
-        share_ns = left * SECOND / power / self.config.batches
-        lasts_ns = min(max(share_ns, slots * SHORTEST_NS_PER_SLOT), slots * LONGEST_NS_PER_SLOT)
+        left_ns = left * SECOND / power
+        # Idle slots send no messages, so the last integers of a job can be spread over many.
+        shortest_ns = min(slots * SHORTEST_NS_PER_SLOT, max(len(self) * SHORTEST_NS_PER_SLOT, left_ns))
+        lasts_ns = min(max(left_ns / self.config.batches, shortest_ns), slots * LONGEST_NS_PER_SLOT)
         return max(count, int(rate * lasts_ns / SECOND))
 
     def _recount(self, record: WorkerRecord) -> None:

@@ -25,14 +25,12 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Checker
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, HeldLease
 from zlb.protocols.worker.run_queue import RunQueue
-from zlb.protocols.worker.sublease_server import SubleaseServer
+from zlb.protocols.worker.sublease_server import HUB_SLOTS, SubleaseServer
 from zlb.wire.messages import JobAdvert, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
 
 SUBLEASES_PER_PROCESS = 1 << 20
 """The distance between the first sublease numbers of two incarnations, so that their subleases differ."""
-HUB_SLOTS = 32
-"""A peer with this many slots below it is a hub: it trades a little latency for fewer messages."""
 HUB_ADVERT_PERIODS = 3
 """A hub repeats an advert that is news to no subworker only after this many periods. That is within `offer_ns`, after
 which a worker forgets that it has heard of a shorter path."""
@@ -58,6 +56,8 @@ class Subleasing(Core):
         self._checker, self._rng = checker, rng
         self.is_permitted: Callable[[], bool] = lambda: True
         """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
+        self.is_crowded: Callable[[], bool] = lambda: False
+        """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
         self._servers: dict[JobId, SubleaseServer] = {}
         self._lease_ids = itertools.count(incarnation * SUBLEASES_PER_PROCESS % INTEGERS_MAX + 1)
         self._advert_at = NEVER
@@ -91,11 +91,9 @@ class Subleasing(Core):
     # -- events
 
     def on_tick(self, now: int) -> None:
-        """Take back what silent subworkers hold, and advertise our jobs."""
+        """Advertise our jobs, and take back what silent subworkers hold."""
         if now < self._advert_at:
             return
-        for server in self._servers.values():
-            server.on_tick(now)
         later = [at for at in self._offer_at.values() if at > now]
         self._advert_at = min([now + self.config.offer_period_ns, *later]) if self._offer_at else NEVER
         for job in self._jobs.values():
@@ -103,6 +101,9 @@ class Subleasing(Core):
             is_heard = any(node not in above for node in self._neighbours)
             if is_heard and self._is_offered(now, job):
                 self._publish_if_due(now, job)
+        for server in self._servers.values():  # after the adverts, which would make all subworkers ask
+            if server.on_tick(now):
+                self._recall(server)
 
     def on_neighbour(self, now: int, node: NodeId) -> None:
         """Send our adverts to a new neighbour, which may not have subscribed yet."""
@@ -126,11 +127,10 @@ class Subleasing(Core):
         # A miner links with each peer itself, so that no peer in between can take its pay.
         is_mining = job.spec is not None and bool(job.spec.mining)
         if self.config.subleases and not is_mining and job.id not in self._offer_at:
-            self._offer_at[job.id] = at = now + self.config.offer_ns
+            self._offer_at[job.id] = at = now if self.is_crowded() else now + self.config.offer_ns
             self._advert_at = min(self._advert_at, at)
         if job.id in self._servers:
-            for node in self._servers[job.id].on_leases():
-                self._send(node, self._advert(job))
+            self._recall(self._servers[job.id])
 
     def on_message(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> HeldJob | None:
         """Serve a subworker. Return the job that the message is about; None if we do not pass it on."""
@@ -184,6 +184,11 @@ class Subleasing(Core):
             server.take_back()
 
     # -- helpers
+
+    def _recall(self, server: SubleaseServer) -> None:
+        """Tell waiting subworkers that there is more to do."""
+        for node in server.on_leases():
+            self._send(node, self._advert(server.job))
 
     def _passes_on(self, job: HeldJob) -> bool:
         """Return whether we serve subworkers of the job: its coordinator is there, is not us, and is not too far up."""
