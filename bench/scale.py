@@ -3,7 +3,7 @@
 Real peers run with keys, each in a network namespace of its own, and bytes are counted on its interface, TCP and IP
 included. Larger grids are simulated with the topology of an invitation and production's timers and limits.
 
-The volunteers take hours at their default size, so they run only with `--only volunteers`.
+The volunteers take about two hours at their default size, so they run only with `--only volunteers`.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ SETTLED_AFTER_S = 60
 REAL_COST_FACTOR = 1.6
 """`--only search` measures a real hub at this multiple of the simulator's constant costs. Charging constants keeps a
 simulation independent of this machine and its load."""
-LINKS_SETTLE_NS = 10 * SECOND
-"""Volunteers that have all joined at once take this long to shed their spare links."""
+LINKS_SETTLE_NS = 20 * SECOND
+"""Volunteers that all join at once overload the inviting member, and take this long to shed their spare links."""
 HITS = 100
 ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.02", "--range", ":1000000000", "--all"
 """The kernel sleeps, and wakes rarely, so that the CPU time of a process is that of its messages."""
@@ -264,7 +264,7 @@ PARTS = "hub", "volunteers", "search", "mesh", "program", "queue", "data"
 @click.option("--volunteers", default=5000, show_default=True, help="Simulated volunteers.")
 @click.option("--members", default=8, show_default=True, help="The volunteers' reachable members.")
 @click.option(
-    "--job-seconds", default=200, show_default=True, help="The ideal length of the volunteers' job."
+    "--job-seconds", default=140, show_default=True, help="The ideal length of the volunteers' job."
 )
 @click.option(
     "--seed", "seeds", type=int, multiple=True, default=(1, 2, 3), show_default=True, help="Repeatable."
