@@ -157,3 +157,13 @@ def test_only_a_dialled_peer_can_refer_us_elsewhere(source, hellos):
     peer = make_peer(GridRole.SUBMITTER, dialled=[WORSE])
     peer.on_message(0, source, ErrorReply(ErrorCode.FULL, "full", (BETTER,)))
     assert len(list_sent(peer.on_tick(1), Hello, BETTER)) == hellos
+
+
+def test_a_peer_that_has_room_again_is_told_when_its_link_is_spare():
+    peer = link_with_better(GridRole.SUBMITTER)
+    peer.on_message(0, WORSE, ErrorReply(ErrorCode.FULL, "full", (BETTER,)))
+    peer.on_message(0, WORSE, Welcome("full", 1, WORSE, WORSE, "", ()))
+    for node in ("relay", "full"):
+        peer.on_message(3 * SECOND, node, LoadUpdate(node, 1, 2, 0, 0.0, 0, 1))
+    (hello,) = list_sent(peer.neighbours.on_tick(4 * SECOND), Hello, WORSE)
+    assert hello.is_spare
