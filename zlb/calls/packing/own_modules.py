@@ -17,7 +17,7 @@ from itertools import repeat
 from typing import Any
 
 from zlb.calls.packing.package_files import PackageFile, find_files, pack_files
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 
 PEERS_HAVE = frozenset({"__main__", "zlb"})
 """What `__main__` defines travels with the function itself."""

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
-from zlb.calls.worker.imports import describe_platform, is_installed
+from zlb.calls.worker.imports import describe_platform
+from zlb.calls.worker.installed import is_installed
 from zlb.core.limits import PACKAGE_DATA_BYTES_MAX
 
 DATA_FILES_MAX = 10_000

@@ -26,7 +26,7 @@ from pkgutil import resolve_name
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.pickling import CallOnLoad
 
 _STATELESS = (type, ModuleType, FunctionType, Number, Enum, str, bytes, tuple, frozenset, type(None))

@@ -24,7 +24,8 @@ from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pac
 from zlb.calls.program.environment import NamedVariables, Values, prepend_variables
 from zlb.calls.program.module_state import ModuleWatcher
 from zlb.calls.program.worker_reports import Expectations, WorkerReports
-from zlb.calls.worker.imports import IMPORTED, is_installed, list_packages
+from zlb.calls.worker.imports import IMPORTED, list_packages
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_digests import find_homes, read_variables
 from zlb.calls.worker.module_variables import ModuleChanges, Place
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings

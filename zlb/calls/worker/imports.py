@@ -14,23 +14,13 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.results import notices
 
-SITES = frozenset({"site-packages", "dist-packages", "lib-dynload"})
-"""Directories of installed packages."""
-STANDARD_LIBRARY = (
-    os.path.dirname(getattr(os, "__file__", sys.executable)),
-    os.path.join(sys.base_prefix, "DLLs"),
-)
 IMPORTED = ".imported"
 """The only member of a special archive: a marshalled dict with the source, or code, of each watched module."""
 WORKER_PACKAGES = frozenset({"zlb", "cloudpickle", "msgspec", "psutil", "pip", "setuptools"})
 """Workers import these for themselves, so their versions say nothing about a call."""
-
-
-def is_installed(path: str) -> bool:
-    """Whether a directory or file belongs to Python, or to a package that peers can install, too."""
-    return path.startswith(STANDARD_LIBRARY) or not SITES.isdisjoint(path.replace(os.sep, "/").split("/"))
 
 
 def describe_platform() -> str:

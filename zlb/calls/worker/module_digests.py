@@ -19,7 +19,7 @@ from hashlib import sha256
 from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_variables import Variable, can_change_in_place, find_owner
 from zlb.calls.worker.snapshots import cache_by_type
 from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join

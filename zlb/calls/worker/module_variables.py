@@ -16,7 +16,7 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import UNDEFINED, cache_by_type, is_written_in_python, take_fingerprint
 

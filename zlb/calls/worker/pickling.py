@@ -16,6 +16,8 @@ from operator import attrgetter
 from types import MemberDescriptorType
 from typing import Any
 
+from zlb.calls.worker.installed import is_installed
+
 
 class CallOnLoad:
     """Is unpickled as `function(*arguments)`."""
@@ -90,13 +92,10 @@ def _read_variables(module: str) -> dict[str, Any]:
 @lru_cache(maxsize=1)
 def _list_own_modules(module_count: int) -> list[str]:
     """Return them in the order in which their imports finished, so a variable's home comes first; then the script."""
-    from zlb.calls.worker.imports import is_installed  # which imports this module, by way of `results.py`
-
     paths = {name: _read_variables(name).get("__file__") for name in list(sys.modules)}
     own = [name for name, path in paths.items() if isinstance(path, str) and not is_installed(path)]
-    return [name for name in own if name.partition(".")[0] not in ("zlb", "__main__", "__mp_main__")] + [
-        "__main__"
-    ]
+    others = [name for name in own if name.partition(".")[0] not in ("zlb", "__main__", "__mp_main__")]
+    return [*others, "__main__"]
 
 
 class _Pickler(pickle.Pickler):

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_variables import read_variable
 from zlb.calls.worker.results import REPORT_MARK, notices
 from zlb.drivers.system.gpus import list_assigned_variables

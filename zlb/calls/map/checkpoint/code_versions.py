@@ -22,7 +22,7 @@ from typing import NamedTuple
 from zlb.calls.program.digests import FUNCTION, ArgumentWalk, Cache, Move, RowDigest, ValueWalk, digest_files
 from zlb.calls.program.legacy_digests import LegacyWalk
 from zlb.calls.program.module_state import list_changed_variables
-from zlb.calls.worker.imports import is_installed
+from zlb.calls.worker.installed import is_installed
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import list_some
 from zlb.drivers.system.this_process import DirectoryReader
