@@ -159,6 +159,8 @@ HITS_PER_CHECKPOINT_MAX = 2_400
 """News of one checkpoint: 74 KB of spans and 182 KB of hits at 76 bytes each, which fits an entry of the log."""
 CREDITS_PER_CHECKPOINT_MAX = 64
 """Peers whose credit one checkpoint changes: up to 76 bytes each. That of others changes with the next ones."""
+CREDITS_ALONE_MAX = HITS_PER_CHECKPOINT_MAX
+"""A checkpoint with no other news gives the room of hits to credits, as a job's end waits until all are saved."""
 CREDITED_PER_JOB_MAX = 1_000
 CREDITED_MAX = 100_000
 """Peers whose credit trackers keep for each job, and for all jobs together: 30 bytes each. Further ones share one."""

@@ -38,8 +38,6 @@ from zlb.wire.transport_messages import TransferProgress
 
 CHECKPOINT_NS = 1 * SECOND
 """The time between two checkpoints of a job. Longer: a smaller log, and workers keep results longer."""
-CREDITS_ALONE_MAX = limits.HITS_PER_CHECKPOINT_MAX
-"""A checkpoint with no other news gives the room of hits to credits, as a job's end waits until all are saved."""
 SHORTEST_NS_PER_WORKER = 3 * MS
 """Unlike a submitter, a peer may be linked with a thousand volunteers. Their short first and last leases would overload
 it just when the members that serve all other volunteers need theirs."""
@@ -332,7 +330,7 @@ class AssignedJobs(Core):
         credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
         # Who was forgotten meanwhile begins anew should it come back.
         assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
-        count_max = limits.CREDITS_PER_CHECKPOINT_MAX if coordinator.checkpoints else CREDITS_ALONE_MAX
+        count_max = limits.CREDITS_PER_CHECKPOINT_MAX if coordinator.checkpoints else limits.CREDITS_ALONE_MAX
         return find_changes(assigned.credit, credit, count_max)
 
     def _schedule(self, now: int, assigned: _AssignedJob, coordinator: Coordinator) -> None:
