@@ -20,6 +20,17 @@ from zlb.wire.messages import (
 )
 from zlb.wire.tracker_messages import AskOutcome
 
+
+def commit_three_times(assigned: Office, pause_ns: int) -> list[str]:
+    """Return the commands that the trackers get in three rounds, each of which they answer."""
+    seen = []
+    for _ in range(3):
+        assigned.tick(pause_ns)
+        seen += assigned.commands
+        assigned.answer()
+    return seen
+
+
 # -- the end
 
 
@@ -47,12 +58,7 @@ def test_a_job_that_ends_while_a_checkpoint_is_out_ends_after_it() -> None:
     assigned.report(one)
     assigned.tick(SECOND)
     assigned.report(two, sequence=10)
-    seen = []
-    for _ in range(3):
-        assigned.tick()
-        seen += assigned.commands
-        assigned.answer()
-    assert seen == ["Checkpoint", "Checkpoint", "Finish"]
+    assert commit_three_times(assigned, 0) == ["Checkpoint", "Checkpoint", "Finish"]
     assert assigned.registry.jobs[J].status is Status.COMPLETE and assigned.registry.jobs[J].done == [(1, 20)]
 
 
@@ -62,12 +68,7 @@ def test_credit_of_all_workers_is_in_the_log_before_the_job_ends(monkeypatch: py
     assigned.begin(stop=21)
     assigned.report(*assigned.lease(src=W), src=W)
     assigned.report(*assigned.lease(src=V), src=V)
-    seen = []
-    for _ in range(3):
-        assigned.tick(SECOND)
-        seen += assigned.commands
-        assigned.answer()
-    assert seen == ["Checkpoint", "Checkpoint", "Finish"]
+    assert commit_three_times(assigned, SECOND) == ["Checkpoint", "Checkpoint", "Finish"]
     assert assigned.registry.jobs[J].credit == assigned.registry.credit == {W: 10, V: 10}
 
 
@@ -77,12 +78,7 @@ def test_the_credit_of_many_workers_delays_the_end_by_one_checkpoint() -> None:
     for number in range(200):
         worker = NodeId(f"w{number}")
         assigned.report(*assigned.lease(src=worker), src=worker)
-    seen = []
-    for _ in range(3):
-        assigned.tick(SECOND)
-        seen += assigned.commands
-        assigned.answer()
-    assert seen == ["Checkpoint", "Checkpoint", "Finish"]
+    assert commit_three_times(assigned, SECOND) == ["Checkpoint", "Checkpoint", "Finish"]
     assert sum(assigned.registry.jobs[J].credit.values()) == 2_000
 
 
