@@ -42,6 +42,7 @@ SCHEMA = """
     CREATE INDEX by_delivery ON items (delivery, offset) WHERE delivery NOT NULL;
     CREATE TABLE deliveries (position INTEGER PRIMARY KEY, record BLOB NOT NULL, outputs TEXT, is_exported INTEGER);
     CREATE TABLE written (path BLOB PRIMARY KEY, signature TEXT NOT NULL);
+    CREATE TABLE sent (path BLOB PRIMARY KEY, signature TEXT NOT NULL);
     CREATE TABLE appends (position INTEGER, path BLOB, size INTEGER NOT NULL, PRIMARY KEY (position, path));
 """
 
@@ -100,8 +101,6 @@ class Collected:
         self._db = sqlite3.connect(f"{path.as_uri()}?mode=rw", BUSY_S, uri=True, check_same_thread=False)
         if is_new:
             self._db.executescript(SCHEMA)
-        # Jobs that an earlier build has stored lack this table.
-        self._db.execute("CREATE TABLE IF NOT EXISTS sent (path BLOB PRIMARY KEY, signature TEXT NOT NULL)")
         self._resumed = 0
         self._unpacked: tuple[int, KeptDelivery, Unpacked] | None = None
 
