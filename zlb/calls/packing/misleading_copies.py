@@ -22,13 +22,18 @@ class CopyReview:
     def __init__(self, warn: Callable[[str, str], None]) -> None:
         self._warn = warn
         self._generators: dict[int, object] = {}
+        self._ordinary_types: set[type] = set()
 
     def see(self, value: Any) -> None:
         kind = type(value)
+        if kind in self._ordinary_types:
+            return
         if is_generator_type(kind):
             self._generators[id(value)] = value
         elif (numpy := sys.modules.get("numpy")) and issubclass(kind, getattr(numpy, "ndarray", ())):
             self._check_array(value, numpy)
+        else:
+            self._ordinary_types.add(kind)
 
     def _check_array(self, array: Any, numpy: Any) -> None:
         """joblib's own workers map the same file, and its manual recommends that for collecting results."""
