@@ -7,7 +7,6 @@ the packages that they name.
 
 from __future__ import annotations
 
-import dis
 import inspect
 import json
 import re
@@ -22,6 +21,7 @@ from types import CodeType, FunctionType, ModuleType
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
+from zlb.calls.packing.bytecode import list_blocks
 from zlb.calls.worker.installed import is_installed
 
 _DEVELOPMENT_EXTRA = re.compile(r"all|bench|build|check|dev|doc|example|lint|maint|test|typ")
@@ -134,10 +134,7 @@ def _list_source_imports(spec: ModuleSpec) -> Iterator[str]:
 
 
 def _list_imports(code: CodeType) -> Iterator[str]:
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    for level, step in zip(steps, steps[2:], strict=False):
-        if step.opname == "IMPORT_NAME" and level.argval == 0:  # not a relative import
-            yield step.argval
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _list_imports(constant)
+    for block in list_blocks(code):
+        for level, step in zip(block, block[2:], strict=False):
+            if step.opname == "IMPORT_NAME" and level.argval == 0:  # not a relative import
+                yield step.argval

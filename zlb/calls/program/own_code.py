@@ -15,6 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import CodeType
 
+from zlb.calls.packing.bytecode import list_blocks
 from zlb.calls.packing.own_modules import is_own_spec
 
 CODES_MAX = 1024
@@ -93,18 +94,10 @@ def describe_constant(constant: object, digest: Callable[[CodeType], bytes]) -> 
     return ("int", hex(constant)) if type(constant) is int else constant
 
 
-def _walk(code: CodeType) -> Iterator[list[dis.Instruction]]:
-    """Yield the instructions of the code, and of each function, class and comprehension in it."""
-    yield [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _walk(constant)
-
-
 @lru_cache(CODES_MAX)
 def list_names(code: CodeType) -> tuple[list[str], list[str]]:
     """Return the globals that the code reads, and the attributes."""
-    steps = [step for block in _walk(code) for step in block]
+    steps = [step for block in list_blocks(code) for step in block]
     names = {step.argval for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_NAME")}
     attributes = {step.argval for step in steps if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM")}
     return sorted(names), sorted(name for name in attributes if not name.startswith("__"))
@@ -118,7 +111,7 @@ def list_bare_names(code: CodeType) -> frozenset[str]:
     """
     bare: set[str] = set()
     aliases: list[tuple[str, str]] = []
-    for block in _walk(code):
+    for block in list_blocks(code):
         imported = ""
         for step, following in pairwise(block):
             names = list(step.argval) if isinstance(step.argval, tuple) else [step.argval]  # 3.13 joins two
@@ -137,7 +130,7 @@ def list_bare_names(code: CodeType) -> frozenset[str]:
 @lru_cache(CODES_MAX)
 def list_texts(code: CodeType) -> list[str]:
     """Return the string constants that the code uses."""
-    steps = (step for block in _walk(code) for step in block)
+    steps = (step for block in list_blocks(code) for step in block)
     return [step.argval for step in steps if step.opname == "LOAD_CONST" and type(step.argval) is str]
 
 
@@ -154,7 +147,7 @@ def list_imports(code: CodeType, package: str | None) -> Iterator[str]:
 def _read_imports(code: CodeType) -> list[tuple[str, tuple[str, ...]]]:
     return [
         ("." * level.argval + step.argval, members.argval or ())
-        for block in _walk(code)
+        for block in list_blocks(code)
         for level, members, step in zip(block, block[1:], block[2:], strict=False)
         if step.opname == "IMPORT_NAME"
     ]
