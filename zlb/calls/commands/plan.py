@@ -33,6 +33,7 @@ from zlb.calls.commands.references import (
 from zlb.calls.commands.template import BASH_WORDS, CommandTemplate
 from zlb.calls.commands.transfers import Transfers, is_moved, place_values
 from zlb.calls.input_files import OutputPatterns
+from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.resources import WORKER_VARIABLES
 
 TEMPORARY = "..."
@@ -89,7 +90,7 @@ class CommandPlan:
         """The words that may be files which all commands read."""
         self._check()
         scripts = list_scripts(self.command, self.directory)
-        self._scripts = {word: _digest(path) for word, path in scripts.items()}
+        self._scripts = {word: hash_file(path) for word, path in scripts.items()}
         for word, path in scripts.items():
             if path == os.path.join(self.directory, word):  # not a tool on the PATH
                 self._variables |= list_script_variables(path)
@@ -266,11 +267,6 @@ class CommandPlan:
 def _hide(value: object) -> bytes:
     """A variable may be a secret, and a checkpoint would store a short value as it is."""
     return hashlib.sha256(ascii(value).encode()).digest()
-
-
-def _digest(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").digest()
 
 
 def _read_umask() -> int:

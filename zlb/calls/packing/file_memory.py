@@ -10,7 +10,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
-from hashlib import sha256
+from hashlib import file_digest, sha256
 
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.raw_files import O_BINARY, pread, pwrite
@@ -33,6 +33,12 @@ def is_settled(status: os.stat_result) -> bool:
     """Return whether a further change could no longer fall into the same tick of the file system's clock."""
     changed_ns = max(status.st_mtime_ns, status.st_ctime_ns)
     return time.time_ns() - changed_ns > (FINE_NS if status.st_ctime_ns % 10_000_000 else COARSE_NS)
+
+
+def hash_file(path: str | os.PathLike[str]) -> bytes:
+    """Return the SHA-256 of a file's contents. Raise `OSError`."""
+    with open(path, "rb") as file:
+        return file_digest(file, "sha256").digest()
 
 
 def find_digest(key: object, compute: Callable[[], bytes]) -> bytes:

@@ -5,10 +5,11 @@ That it exists is not enough: a run with another version of the input, or anothe
 
 from __future__ import annotations
 
-import hashlib
 import os
 from pathlib import Path
 from typing import NamedTuple
+
+from zlb.calls.packing.file_memory import hash_file
 
 
 class StoredOutput(NamedTuple):
@@ -22,7 +23,7 @@ def describe_output(directory: str, name: str, is_shared: bool = False) -> Store
     """One that several calls write, such as a growing log, is not read."""
     path = Path(directory, name)
     try:
-        return StoredOutput(name, sign_output(path.stat()), "" if is_shared else _digest(path))
+        return StoredOutput(name, sign_output(path.stat()), "" if is_shared else hash_file(path).hex())
     except FileNotFoundError:  # the program has moved it already
         return StoredOutput(name, "", "")
 
@@ -30,14 +31,13 @@ def describe_output(directory: str, name: str, is_shared: bool = False) -> Store
 def check_output(directory: str, output: StoredOutput, is_shared: bool) -> None:
     """Raise `OSError` unless the file is unchanged. One that several calls have written only has to exist."""
     path = Path(directory, output.name)
-    if sign_output(path.stat()) != output.signature and not is_shared and _digest(path) != output.digest:
+    if (
+        sign_output(path.stat()) != output.signature
+        and not is_shared
+        and hash_file(path).hex() != output.digest
+    ):
         raise OSError(f"{output.name} has other contents now")
 
 
 def sign_output(status: os.stat_result) -> str:
     return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
-
-
-def _digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

@@ -5,7 +5,6 @@ zlb cannot know whether a change to these matters, so it causes a warning and th
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import os
 import stat
@@ -14,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from zlb.calls.map.checkpoint.code_versions import NAMED_MAX
+from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.own_modules import list_own_names
 from zlb.calls.packing.package_files import find_files
 from zlb.calls.program.digests import ValueWalk
@@ -52,8 +52,8 @@ def _describe_file(path: str) -> list[str]:
     if not (signature := _sign_file(path)):
         return []
     if int(signature.split()[0]) <= READ_FILE_BYTES_MAX:
-        with suppress(OSError), open(path, "rb") as file:
-            return [signature, hashlib.file_digest(file, "sha256").hexdigest()[:32]]
+        with suppress(OSError):
+            return [signature, hash_file(path).hex()[:32]]
     return [signature, signature]
 
 
