@@ -27,7 +27,9 @@ from msgspec.structs import replace
 import zlb
 from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint import map_checkpoint, store
-from zlb.calls.program.digests import Cache, ValueWalk
+from zlb.calls.map.checkpoint.code_versions import CONTENTS, CodeChanged, CodeVersion, CurrentCode
+from zlb.calls.program.digests import FUNCTION, Cache, ValueWalk
+from zlb.calls.program.legacy_digests import LegacyWalk
 
 DEADLINE_S = 60
 slow = pytest.mark.slow
@@ -459,6 +461,28 @@ def test_changed_requirements_cause_a_warning_until_they_are_accepted(grid, capl
 
     assert [count_warnings(f"solver=={version}") for version in (1, 1, 2)] == [0, 0, 1]
     assert count_warnings("solver==2", if_changed="reuse") == count_warnings("solver==2") == 1
+
+
+def test_a_change_to_the_function_is_named_before_other_changes():
+    earlier = CurrentCode({"env": {}, FUNCTION: abs}, None, "sweep.db").choose_version(
+        [], {}, "error", "sweep.db"
+    )
+    today = CurrentCode({"env": {"RATE": "2"}, FUNCTION: len}, None, "sweep.db")
+    with pytest.raises(CodeChanged, match="a change to the function, env"):
+        today.choose_version([earlier], {1: 1}, "error", "sweep.db")
+
+
+def test_a_variable_that_format_1_has_not_recorded_causes_a_warning(caplog, monkeypatch, tmp_path):
+    Path("looked_up.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    settings = __import__("looked_up")
+    code = {FUNCTION: lambda name: getattr(settings, name)}
+    today, walk = CurrentCode(code, None, "sweep.db"), LegacyWalk()
+    walk.add(FUNCTION, code[FUNCTION])
+    stored = CodeVersion.from_format_1(walk.parts | {CONTENTS: bytes.fromhex(today.parts[CONTENTS])}, [])
+    assert today.choose_version([stored], {1: 1}, "error", "sweep.db") is stored
+    del sys.modules["looked_up"]
+    assert "looked_up.RATE cannot be compared" in caplog.text
 
 
 # -- whole programs

@@ -58,6 +58,12 @@ def test_an_entry_that_was_changed_through_its_link_is_not_served():
     assert take(cache, b"right") is None
 
 
+def test_an_entry_is_not_served_under_another_size():
+    cache = FileCache(b"owner")
+    keep(cache, b"data")
+    assert cache.take(sha256(b"data").digest(), 5) is None
+
+
 def test_two_runs_at_once_do_not_share_a_file():
     cache = FileCache(b"owner")
     first = keep(cache, b"data")

@@ -7,6 +7,8 @@ import pytest
 
 import zlb
 from zlb.calls.packing import pickled_calls
+from zlb.calls.program.environment import NamedVariables
+from zlb.calls.program.worker_reports import VARIABLES_MAX, WorkerReports
 
 
 @pytest.fixture(autouse=True)
@@ -42,3 +44,20 @@ def test_invalid_variables_are_refused(env):
 def test_an_engine_takes_no_variables():
     with ThreadPoolExecutor(1) as engine, pytest.raises(ValueError, match="env"):
         zlb.Grid(engine=engine, env=["RATE"])
+
+
+@pytest.mark.parametrize(
+    ("value", "is_remote", "is_late"), [("UTC", False, False), ("CET", False, True), ("UTC", True, True)]
+)
+def test_a_variable_that_is_read_at_start_causes_a_warning_unless_workers_inherit_it(
+    value, is_remote, is_late, monkeypatch, caplog
+):
+    monkeypatch.setenv("TZ", "UTC")
+    NamedVariables({"TZ": value}).warn_if_too_late(is_remote)
+    assert ("TZ is read when a process starts" in caplog.text) == is_late
+
+
+def test_a_worker_cannot_report_variables_without_bound():
+    reports = WorkerReports(NamedVariables())
+    reports.receive({f"$INVENTED_{number}": "digest" for number in range(VARIABLES_MAX + 1)}, "a peer")
+    assert len(reports.environment) == VARIABLES_MAX

@@ -270,3 +270,18 @@ def test_the_description_of_a_run_can_be_stored():
     plan = CommandPlan(CommandLine("cat ref > {1}{2}", 2, sends=["ref"], returns=["{1}{2}"]))
     stored = pickle.loads(pickle.dumps(CommandRun(plan, items, RunOptions())))
     assert [stored.plan.show(item, 1) for item in stored.items] == ["cat ref > a1", "cat ref > b1"]
+
+
+@pytest.mark.parametrize(
+    ("second", "links_all", "pairs", "warning"),
+    [
+        ("12", False, "a1 b2", ""),
+        ("1", False, "a1", "linked lists have 2 and 1 items, so the rest is left out"),
+        ("1", True, "a1 b1", "linked lists have 2 and 1 items, so the shorter ones are repeated"),
+    ],
+)
+def test_linked_lists_of_unequal_lengths_cause_a_warning(second, links_all, pairs, warning, caplog):
+    lists = [ItemList(("a", "b")), ItemList(tuple(second), is_linked=not links_all)]
+    _, items = read_items(lists, ItemFormat(links_all=links_all))
+    assert list(map("".join, items)) == pairs.split()
+    assert "".join(caplog.messages) == warning

@@ -13,10 +13,10 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import Failed, Oracle, Searched, SearchRange, Task
 from zlb.kernels import UnknownKernel
-from zlb.protocols.balancing.failing_peers import PROBE_NS, RUNS_MAX
+from zlb.protocols.balancing.failing_peers import LOOKUPS_MAX, PROBE_NS, RUNS_MAX, MissingKernels
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
-from zlb.wire.balancing_messages import TaskResult, TasksDone
+from zlb.wire.balancing_messages import SentTask, TaskResult, TasksDone
 
 OWNER = NodeId("owner")
 STEP_NS = 50 * MS
@@ -191,3 +191,13 @@ def test_a_peer_that_has_succeeded_since_a_failure_stays_in():
     for peer, task, error in ("a", "x", "a passing fault"), ("a", "y", ""), ("b", "x", ""):
         effects += owner.on_message(grid.now, peer, TasksDone((TaskResult(task, (), 0, error, peer),), 0))
     assert [type(effect.event) for effect in effects if isinstance(effect, Emit)] == [TaskEnded] * 2
+
+
+def test_invented_kernel_names_cause_only_a_few_lookups_at_a_time():
+    kernels = MissingKernels(lambda *_: MISSING)
+
+    def is_refused(now, number):
+        return bool(kernels.explain(now, SentTask("t", 0, 0, f"k{number}", b"", 0, 1, 1)))
+
+    assert sum(is_refused(0, number) for number in range(2 * LOOKUPS_MAX)) == LOOKUPS_MAX
+    assert is_refused(PROBE_NS, LOOKUPS_MAX)

@@ -5,7 +5,7 @@ import pytest
 from tests.simulated.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls.quarantine import HOLD_NS, SUSPECT_FAILURES
+from zlb.protocols.calls.quarantine import HOLD_NS, SUSPECT_FAILURES, TRIALS
 
 EVERYWHERE = "p0", "p1", "p2"
 
@@ -80,6 +80,33 @@ def test_a_single_failure_does_not_wait_for_long_calls(may_hold, delay_ns):
     scenario.calls[0].may_hold = may_hold
     scenario.world.run(SECOND + delay_ns)
     assert scenario.calls[0].outcome.failed
+
+
+def test_a_held_failure_is_reported_at_once_when_its_call_is_withdrawn():
+    def withdraw_first_call(node, now):
+        node.calls.withdraw(1, running=False)
+        return node.dispatch(now)
+
+    scenario = make([EVERYWHERE, (), (), ()], 100 * SECOND)
+    scenario.world.run(SECOND + 100 * MS)
+    assert scenario.calls[0].outcome is None
+    scenario.world.call(scenario.world.now, "s", withdraw_first_call)
+    scenario.world.run(SECOND + 200 * MS)
+    assert scenario.calls[0].outcome.failed
+
+
+def test_a_suspect_is_cleared_when_its_trials_fail_elsewhere_too():
+    scenario = make([(), (), EVERYWHERE], 3 * SECOND)
+    scenario.submit([Call(3 * SECOND, 2, fails_on=EVERYWHERE) for _ in range(SUSPECT_FAILURES - 1)])
+    scenario.submit([Call(3 * SECOND, 2) for _ in range(4)])
+    assert len(list_failed(scenario)) == SUSPECT_FAILURES
+    assert count_repeats(scenario) == TRIALS
+
+
+def test_the_failures_of_a_suspect_that_leaves_are_still_compared():
+    scenario = make([["p0"]] * 8, 10 * SECOND)
+    scenario.world.call(2 * SECOND, "p0", Peer.on_stop)
+    assert list_failed(scenario) == []
 
 
 def test_calls_without_retries_are_never_repeated():
