@@ -50,6 +50,14 @@ def test_the_vote_of_a_machine_that_was_banned_meanwhile_does_not_count(referee,
     assert Referee(State(tmp_path), ME, bool, print).is_banned("eve.key.p-3")
 
 
+def test_a_change_of_trust_is_saved_once(referee, monkeypatch):
+    monkeypatch.setattr(State, "save", save := Mock())
+    referee.credit("eve")
+    referee.close()
+    referee.close()
+    save.assert_called_once()
+
+
 def test_volunteers_cannot_have_the_submitters_own_machine_banned(referee):
     poll = Check(referee, 2, 0).open_poll()
     for answer in (say("lab.mine.p-1", 1), say("eve", 0), say("mallory", 0)):

@@ -78,6 +78,20 @@ def test_a_file_that_is_renamed_into_place_is_read_at_once(watcher: Watcher) -> 
     assert watcher.watch(0.1) == [b"older"]
 
 
+@pytest.mark.parametrize("watcher", ["without leases"], indirect=True)
+def test_a_new_file_whose_writer_cannot_be_seen_has_to_rest_first(watcher: Watcher) -> None:
+    watcher.path.rename(watcher.path.with_name("backup"))
+    watcher.path.write_bytes(b"half")
+    assert watcher.watch(0.3) == []
+    assert watcher.watch(1) == [b"half"]
+
+
+def test_the_writers_of_a_file_at_rest_are_not_disturbed(watcher: Watcher, monkeypatch) -> None:
+    asked = []
+    monkeypatch.setattr(watched_file, "is_open_for_writing", asked.append)
+    assert watcher.watch(1) == [] and not asked
+
+
 with_leases = pytest.mark.parametrize("watcher", ["this system"], indirect=True)
 
 

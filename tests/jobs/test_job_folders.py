@@ -28,6 +28,7 @@ from zlb.jobs.keeper_store import KeeperStore
 from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
+from zlb.protocols.calls.attempts import CRASHED, RAISED, AttemptRecord
 from zlb.protocols.jobs.access import hide_items
 from zlb.protocols.membership.admission import sign_payload
 from zlb.wire.job_messages import ControlRun
@@ -104,6 +105,33 @@ def test_journal_bounds_its_causes_and_keeps_the_end_of_output():
     failures = journal.summarize().failures
     assert len(failures) == FAILURE_GROUPS_MAX and (failures[0].cause, failures[0].count) == (OTHER_CAUSES, 6)
     assert attempts[0].output.startswith("…") and attempts[0].output.endswith("end")
+
+
+@pytest.mark.parametrize(
+    ("of_batch", "of_items"), [(RAISED, ["returned", "raised"]), (CRASHED, ["crashed"] * 2)]
+)
+def test_each_item_of_a_batch_has_its_own_outcome_unless_the_worker_died(of_batch, of_items):
+    journal = Journal(describe_new_job("map", "train"))
+    for number in range(2):
+        journal.note_row(number, [number])
+    delivery = MapDelivery(2, b"", "lab", attempt=AttemptRecord(of_batch))
+    attempts = journal.add_delivery(0, delivery, Unpacked([1, None], {1: KeyError()}))
+    assert [attempt.outcome for attempt in attempts] == of_items
+
+
+@pytest.mark.parametrize(("is_complete", "state"), [(True, "complete"), (False, "cancelled")])
+def test_progress_ends_with_its_journal(is_complete, state):
+    journal = Journal(describe_new_job("map", "train"))
+    assert journal.summarize().progress.state == "running"
+    journal.end(is_complete, None)
+    assert journal.summarize().progress.state == state
+
+
+def test_retry_clears_the_reason_for_the_earlier_end(folder):
+    folder.write_summary(replace(folder.read_summary(), state="failed", detail="the disk was full"))
+    control_job(folder, "retry")
+    with folder.claim():
+        assert (folder.read_summary().state, folder.read_summary().detail) == ("running", "")
 
 
 def test_watchers_do_not_see_the_last_error():

@@ -205,6 +205,15 @@ def test_claiming_the_signing_key_of_another_member_does_not_get_that_one_revoke
     )
 
 
+def test_a_renewal_proves_only_the_signing_key_on_the_list():
+    owner, victim, eve = make_authority(), b"v" * 32, b"e" * 32
+    invitation = owner.invite(b"12345678", GridRole.WORKER, 9, NOW + DAY)
+    owner.admit(NOW, b"a" * 32, ask(invitation, "ann", b"a" * 32, victim))
+    joined = owner.admit(NOW, eve, ask(invitation, "eve", eve, victim, proves=False))
+    assert isinstance(owner.admit(NOW, eve, ask(joined.certificate, "eve", eve, b"o" * 32)), JoinReply)
+    assert not Admission(GRID, verify, revocation=owner.revoke(NOW, "eve")).is_signer_revoked(victim)
+
+
 def test_old_revocations_are_completed_but_spare_a_machine_that_was_taken_back():
     def make(name, signing, is_revoked):
         return Member(

@@ -6,7 +6,7 @@ from functools import reduce
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Persist, Send
 from zlb.core.limits import SECOND
-from zlb.core.replica import Configuration, Entry, EntryKind, Saved, fold
+from zlb.core.replica import Configuration, Entry, EntryKind, Saved, Snapshot, fold
 from zlb.protocols.raft.admission import must_abstain
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.sessions import Sessions
@@ -50,6 +50,20 @@ def test_a_founder_votes_only_when_every_other_founder_has_shown_an_empty_log() 
     assert b.hear("stranger", RequestVote(1, True, False, 0, 0)) == []
     assert b.hear("c", RequestVote(1, True, False, 0, 0)) == [RequestVoteReply(1, True, True)]
     assert not must_abstain(b.saved)
+
+
+def test_a_founder_that_has_got_a_log_since_it_was_seen_empty_admits_nobody() -> None:
+    b = Emptied()
+    b.hear("a", RequestVote(1, True, False, 0, 0))
+    b.hear("a", RequestVote(2, True, False, 5, 1))
+    assert b.hear("c", RequestVote(1, True, False, 0, 0)) == [] and b.replica.abstains
+
+
+def test_a_snapshot_is_a_log_only_if_it_covers_an_entry() -> None:
+    def save_snapshot(last_index: int) -> Saved:
+        return Saved(snapshot=Snapshot(last_index, 0, 0, Configuration(("a", "b", "c")), b"", 0, False))
+
+    assert must_abstain(save_snapshot(0)) and not must_abstain(save_snapshot(1))
 
 
 def test_a_founder_does_not_vote_in_a_term_in_which_its_lost_disk_may_have_voted() -> None:
