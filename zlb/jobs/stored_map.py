@@ -124,6 +124,8 @@ class MapWriter:
         )
 
     def _add_blobs(self, blobs: Sequence[Blob]) -> list[BlobPlace]:
+        if not blobs:  # the usual case for each part of a small item
+            return []
         self._recent.keep_files(blobs)
         for blob in blobs:
             if blob not in self._places:
