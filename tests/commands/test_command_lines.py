@@ -12,6 +12,7 @@ from zlb.calls.commands.items import STDIN, ItemFormat, ItemList, read_items
 from zlb.calls.commands.plan import CommandLine, CommandPlan
 from zlb.calls.commands.references import PathFinder, list_script_variables, list_scripts
 from zlb.calls.commands.running import CommandRun, RunOptions
+from zlb.calls.worker.snapshots import read_only_types
 from zlb.core.text_input import InputError
 
 ODD_ITEMS = (
@@ -285,3 +286,12 @@ def test_linked_lists_of_unequal_lengths_cause_a_warning(second, links_all, pair
     _, items = read_items(lists, ItemFormat(links_all=links_all))
     assert list(map("".join, items)) == pairs.split()
     assert "".join(caplog.messages) == warning
+
+
+@pytest.mark.parametrize("command", ["echo {}", "echo {} | cat"])
+def test_running_a_command_leaves_its_function_unchanged_as_workers_assume(command):
+    plan = CommandPlan(CommandLine(command, 1))
+    function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
+    before = pickle.dumps(vars(function))
+    assert function(plan.make_arguments(("a",), 1))[0] == b"a\n"
+    assert type(function) in read_only_types and pickle.dumps(vars(function)) == before

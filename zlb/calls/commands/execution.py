@@ -25,6 +25,7 @@ from zlb.calls.commands.capture import Output, OutputCapture, OutputTooLarge, St
 from zlb.calls.worker import call_files
 from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
 from zlb.calls.worker.results import notices
+from zlb.calls.worker.snapshots import read_only_types
 from zlb.drivers.system.gpus import list_assigned_variables
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -95,7 +96,7 @@ NO_ITEM_SETTINGS = ItemSettings()
 class ShellCommand:
     """A call returns the command's stdout and stderr, and with `is_timed` the seconds that it took.
 
-    `program` must be installed where it runs. Calls must not change this object, or the worker would load it again.
+    `program` must be installed where it runs. Calls must not change this object: workers do not check it.
     """
 
     def __init__(self, text: str, script: str, words: Sequence[Sequence[str]], program: str) -> None:
@@ -215,6 +216,7 @@ class ShellCommand:
         return [] if has_option or not self._executable else arguments
 
 
+read_only_types.add(ShellCommand)
 _OLD_RULES = CommandSettings()
 
 

@@ -66,6 +66,8 @@ _WRITING_NAMES = frozenset({"globals", "setattr", "delattr", "exec", "vars", "__
 _C_METHODS = BuiltinFunctionType, WrapperDescriptorType
 _IMMUTABLE_TYPE, _HEAP_TYPE = 1 << 8, 1 << 9
 UNDEFINED = object()
+read_only_types: set[type] = set()
+"""Classes of zlb's own callables that no call modifies. Their instances are not checked."""
 
 
 class Scope(Protocol):
@@ -166,6 +168,8 @@ class StateSnapshot:
             return (*_PARTS[kind](value), *(value.keywords.values() if kind is partial else ()))  # type: ignore[operator]
         if id(value) in self._copies:
             return self._add_function(value) if kind is FunctionType else self._add_class(value)
+        if kind in read_only_types:
+            return ()
         if not issubclass(kind, _CODE) and kind is not WeakKeyDictionary:  # the cache of `singledispatch`
             self._data.append(value)
             self.may_change = True
