@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -323,6 +324,29 @@ def test_a_follower_says_that_it_waits_for_the_first_value(
     monkeypatch.setattr(feed_command, "complain", publisher.publish)  # so the warning ends the wait
     words = [options.feed, "--once", "--state-dir", str(options.state_dir)]
     assert "has no value yet" in CliRunner().invoke(feed_command.follow, words).stdout
+
+
+def test_a_value_that_arrives_while_the_publisher_fails_does_not_repeat_the_error(
+    options: FeedOptions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    turn, complaints, run = threading.Barrier(2, timeout=60), [], FeedPublisher.run
+
+    def fail_then_run(publisher, stop):
+        publisher.fail("the name is taken", ExitCode.BIND)
+        turn.wait()
+        turn.wait()
+        run(publisher, stop)
+
+    def publish_late(put):
+        turn.wait()
+        put(b"late", 1)
+        turn.wait()
+
+    monkeypatch.setattr(FeedPublisher, "run", fail_then_run)
+    monkeypatch.setattr(feed_command.feed_inputs, "publish_lines", publish_late)
+    monkeypatch.setattr(feed_command, "complain", complaints.append)
+    ended = CliRunner().invoke(feed_command.publish, [options.feed, "--state-dir", str(options.state_dir)])
+    assert (ended.exit_code, ended.stderr.count("the name is taken"), complaints) == (ExitCode.BIND, 1, [])
 
 
 def test_a_command_that_hangs_ends_with_its_publisher(spawn: Callable[..., Process], tmp_path: Path) -> None:

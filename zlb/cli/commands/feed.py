@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -143,7 +144,8 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
         publisher = FeedPublisher(_make_options(given, config), _tell_notices(given["verbose"]))
 
         def put(value: bytes, _number: int) -> None:
-            publisher.publish(value)
+            with suppress(ZlbError):  # the publisher has failed, and `run` raises the same error
+                publisher.publish(value)
 
         if not given["quiet"]:
             click.echo(f"{given['name']} is published at {show_own(publisher.endpoint)}")
@@ -346,7 +348,7 @@ def _start_input(
         former, refused = refused, ""
         try:
             put(value, number)
-        except (ValueError, ZlbError) as error:
+        except ValueError as error:
             refused = str(error)
             if refused != former:
                 complain(f"not published: {refused}")
