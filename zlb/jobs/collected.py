@@ -98,7 +98,8 @@ class Collected:
         self.folder, path = folder, folder.path / FILE
         if is_new:
             os.close(create_file(path, 0o600))
-        self._db = sqlite3.connect(f"{path.as_uri()}?mode=rw", BUSY_S, uri=True, check_same_thread=False)
+        uri = f"{path.as_uri()}?mode=rw"
+        self._db = sqlite3.connect(uri, timeout=BUSY_S, uri=True, check_same_thread=False)
         if is_new:
             self._db.executescript(SCHEMA)
         self._resumed = 0

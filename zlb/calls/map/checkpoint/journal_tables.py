@@ -107,7 +107,7 @@ def open_journal_file(path: Path, more_tables: Sequence[str] = ()) -> sqlite3.Co
     """Open or create a journal that is no checkpoint. Raise `OSError` or `sqlite3.Error`."""
     if not path.exists():
         os.close(create_file(path, 0o600))
-    db = sqlite3.connect(path, BUSY_S, check_same_thread=False)
+    db = sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False)
     try:
         (version,) = db.execute("PRAGMA user_version").fetchone()
         FORMAT.check(version, path)
@@ -175,7 +175,7 @@ def open_to_read(path: Path) -> Iterator[sqlite3.Connection | None]:
     try:
         path.stat()
         # Not read-only, because it may have to roll back what a killed writer has left.
-        db = sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", BUSY_S, uri=True)
+        db = sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", timeout=BUSY_S, uri=True)
         try:
             # In this order, because a writer's first commit may fall between the two.
             has_tables = bool(db.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall())
@@ -204,7 +204,7 @@ def has_open_job(db: sqlite3.Connection) -> bool:
 
 def is_being_written(path: Path) -> bool:
     """A run holds the write lock of its checkpoint all the time, except for a moment at each commit."""
-    with closing(sqlite3.connect(path, 0)) as db:
+    with closing(sqlite3.connect(path, timeout=0)) as db:
         try:
             for _ in range(2):
                 db.execute("BEGIN IMMEDIATE")

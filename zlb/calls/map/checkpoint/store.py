@@ -162,7 +162,7 @@ class ResultStore:
             raise self._refuse("belongs to another user, and contains pickles: copy it if you trust them")
 
     def _connect(self) -> None:
-        self._db = sqlite3.connect(self.path, BUSY_S, check_same_thread=False)
+        self._db = sqlite3.connect(self.path, timeout=BUSY_S, check_same_thread=False)
         if not self.is_read_only:
             self._db.execute("PRAGMA fullfsync = ON")
             self._db.execute("BEGIN IMMEDIATE")
