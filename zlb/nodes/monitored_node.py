@@ -4,8 +4,7 @@
  browser ─ WebSocket ─ dashboard ── FORWARDED ──► [peer] ── FORWARDED ──► coordinator
 ```
 
-A coordinator sees each browser under its own name, so checks, bans and credit apply to it alone. Subleasing could not
-do that: a peer does not know the planted samples, and is banned for a subworker that misses one.
+A coordinator sees each browser under its own name, so checks, bans and credit apply to it alone.
 """
 
 from __future__ import annotations
@@ -57,6 +56,14 @@ class MonitoredNode(LinkedNode):
 
     def _describe(self, now: int) -> NodeStatus:
         return NodeStatus()
+
+    def _is_trusted_hub(self, node: NodeId) -> bool:
+        """Return whether a neighbour is believed about which of its subworkers searched what.
+
+        It must be trusted as for pickled results. A hub without the capability passes on any name that it is told.
+        """
+        is_trusted = self.neighbours.permits(node, Operation.RETURN_PICKLES)
+        return is_trusted and self.neighbours.supports(node, Capability.SUBWORKER_BANS)
 
     def _on_browser_up(self, now: int, browser: NodeId) -> None:
         """For nodes that keep their own list of workers."""

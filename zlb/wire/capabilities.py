@@ -32,6 +32,7 @@ class Capability(StrEnum):
     MEMBER_LIST = "member-list"
     PROGRESS = "progress"
     ROSTER_CHANGES = "roster-changes"
+    SUBWORKER_BANS = "subworker-bans"
 
 
 INSECURE_MARK = "insecure"
