@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from zlb.api.grid import Grid
     from zlb.calls.future import Future
     from zlb.calls.input_files import File
+    from zlb.calls.map.checkpoint.reader import read_checkpoint
     from zlb.calls.named_tasks import task
     from zlb.calls.shared import Shared
     from zlb.core.errors import ZlbError
     from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
     from zlb.core.work import Hit
-    from zlb.jobs.checkpoint_reader import read_checkpoint
     from zlb.kernels.function_kernel import kernel
     from zlb.search.job import Job
 
@@ -54,7 +54,7 @@ _HOMES = {
     "WorkerLost": "zlb.core.grid_errors",
     "ZlbError": "zlb.core.errors",
     "kernel": "zlb.kernels.function_kernel",
-    "read_checkpoint": "zlb.jobs.checkpoint_reader",
+    "read_checkpoint": "zlb.calls.map.checkpoint.reader",
     "task": "zlb.calls.named_tasks",
 }
 

@@ -12,10 +12,10 @@ import zlb
 from tests.support.processes import start_peer
 from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint.journal_tables import open_to_read, read_summary
-from zlb.jobs.collected import find_uncollected
-from zlb.jobs.collection import Collection
 from zlb.jobs.control import start_child_runner
 from zlb.jobs.folder import JobFolder
+from zlb.jobs.submitter.collected import find_uncollected
+from zlb.jobs.submitter.collection import Collection
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +89,8 @@ def test_runner_stores_what_has_arrived_before_it_exits_with_its_peer(desk, monk
 
     runners = []
     monkeypatch.setattr(
-        "zlb.jobs.submission.start_runner", lambda folder: runners.append(start_child_runner(folder))
+        "zlb.jobs.submitter.submission.start_runner",
+        lambda folder: runners.append(start_child_runner(folder)),
     )
     with zlb.Grid(1) as grid:
         job = grid.map(work, range(2), detach=True)

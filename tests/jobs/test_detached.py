@@ -18,12 +18,12 @@ import pytest
 import zlb
 from tests.support.waiting import wait_until
 from zlb.jobs.folder import JobFolder, list_folders
-from zlb.jobs.inert_pickles import peek_errors
+from zlb.jobs.keeper.inert_pickles import peek_errors
 
 pytestmark = pytest.mark.slow
 SUBMITS_WITHOUT_RUNNER = """
-import os, zlb, zlb.jobs.submission, tuning
-zlb.jobs.submission.start_runner = lambda folder: None
+import os, zlb, zlb.jobs.submitter.submission, tuning
+zlb.jobs.submitter.submission.start_runner = lambda folder: None
 def read(x):
     return os.environ["CALLED"], os.environ["SAME"], tuning.SCALE
 print(zlb.Grid(1).map(read, [1], detach=True, checkpoint="c.db").id)

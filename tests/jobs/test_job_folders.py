@@ -16,16 +16,17 @@ from zlb.calls.map.checkpoint.journal_tables import open_journal_file
 from zlb.calls.map.journal import OTHER_CAUSES, Ending, Journal
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
+from zlb.core.job_phase import Failed, Waiting
 from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.curve import own_curve_key
 from zlb.jobs import keeper_disk
-from zlb.jobs.collected import Collected, SubmissionNote, SubmittedItem
-from zlb.jobs.collection import Collection
 from zlb.jobs.control import control_job, sign_grant
-from zlb.jobs.folder import DISK_FULL, NO_RUNNER, JobControl, JobFolder, JobRecord
-from zlb.jobs.keeper_service import KeeperService
-from zlb.jobs.keeper_store import KeeperStore
+from zlb.jobs.folder import JobControl, JobFolder, JobRecord
+from zlb.jobs.keeper.service import KeeperService
+from zlb.jobs.keeper.store import KeeperStore
 from zlb.jobs.recorder import describe_new_job
+from zlb.jobs.submitter.collected import Collected, SubmissionNote, SubmittedItem
+from zlb.jobs.submitter.collection import Collection
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.attempts import CRASHED, RAISED, AttemptRecord
@@ -63,9 +64,11 @@ def test_failed_item_runs_again_in_a_retry_but_not_after_a_crash(folder):
 def test_only_a_grant_between_the_same_machines_replaces_the_stored_one(folder):
     stored = folder.read_control().grant
     for other in (replace(stored, keeper=b"x" * 32), replace(stored, submitter=b"x" * 32)):
-        control_job(folder, "resume", other)
-        assert folder.read_control().grant == stored
-    control_job(folder, "resume", renewed := replace(stored, expires_wall_ns=stored.expires_wall_ns + 1))
+        control_job(folder, "cancel")
+        with pytest.raises(ZlbError, match="signs a new one"):
+            control_job(folder, "retry", other)
+        assert not folder.read_control().holds_grant
+    control_job(folder, "retry", renewed := replace(stored, expires_wall_ns=stored.expires_wall_ns + 1))
     assert folder.read_control().grant == renewed
 
 
@@ -128,8 +131,8 @@ def test_progress_ends_with_its_journal(is_complete, state):
 
 
 def test_retry_clears_the_reason_for_the_earlier_end(folder):
-    folder.write_summary(replace(folder.read_summary(), state="failed", detail="the disk was full"))
-    control_job(folder, "retry")
+    folder.write_summary(folder.read_summary().in_phase(Failed("the disk was full")))
+    control_job(folder, "retry", folder.read_control().grant)
     with folder.claim():
         assert (folder.read_summary().state, folder.read_summary().detail) == ("running", "")
 
@@ -178,7 +181,7 @@ def collect_one_item(folder, monkeypatch, earlier, replies, deadline=None):
         collected.add_item(0, SubmittedItem())
         collected.add_delivery(1, make_delivery(earlier, 0), "[]")
         collected.commit()
-    monkeypatch.setattr("zlb.jobs.collection.RECONNECT_S", 0)
+    monkeypatch.setattr("zlb.jobs.submitter.collection.RECONNECT_S", 0)
     monkeypatch.setattr(Collection, "_connect", lambda self: SimpleNamespace(submit=submit))
     with closing(Collection(folder)) as collection:
         return [outcome.value for _, outcome in collection.follow(is_ordered=True, deadline=deadline)]
@@ -186,7 +189,9 @@ def collect_one_item(folder, monkeypatch, earlier, replies, deadline=None):
 
 def make_page(folder, *deliveries, **changes):
     summary = folder.read_summary()
-    summary = replace(summary, progress=replace(summary.progress, total=1), **changes)
+    summary = replace(
+        summary, progress=replace(summary.progress, total=1), **{"stored_phase": None} | changes
+    )
     return keeper_disk.DeliveryPage(summary, [(2, msgspec.msgpack.encode(one)) for one in deliveries])
 
 
@@ -206,14 +211,16 @@ def test_failure_is_reported_while_the_job_goes_on(folder, monkeypatch):
 def test_collecting_names_a_full_keeper_once_and_succeeds_although_its_copy_stays(
     folder, monkeypatch, caplog
 ):
-    replies = [make_page(folder, detail=DISK_FULL)] * 2 + [make_page(folder, state="complete")]
+    replies = [make_page(folder, stored_phase=Waiting("room"), detail="no room")] * 2 + [
+        make_page(folder, state="complete")
+    ]
     replies.append(OSError(errno.ENOSPC, "No space left"))
     assert collect_one_item(folder, monkeypatch, 7, replies) == [7]
-    assert caplog.text.count(DISK_FULL) == 1 and f"zlb forget {folder.job}" in caplog.text
+    assert caplog.text.count("no room") == 1 and f"zlb forget {folder.job}" in caplog.text
 
 
 def test_deadline_holds_while_the_keeper_pauses(folder, monkeypatch):
-    monkeypatch.setattr("zlb.jobs.collection.PAGE_S_MIN", 0)
+    monkeypatch.setattr("zlb.jobs.submitter.collection.PAGE_S_MIN", 0)
     with pytest.raises(TimeoutError):
         collect_one_item(folder, monkeypatch, 7, [NO_REPLY], deadline=0)
 
@@ -234,18 +241,17 @@ def test_release_frees_a_disk_that_is_too_full_to_record_it(folder, monkeypatch)
     assert not (folder.path / "result-1").exists()
 
 
-@pytest.mark.parametrize(("void_grant", "why"), [("it was revoked", "it was revoked"), ("", DISK_FULL)])
-def test_keeper_refuses_a_retry_that_would_fail_at_once(folder, monkeypatch, void_grant, why):
-    owners = SimpleNamespace(explain_void_grant=lambda grant, wall_ns: void_grant)
+def test_keeper_refuses_a_retry_that_would_fail_at_once(folder):
+    owners = SimpleNamespace(explain_void_grant=lambda grant, wall_ns: "it was revoked")
     reactor = SimpleNamespace(call=lambda step: step(0))
     service = KeeperService(None, reactor, folder.state_dir, owners, stays_on=True)
-    if not void_grant:
-        assert folder.read_summary().detail == NO_RUNNER
-        monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
-        assert folder.read_summary().detail == DISK_FULL
-        with folder.claim():  # a runner finds out itself whether results fit
-            assert not service._describe(folder)[0].obstacle
     control_job(folder, "cancel")
-    with pytest.raises(ZlbError, match=f"cannot be retried, because {why}"):
-        service._control(folder, ControlRun(folder.job, "retry"))
+    with pytest.raises(ZlbError, match="cannot be retried, because it was revoked"):
+        service._control(folder, ControlRun(folder.job, "retry", sign_grant(folder, KEEPER_KEY)))
     assert folder.read_summary().state == "cancelled"
+
+
+def test_job_without_a_runner_says_whether_it_lacks_room(folder, monkeypatch):
+    assert folder.read_summary().phase == Waiting("runner")
+    monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
+    assert folder.read_summary().phase == Waiting("room")

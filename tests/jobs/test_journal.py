@@ -27,7 +27,7 @@ from zlb.core.job_summary import Attempt
 from zlb.jobs import folder, recorder
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
-from zlb.jobs.local_run import CheckpointRun
+from zlb.jobs.views.local_run import CheckpointRun
 
 pytestmark = pytest.mark.slow
 FAILS_ON_B = "echo out {}; test {} != b || { printf 'bad \\033[31m{}\\n' >&2; exit 3; }"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.programs import make_status
 from zlb.core.errors import ZlbError
-from zlb.jobs.lookup import RunFinder
+from zlb.jobs.views.lookup import RunFinder
 from zlb.wire.job_messages import JobReply, OrderProgram
 
 

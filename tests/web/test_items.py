@@ -11,7 +11,7 @@ from zlb.calls.map.checkpoint import journal_tables
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
-from zlb.jobs.local_run import CheckpointRun
+from zlb.jobs.views.local_run import CheckpointRun
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
 from zlb.web.items import PAGE_ITEMS, ItemsForm, read_items

@@ -33,7 +33,7 @@ from zlb.membership.grid_target import GridTarget, find_target
 if TYPE_CHECKING:
     from zlb.calls.commands.placement import DirectoryRunner
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
-    from zlb.jobs.submission import Submission
+    from zlb.jobs.submitter.submission import Submission
 
 
 class CommandGrid(Grid):
@@ -106,7 +106,7 @@ class CommandGrid(Grid):
 
     def detach(self, keeper: str | None, prints_json: bool) -> Submission:
         """Hand the run to a keeper. Raise `ZlbError`."""
-        from zlb.jobs.submission import Submission
+        from zlb.jobs.submitter.submission import Submission
 
         options = self._run.options
         with Submission(self._find_target(), keeper, "commands") as submission:

@@ -14,9 +14,9 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.core.limits import SECOND
-from zlb.jobs.collection import Collection
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.lookup import RunFinder
+from zlb.jobs.submitter.collection import Collection
+from zlb.jobs.views.lookup import RunFinder
 from zlb.search.job import Job, Progress
 
 

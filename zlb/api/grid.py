@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from zlb.calls.map.journal import Journal
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
-    from zlb.jobs.submission import DetachedMap
+    from zlb.jobs.submitter.submission import DetachedMap
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
@@ -276,7 +276,7 @@ class Grid(Executor):
 
     def _map_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedJob:
         from zlb.api.detached_job import DetachedJob
-        from zlb.jobs.submission import Submission
+        from zlb.jobs.submitter.submission import Submission
 
         self._calls.check_open()
         given, order = given.prepare()
@@ -289,7 +289,7 @@ class Grid(Executor):
 
     def _describe_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedMap:
         from zlb.jobs.stored_map import RunRules
-        from zlb.jobs.submission import DetachedMap
+        from zlb.jobs.submitter.submission import DetachedMap
         from zlb.search.request import parse_call_verification
 
         copies, share = parse_call_verification(self._options.verify) if self._options.verify else (1, 0.0)

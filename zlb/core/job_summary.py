@@ -8,20 +8,20 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from zlb.core.call_progress import CallProgress
+from zlb.core.job_phase import OPEN_STATUSES, JobPhase, JobStatus, describe_phase, infer_phase
 from zlb.core.limits import (
     ATTEMPTS_PER_PAGE_MAX,
     FAILURE_GROUPS_MAX,
+    JOB_WARNINGS_MAX,
     JOURNAL_TEXT_BYTES_MAX,
     RUNNING_ITEMS_MAX,
 )
 from zlb.core.message import Count, Name, NodeOrNone, Text
 
 JobKind = Literal["map", "commands"]
-JobState = Literal["running", "paused", "complete", "failed", "cancelled"]
-"""The values of a search's status that apply. A job is complete only if all its items have succeeded."""
-OPEN_STATES = "running", "paused"
 RunAction = Literal["pause", "resume", "cancel"]
 JobAction = Literal[RunAction, "retry", "forget"]
 Tail = Annotated[str, Meta(max_length=JOURNAL_TEXT_BYTES_MAX)]
@@ -87,11 +87,14 @@ class FailureGroup(Struct, array_like=True, frozen=True, gc=False):
 
 
 class JobSummary(Struct, array_like=True, frozen=True, gc=False):
+    """A map or `zlb run` as a whole. Read its `phase`, and change that with `in_phase`."""
+
     job: Name
     kind: JobKind
     progress: CallProgress
-    state: JobState = "running"
+    state: JobStatus = "running"
     detail: Text = ""
+    """These two are rendered from the phase, for people and for release 0.4.0."""
     script: Text = ""
     submitter: Text = ""
     """The host name of the machine that has submitted it."""
@@ -106,7 +109,20 @@ class JobSummary(Struct, array_like=True, frozen=True, gc=False):
     repeated: Count = 0
     lost_ns: Count = 0
     """How many attempts were followed by another one automatically, and how long they ran."""
+    stored_phase: JobPhase | None = None
+    name: Text = ""
+    """What `--name` has called it."""
+    warnings: Annotated[tuple[Text, ...], Meta(max_length=JOB_WARNINGS_MAX)] = ()
+    """The first that an attached run would have printed. Only a detached job has them."""
+
+    @property
+    def phase(self) -> JobPhase:
+        return self.stored_phase or infer_phase(self.state, self.detail)
+
+    def in_phase(self, phase: JobPhase) -> JobSummary:
+        state, detail = describe_phase(phase)
+        return replace(self, state=state, detail=detail, stored_phase=phase)
 
     @property
     def is_open(self) -> bool:
-        return self.state in OPEN_STATES
+        return self.state in OPEN_STATUSES

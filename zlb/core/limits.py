@@ -673,6 +673,8 @@ JOURNAL_SEARCH_SPAN = 20_000
 JOBS_LISTED_MAX = 64
 """The jobs that a peer lists in one message. Each takes up to 10 KiB."""
 RUNNING_ITEMS_MAX = 32
+JOB_WARNINGS_MAX = 8
+"""Warnings in the summary of a detached job, which has to fit a message. `zlb wait` prints all of them."""
 FAILURE_GROUPS_MAX = 16
 """What the summary of a job names. It is written twice a second."""
 JOB_PIECE_BYTES = 4 << 20

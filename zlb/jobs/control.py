@@ -10,19 +10,19 @@ import sys
 import threading
 import time
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.job_summary import JobAction, JobSummary
+from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.process_trees import start_detached
-from zlb.jobs.folder import JobControl, JobFolder
+from zlb.jobs.folder import JobFolder
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
+from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import JobGrant
 
@@ -31,13 +31,20 @@ log = logging.getLogger("zlb")
 
 def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
     """Record a wish, which the job's process then follows. Raise `OSError`, or `ZlbError` if it makes no sense."""
-    summary = folder.read_summary()
-    if why := _explain_refusal(folder, summary, action):
-        raise ZlbError(why, ExitCode.FAILED)
+
+    def check(control: JobControl) -> None:
+        if why := explain_refusal(folder.read_summary(), control, action, grant):
+            raise ZlbError(why, ExitCode.FAILED)
+
+    def change(control: JobControl) -> JobControl:
+        check(control)
+        return apply_action(control, action, grant)
+
     if action == "forget":
+        check(folder.read_control())
         forget_copy(folder)
     else:
-        folder.change_control(partial(_apply, action, summary, grant))
+        folder.change_control(change)
 
 
 def follow_order(state_dir: Path, order: RunOrder) -> None:
@@ -46,42 +53,6 @@ def follow_order(state_dir: Path, order: RunOrder) -> None:
         control_job(JobFolder.locate(state_dir, order.job), order.action)
     except (OSError, ValueError, ZlbError) as error:
         log.warning("cannot %s %s, as another machine has asked: %s", order.action, order.job, error)
-
-
-def _explain_refusal(folder: JobFolder, summary: JobSummary, action: JobAction) -> str:
-    job = summary.job
-    if action == "forget":
-        return f"{job} is {summary.state}: end it first, with zlb cancel {job}" if summary.is_open else ""
-    if action != "retry":
-        is_done = action == "cancel" and summary.state == "cancelled"  # the request may have been repeated
-        if summary.is_open or is_done:
-            return ""
-        why = f"{job} has already ended, as {summary.state}"
-        if summary.keeper and summary.state != "complete":
-            why += f": zlb retry {job} runs the items that have not succeeded"
-        return why
-    if not summary.keeper:
-        how = "repeat its command" if folder.read_record().checkpoint else "use --detach or a checkpoint"
-        return f"{job} was not detached, so zlb does not have its items: {how} to run only those that have failed"
-    if summary.state == "complete" or (summary.is_open and not (summary.progress.failed or summary.retries)):
-        return f"no item of {job} has failed"
-    return ""
-
-
-def _apply(action: JobAction, summary: JobSummary, grant: JobGrant | None, control: JobControl) -> JobControl:
-    if (
-        grant
-        and control.grant
-        and (grant.submitter, grant.keeper) == (control.grant.submitter, control.grant.keeper)
-    ):
-        control = replace(control, grant=grant)
-    if action == "retry":
-        return replace(control, wanted="running", failure="", retries=summary.retries + 1)
-    if action == "cancel":
-        return replace(control, wanted="cancelled")
-    if control.wanted == "cancelled":  # it is being stopped
-        return control
-    return replace(control, wanted="paused" if action == "pause" else "running")
 
 
 def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
@@ -96,7 +67,7 @@ def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
 def forget_copy(folder: JobFolder) -> None:
     """Delete this machine's folder of a job that has ended, and what the job has left in the user's directory."""
     if folder.is_collected_here():
-        from zlb.jobs.collected import Collected
+        from zlb.jobs.submitter.collected import Collected
 
         with suppress(OSError, sqlite3.Error), closing(Collected(folder)) as collected:  # it is gone already
             if token := collected.read_note()[0].token:

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Literal, TypeVar
+from typing import IO, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -27,20 +27,17 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
+from zlb.core.job_phase import Failed
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.drivers.system.durable_files import move_into_place, replace_file
 from zlb.drivers.system.locks import claim_file, lock_folder
-from zlb.wire.job_messages import JobGrant
+from zlb.protocols.jobs.life import JobControl, find_current
 
 FORMAT = StoredFormat("job folder", 1)
 JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
 JOBS = "jobs"
-BEING_STOPPED = "it is being stopped"
-NO_RUNNER = "nothing runs it at present"
-ENDED_EARLY = "its program ended early"
-DISK_FULL = "the disk of its keeper is full"
 LOCK_RETRY_S = 0.02
 ABANDONED_S = 24 * 3600
 
@@ -63,16 +60,6 @@ class JobRecord(Struct, frozen=True):
     @property
     def is_detached(self) -> bool:
         return bool(self.first_summary.keeper)
-
-
-class JobControl(Struct, frozen=True):
-    wanted: Literal["running", "paused", "cancelled"] = "running"
-    failure: str = ""
-    """Set if it is its keeper that has cancelled it."""
-    retries: int = 0
-    grant: JobGrant | None = None
-    is_released: bool = False
-    """Whether all items have succeeded and were collected. Nothing but the record is left to keep then."""
 
 
 class JobFolder:
@@ -136,10 +123,7 @@ class JobFolder:
         if record.keeper:
             return summary
         if record.is_detached:
-            summary = _apply_control(summary, self.read_control(), is_alive)
-            if summary.detail == NO_RUNNER and self.is_disk_full():  # no runner could record that
-                return replace(summary, detail=DISK_FULL)
-            return summary
+            return find_current(summary, self.read_control(), is_alive, not self.is_disk_full())
         if summary.is_open and not is_alive:
             return mark_ended_early(summary)
         return summary
@@ -201,21 +185,7 @@ class JobFolder:
 def mark_ended_early(summary: JobSummary) -> JobSummary:
     """For the last summary of a program that was killed."""
     progress = replace(summary.progress, state="cancelled")  # so that it has no ETA
-    return replace(summary, state="failed", detail=ENDED_EARLY, running=(), progress=progress)
-
-
-def _apply_control(summary: JobSummary, control: JobControl, is_alive: bool) -> JobSummary:
-    """A detached job follows its control file even while no runner is there to notice."""
-    if not summary.is_open and summary.retries == control.retries:
-        return summary
-    if not summary.is_open:  # it waits to be retried
-        summary = replace(summary, detail="")
-    summary = replace(summary, retries=control.retries, running=summary.running if is_alive else ())
-    if control.wanted != "cancelled":
-        return replace(summary, state=control.wanted, detail=summary.detail if is_alive else NO_RUNNER)
-    if is_alive:
-        return replace(summary, state="running", detail=BEING_STOPPED)
-    return replace(summary, state="failed" if control.failure else "cancelled", detail=control.failure)
+    return replace(summary.in_phase(Failed("its program ended early")), running=(), progress=progress)
 
 
 def list_folders(state_dir: Path) -> list[JobFolder]:

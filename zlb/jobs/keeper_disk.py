@@ -31,8 +31,9 @@ from zlb.core.job_summary import Attempt, JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_BYTES_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.system.durable_files import sync_file, sync_folder
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders, prune_records
+from zlb.jobs.folder import JobFolder, JobRecord, list_folders, prune_records
 from zlb.membership.bans import Ban
+from zlb.protocols.jobs.life import JobControl
 
 LIMIT_VARIABLE = "ZLB_KEEPER_BYTES"
 DATA_FILE = re.compile(r"plan|rows|blobs|blob-\d+|result-\w+")

@@ -20,11 +20,13 @@ from zlb.core.call_progress import CallProgress
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.core.humanize import clip
+from zlb.core.job_phase import Paused, Running, Waiting
 from zlb.core.job_summary import JobKind, JobSummary
 from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTES_MAX
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.host_name import read_host_name
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord, prune_records
+from zlb.jobs.folder import JobFolder, JobRecord, prune_records
+from zlb.protocols.jobs.life import JobControl, find_ending
 
 if TYPE_CHECKING:
     from zlb.calls.map.map_calls import MapCalls
@@ -121,8 +123,8 @@ class JobRecorder:
         elif self._writes_journal and self._journal.has_news:
             self._has_lost_journal = not self._attempt(self._write_journal)
         summary = self._journal.summarize()
-        if summary.is_open and (reason := self._calls.queue.explain_wait()):
-            summary = replace(summary, detail=clip(f"calls are waiting for {reason}"))
+        if isinstance(summary.phase, Running) and (reason := self._calls.queue.explain_wait()):
+            summary = summary.in_phase(Waiting("machine", clip(f"calls are waiting for {reason}")))
         if summary.is_open or is_stored:  # whoever sees the end expects all results to be committed
             self._attempt(lambda: self._folder.write_summary(summary))
 
@@ -136,22 +138,23 @@ class JobRecorder:
         control, earlier = self._folder.read_control(), self._control
         self._control = control
         if control.wanted != earlier.wanted:
-            apply_wish(self._calls, self._journal, control.wanted, control.failure)
+            apply_wish(self._calls, self._journal, control)
 
 
-def apply_wish(calls: MapCalls, journal: Journal, wanted: str, failure: str = "") -> None:
+def apply_wish(calls: MapCalls, journal: Journal, control: JobControl) -> None:
     """Pause, resume or cancel a map. Calls that have started finish during a pause."""
-    if journal.state not in ("running", "paused"):
+    if journal.has_ended:
         return
-    if wanted == "cancelled":
-        journal.state, journal.detail = ("failed", failure) if failure else ("cancelled", "")
-        calls.abort(JobFailed(failure or f"{journal.job} was cancelled with zlb cancel"))
+    if control.wanted == "cancelled":
+        journal.phase = find_ending(control)
+        calls.abort(JobFailed(control.failure or f"{journal.job} was cancelled with zlb cancel"))
+    elif control.wanted == "paused":
+        log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
+        journal.phase = Paused()
+        calls.set_paused(True)
     else:
-        is_paused = wanted == "paused"
-        if is_paused:
-            log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
-        journal.state = "paused" if is_paused else "running"
-        calls.set_paused(is_paused)
+        journal.phase = Running()
+        calls.set_paused(False)
 
 
 def _drop_oldest(db: sqlite3.Connection) -> None:

@@ -39,11 +39,12 @@ from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.humanize import clip
 from zlb.core.ids import Endpoint
+from zlb.core.job_phase import Waiting
 from zlb.core.job_summary import JobSummary
 from zlb.core.timers import Backoff
 from zlb.jobs.control import follow_order
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.keeper_store import KeeperStore
+from zlb.jobs.keeper.store import KeeperStore
 from zlb.jobs.recorder import JobRecorder
 from zlb.jobs.stored_map import MapReader, StoredItem
 from zlb.membership.bans import read_bans
@@ -206,7 +207,7 @@ class _Round:
                 )
             except (Refused, Unreachable) as error:
                 self._folder.write_summary(
-                    replace(self._summary, detail=clip(f"it is waiting for peers: {error}"))
+                    self._summary.in_phase(Waiting("machine", clip(f"it is waiting for peers: {error}")))
                 )
                 time.sleep(pauses.take())
         raise _Cancelled
@@ -225,7 +226,7 @@ class _NoticeHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         text = clip(f"{time.strftime('%Y-%m-%d %H:%M:%S')}: {record.getMessage()}")
         self._store.notices.append(text)
-        self._store.journal.warning = text
+        self._store.journal.add_warning(text)
 
 
 def _ignore_output(stream: int, data: bytes) -> None:

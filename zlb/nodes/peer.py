@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from zlb.core.capacity import Capacity
@@ -363,7 +363,7 @@ class Peer(MonitoredNode):
         self._absorb(now, self.keeper.on_changed(now))
         return self.flush()
 
-    def on_jobs_scanned(self, now: int, jobs: Iterable[KeptJob]) -> list[Effect]:
+    def on_jobs_scanned(self, now: int, jobs: Sequence[KeptJob]) -> list[Effect]:
         self._absorb(now, self.keeper.on_scanned(now, jobs))
         return self.flush()
 

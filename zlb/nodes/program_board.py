@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, ProgramProgress
-from zlb.core.job_summary import JobKind, JobState, JobSummary
+from zlb.core.job_phase import JobStatus, Waiting, describe_phase
+from zlb.core.job_summary import JobKind, JobSummary
 from zlb.core.limits import PRIORITY_DEFAULT, PROGRAMS_SHOWN_MAX, SECOND
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.wire.status_messages import ProgramLink, ProgramStatus
 
 KERNEL = "python"
-KEEPER_SILENT = "its keeper does not answer; this is its last known state"
 STALLED_NS, STALLED_CALLS = 30 * SECOND, 5
 """A rate is out of date once no call has ended for this time, and for as long as this many should take."""
 LINKS: tuple[ProgramLink, ...] = "linked", "silent", "ended"
@@ -47,7 +47,7 @@ class ProgramJob(NamedTuple):
         kind: JobKind = "commands" if script == "zlb" else "map"
         submitter = humanize.shorten(line.coordinator)
         return JobSummary(
-            line.job, kind, progress, cast("JobState", line.status.value), line.detail, script, submitter
+            line.job, kind, progress, cast("JobStatus", line.status.value), line.detail, script, submitter
         )
 
 
@@ -89,7 +89,8 @@ def _describe(
     elif progress.state == "cancelled":
         status = Status.FAILED if progress.failed else Status.CANCELLED
     elif progress.is_detached and link in (None, "ended"):
-        progress, detail = replace(progress, per_s=0.0), KEEPER_SILENT
+        progress = replace(progress, per_s=0.0)
+        _, detail = describe_phase(Waiting("keeper"))
     elif link is None:
         status, detail = Status.FAILED, "no peer reports this program any more; the outcome is unknown"
     elif link == "ended":

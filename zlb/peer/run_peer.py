@@ -233,7 +233,7 @@ def _keep_jobs(
     reactor: Reactor, options: PeerOptions, state: State, owners: FunctionOwners
 ) -> AbstractContextManager[None]:
     """Meanwhile the peer runs the detached jobs in its state directory, and answers for all jobs there."""
-    from zlb.jobs.keeper_service import KeeperService
+    from zlb.jobs.keeper.service import KeeperService
 
     assert isinstance(reactor.node, Peer)
     stays_on = not (options.lending.idle_only or options.lending.quiet) and options.idle_ns_max is None

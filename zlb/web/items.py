@@ -13,7 +13,7 @@ from zlb.api.status_fields import attempt_fields, summary_fields
 from zlb.core import humanize
 from zlb.core.job_summary import Attempt, JobSummary, PageQuery
 from zlb.core.limits import JOURNAL_SEARCH_SPAN, TEXT_BYTES_MAX
-from zlb.jobs.local_run import RunView
+from zlb.jobs.views.local_run import RunView
 from zlb.wire.job_messages import AttemptFilter
 
 PAGE_ITEMS = 50

@@ -17,8 +17,8 @@ from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.drivers.async_waits import in_daemon_thread
 from zlb.jobs.folder import JOBS
-from zlb.jobs.local_run import RunView
-from zlb.jobs.lookup import RunFinder
+from zlb.jobs.views.local_run import RunView
+from zlb.jobs.views.lookup import RunFinder
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.dashboard import Observation
 

@@ -58,7 +58,7 @@ class ReadAttempts(JobAsk, frozen=True, tag=2):
 
 
 class ControlRun(JobAsk, frozen=True, tag=3):
-    """A `grant` from the submitter replaces the stored one, which may have expired."""
+    """A retry brings a new `grant` from the submitter, because the stored one has ended with the job."""
 
     job: Name
     action: JobAction
@@ -88,6 +88,8 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     free_bytes: Count
     state_dir: Annotated[str, Meta(max_length=4096)]
     """For the calls that store a job there. It is empty with a `refusal`."""
+    store_format: Count = 1
+    """The newest format of a job folder that it reads."""
 
 
 class JobRequest(Message, frozen=True):

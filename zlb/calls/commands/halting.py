@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import Batch
+from zlb.core.job_phase import Halted
 
-HALTED = "stopped by --halt"
 _SHORT_FORMS = {"0": "never", "1": "soon,fail=1", "2": "now,fail=1"}
 
 
@@ -69,8 +69,7 @@ class HaltingCalls(MapCalls):
             self.has_halted |= halts
         if halts:
             if self.journal:
-                self.journal.detail = HALTED
-                self.journal.is_goal_reached = not self._rule.counts_failures
+                self.journal.halt = Halted(has_succeeded=not self._rule.counts_failures)
             self.mapping.withdraw()
         super().deliver(first, delivery, *files)
         if halts:

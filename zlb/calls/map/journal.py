@@ -27,9 +27,11 @@ from zlb.calls.worker.results import SCALARS
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import clip
-from zlb.core.job_summary import Attempt, FailureGroup, JobState, JobSummary, RunningItem
+from zlb.core.job_phase import Cancelled, Complete, Failed, Halted, JobPhase, Paused, Running
+from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, RunningItem
 from zlb.core.limits import (
     FAILURE_GROUPS_MAX,
+    JOB_WARNINGS_MAX,
     JOURNAL_ARGUMENTS_BYTES_MAX,
     JOURNAL_TEXT_BYTES_MAX,
     RUNNING_ITEMS_MAX,
@@ -101,12 +103,11 @@ class Journal:
         self._summary, self._note_item, self._read_ending = summary, note_item, read_ending
         self._tally: CallTally | None = None
         self._list_numbers: Callable[[], Iterable[int]] = tuple
-        self.state: JobState = "running"
-        self.detail = ""
-        self.is_goal_reached = False
-        """Whether the map was ended because enough calls have succeeded. Its failures do not matter then."""
-        self.warning = ""
-        """The latest one of a keeper's runner. It is shown until another item ends."""
+        self.phase: JobPhase = Running()
+        self.halt: Halted | None = None
+        """Set once `--halt` applies. The job ends in this phase, when its last commands have."""
+        self._remark = ""
+        """The latest warning of a keeper's runner. It is shown until another item ends."""
         self._notes: dict[int, ItemNote] = {}
         """Of the calls that have not ended."""
         self._pending: deque[NewAttempt] = deque()
@@ -150,7 +151,7 @@ class Journal:
     ) -> list[Attempt]:
         """Record the last attempts of some calls, and return them. `keys` are those of a checkpoint's results."""
         attempts = []
-        self.warning = ""
+        self._remark = ""
         for index, value in enumerate(unpacked.values):
             note = self._notes.pop(first + index)
             ending = self._read_ending(value, unpacked.errors.get(index))
@@ -175,33 +176,46 @@ class Journal:
             group = self._failures.get(cause) or FailureGroup(cause, 0, note.text, clip(ending.message))
             self._failures[cause] = replace(group, count=group.count + 1)
 
+    @property
+    def has_ended(self) -> bool:
+        return not isinstance(self.phase, Running | Paused)
+
+    def add_warning(self, text: str) -> None:
+        """Note a warning that has nobody to read it yet."""
+        self._remark = text
+        with self._lock:
+            warnings = self._summary.warnings
+            if text not in warnings and len(warnings) < JOB_WARNINGS_MAX:
+                self._summary = replace(self._summary, warnings=(*warnings, text))
+
     def end(self, is_complete: bool, failure: BaseException | None) -> None:
         """Note how the map has ended. Only the first call counts."""
-        if self.state in ("running", "paused"):
-            self.warning = ""
-            if failure is not None or (self._failures and not self.is_goal_reached):
-                self.state = "failed"
-            else:
-                self.state = "complete" if is_complete or self.is_goal_reached else "cancelled"
-            self.detail = clip(str(failure)) if failure else self.detail
+        if self.has_ended:
+            return
+        if failure is not None:
+            self.fail(failure)
+        elif self.halt is not None:
+            self.phase = self.halt
+        elif self._failures:
+            self.phase = Failed()
+        else:
+            self.phase = Complete() if is_complete else Cancelled()
 
     def fail(self, error: BaseException) -> None:
-        """Note that results could not be stored, whatever the map's end was otherwise."""
-        self.state, self.detail = "failed", clip(str(error))
+        """Note that the map as a whole has failed, whatever its end was otherwise."""
+        self.phase = Failed(clip(str(error)))
 
     def summarize(self) -> JobSummary:
-        summary = replace(
-            self._summary,
-            state=self.state,
-            detail=self.detail or self.warning,
-            attempts=self._writer.position,
-        )
+        phase = self.phase
+        if isinstance(phase, Running):
+            phase = Running(self._remark)
+        summary = replace(self._summary.in_phase(phase), attempts=self._writer.position)
         progress = self._tally.read() if self._tally else summary.progress
         with self._lock:
             failures = tuple(sorted(self._failures.values(), key=lambda group: -group.count))
             running = self._list_running() if summary.is_open else ()
         if not summary.is_open and progress.state == "running":  # the tally ends after the last commit
-            is_whole = progress.total in (None, progress.done) and self.state != "cancelled"
+            is_whole = progress.total in (None, progress.done) and self.phase != Cancelled()
             progress = replace(progress, state="complete" if is_whole else "cancelled")
         return replace(summary, progress=progress, running=running, failures=failures)
 
@@ -218,7 +232,7 @@ class Journal:
         return bool(self._pending) or self._written != self._list_news()
 
     def _list_news(self) -> object:
-        return self.state, self.detail, self._tally and self._tally.version, tuple(self._running_since)
+        return self.phase, self._remark, self._tally and self._tally.version, tuple(self._running_since)
 
     def drop_pending(self) -> None:
         """Free the attempts that cannot be written."""

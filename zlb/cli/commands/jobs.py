@@ -366,12 +366,12 @@ def _list_tracked(tracker: Endpoints) -> list[JobLine]:
 
 def _find_run(tracker: Endpoints, open_only: bool = False) -> JobId | None:
     """Return the default job if that is a map or `zlb run` of this machine. Trackers that have any job come first."""
-    from zlb.core.job_summary import OPEN_STATES
+    from zlb.core.job_phase import OPEN_STATUSES
 
     if not (shared.chosen_state_dir() / "jobs").exists():
         return None
     if find_running_trackers() and any(
-        not open_only or line.status in OPEN_STATES for line in _list_tracked(tracker)
+        not open_only or line.status in OPEN_STATUSES for line in _list_tracked(tracker)
     ):
         return None
     return runs.find_default(open_only)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import re
 import time
 from collections.abc import Iterator
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, TypeGuard
 import click
 from click.core import ParameterSource
 
+from zlb.cli.commands.collect import collect_detached, conclude
 from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
 from zlb.cli.options.completion import JobType
@@ -24,11 +24,8 @@ from zlb.drivers.random_names import RUN_PREFIX
 
 if TYPE_CHECKING:
     from zlb.core.job_summary import Attempt, JobAction, JobSummary
-    from zlb.jobs.collection import Collection
-    from zlb.jobs.folder import JobFolder
-    from zlb.jobs.local_run import RunView
-    from zlb.jobs.lookup import RunFinder
-    from zlb.progress.map_bar import ProgressBar
+    from zlb.jobs.views.local_run import RunView
+    from zlb.jobs.views.lookup import RunFinder
     from zlb.wire.job_messages import AttemptFilter
 
 AT = "Where"
@@ -52,7 +49,7 @@ def is_run(job: JobId | Path | None) -> TypeGuard[JobId | Path]:
 @contextmanager
 def open_finder(trackers: tuple[Endpoint, ...] = ()) -> Iterator[RunFinder]:
     """Peers are found through --tracker if that is given, then through this machine's grid, and then `trackers`."""
-    from zlb.jobs.lookup import RunFinder
+    from zlb.jobs.views.lookup import RunFinder
 
     ctx = click.get_current_context()
     is_named = ctx.get_parameter_source("tracker") is not ParameterSource.DEFAULT
@@ -69,10 +66,10 @@ def open_finder(trackers: tuple[Endpoint, ...] = ()) -> Iterator[RunFinder]:
 @contextmanager
 def _open_run(job: JobId | Path) -> Iterator[RunView]:
     from zlb.cli.commands.tracker_connection import find_running_trackers
-    from zlb.jobs.local_run import CheckpointRun
+    from zlb.jobs.views.local_run import CheckpointRun
 
     if isinstance(job, Path):
-        from zlb.jobs.collected import find_uncollected
+        from zlb.jobs.submitter.collected import find_uncollected
 
         detached = find_uncollected(shared.chosen_state_dir(), job)
         if detached is None:
@@ -86,7 +83,8 @@ def _open_run(job: JobId | Path) -> Iterator[RunView]:
 
 def find_default(open_only: bool = False) -> JobId | None:
     """Return this machine's only open run, or its newest if none is open, unless `open_only`."""
-    from zlb.jobs.folder import BEING_STOPPED, list_folders
+    from zlb.core.job_phase import Stopping
+    from zlb.jobs.folder import list_folders
 
     summaries = [
         folder.read_summary() for folder in list_folders(shared.chosen_state_dir()) if folder.exists()
@@ -94,7 +92,7 @@ def find_default(open_only: bool = False) -> JobId | None:
     summaries.sort(key=lambda summary: summary.progress.began_wall_ns)
     if any(summary.is_open for summary in summaries[:-1]):  # otherwise the newest is meant in any case
         summaries = list(map(_refresh, summaries))
-    found = [summary for summary in summaries if summary.is_open and summary.detail != BEING_STOPPED]
+    found = [summary for summary in summaries if summary.is_open and summary.phase != Stopping()]
     if len(found) > 1:
         raise click.UsageError(f"several jobs may be open; name one of: {' '.join(one.job for one in found)}")
     found = found or ([] if open_only else summaries[-1:])
@@ -143,7 +141,7 @@ def control(job: JobId | Path, action: JobAction, as_json: bool) -> None:
     with _open_run(job) as run:
         run.control(action)
         if action == "retry" and run.folder and run.folder.is_collected_here():
-            from zlb.jobs.collected import Collected
+            from zlb.jobs.submitter.collected import Collected
 
             with closing(Collected(run.folder)) as collected:
                 collected.warn_of_changed_inputs()
@@ -173,89 +171,18 @@ def collect(ctx: click.Context, job: JobId | Path, waits: bool, timeout_ns: int 
             while waits and summary.is_open and (deadline is None or time.monotonic() < deadline):
                 time.sleep(POLL_S)
                 summary = run.read_summary()
-            return _conclude(ctx, summary)
-    return _collect_detached(ctx, folder, waits, deadline)
+            return conclude(ctx, summary)
+    return collect_detached(ctx, folder, waits, deadline)
 
 
 def _name_uncollected(ctx: click.Context, chosen: str) -> None:
     """Whoever names no job may believe that all were collected."""
-    from zlb.jobs.collected import is_uncollected
     from zlb.jobs.folder import list_folders
+    from zlb.jobs.submitter.collected import is_uncollected
 
     for folder in list_folders(shared.chosen_state_dir()):
         if folder.job != chosen and is_uncollected(folder):
             shared.complain(ctx, f"{folder.job} has results too: zlb wait {folder.job} collects them")
-
-
-def _collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadline: float | None) -> ExitCode:
-    from zlb.jobs.collection import Collection
-    from zlb.progress.map_bar import ProgressBar
-
-    with closing(Collection(folder)) as collection:
-        shows_bar = (
-            waits
-            and not ctx.params["quiet"]
-            and ctx.params["progress"] != "none"
-            and (collection.summary.is_open or collection.summary.kind == "commands")
-        )
-        bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
-        try:
-            if collection.summary.kind == "commands":
-                return _print_commands(ctx, collection, waits, deadline, bar)
-            collection.collect(waits, deadline)
-        except TimeoutError:
-            shared.complain(ctx, f"{folder.job} goes on: zlb wait {folder.job} follows it again")
-            return ExitCode.TIMEOUT
-        finally:
-            if bar:
-                bar.close()
-        if not ctx.params["quiet"]:
-            shared.complain(ctx, f"in Python, zlb.Grid().job({folder.job!r}).result() returns the results")
-        return _conclude(ctx, collection.summary)
-
-
-def _print_commands(
-    ctx: click.Context,
-    collection: Collection,
-    waits: bool,
-    deadline: float | None,
-    bar: ProgressBar | None,
-) -> ExitCode:
-    """Print as the attached run would have."""
-    from zlb.calls.commands.halting import HALTED
-    from zlb.cli.output.run_report import RunReport
-    from zlb.core.grid_errors import JobFailed
-
-    request, wants_json = pickle.loads(collection.note.report)
-    report = RunReport(ctx, request, wants_json or ctx.params["json"], ctx.params["quiet"])
-    report.job, report.keeper = collection.summary.job, collection.summary.keeper
-    with closing(collection.follow(request.options.keeps_order, waits, deadline)) as items:
-        for item, outcome in items:
-            report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)
-    if bar:
-        bar.close()  # before the summary
-    summary = collection.summary
-    if summary.is_open:
-        shared.complain(ctx, f"{summary.job} is still {summary.state}: {summary.progress.describe_count()}")
-        return ExitCode.TIMEOUT
-    report.has_halted = summary.detail == HALTED
-    if summary.state == "cancelled" or (summary.detail and not report.has_halted):
-        text = f"{summary.job} {'was cancelled' if summary.state == 'cancelled' else 'has failed'}"
-        report.failure = JobFailed(f"{text}: {humanize.text(summary.detail)}" if summary.detail else text)
-    return report.finish(summary.repeated, summary.lost_ns, is_interrupted=False)
-
-
-def _conclude(ctx: click.Context, summary: JobSummary) -> ExitCode:
-    if ctx.params["json"]:
-        click.echo(describe_json(summary))
-    elif not ctx.params["quiet"] or summary.state != "complete":
-        facts = ", ".join(
-            filter(None, [summary.progress.describe_count(), *summary.progress.list_facts(), summary.detail])
-        )
-        shared.complain(ctx, f"{summary.job}: {summary.state}, {humanize.text(facts)}")
-    if summary.is_open:
-        return ExitCode.TIMEOUT
-    return ExitCode.FOUND if summary.state == "complete" else ExitCode.FAILED
 
 
 @shared.command("logs")

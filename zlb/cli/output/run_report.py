@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 import click
 
 from zlb.calls.commands.endings import CommandEnding, read_ending
-from zlb.calls.commands.halting import HALTED
 from zlb.calls.commands.running import CommandRun, make_tag
 from zlb.calls.worker.file_patterns import ROOT
 from zlb.cli.options import command as shared
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_phase import HALTED
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:

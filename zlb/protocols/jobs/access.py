@@ -7,6 +7,7 @@ from enum import IntEnum
 from msgspec.structs import replace
 
 from zlb.core.ids import NodeId, find_machine
+from zlb.core.job_phase import Running
 from zlb.core.job_summary import JobSummary
 from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation, Role, permits
 
@@ -49,4 +50,7 @@ def find_program_access(
 
 def hide_items(summary: JobSummary) -> JobSummary:
     """Return what `Access.WATCH` may see."""
-    return replace(summary, running=(), failures=(), progress=replace(summary.progress, last_error=""))
+    if isinstance(summary.phase, Running):  # a warning may name a file
+        summary = summary.in_phase(Running())
+    progress = replace(summary.progress, last_error="")
+    return replace(summary, running=(), failures=(), warnings=(), progress=progress)

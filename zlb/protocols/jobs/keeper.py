@@ -10,13 +10,14 @@ job. This core only looks at the folders, and reacts:
         ▼
     ScanJobs ──► on_scanned ──┬─ open, and no runner ───────────► StartRunner, after a back-off if the last one crashed
                               ├─ open, and may not go on ───────► FailJob
-                              └─ ended, or its runner is alive ─► nothing
+                              ├─ ended, and still has its grant ► EndGrant
+                              └─ anything else ─────────────────► nothing
 ```
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -44,7 +45,10 @@ class KeptJob(NamedTuple):
     done: int
     """How many items have ended."""
     obstacle: str = ""
-    """Why it may not go on: its grant is void, this peer no longer takes its submitter's code, or the disk is full."""
+    """Why it may not go on: its grant is void, or this peer no longer takes its submitter's code."""
+    has_room: bool = True
+    """Whether the disk has room for results. Until it has, the job waits without a runner."""
+    holds_grant: bool = False
 
 
 class KeeperEvent(CallEvent, frozen=True):
@@ -64,6 +68,12 @@ class FailJob(KeeperEvent, frozen=True):
 
     job: str
     why: str
+
+
+class EndGrant(KeeperEvent, frozen=True):
+    """Give up the grant of a job that has ended, unless it has been retried meanwhile."""
+
+    job: str
 
 
 class AnswerRequest(KeeperEvent, frozen=True):
@@ -108,8 +118,11 @@ class Keeper(Core):
             self._emit(ScanJobs())
         return self.flush()
 
-    def on_scanned(self, now: int, jobs: Iterable[KeptJob]) -> list[Effect]:
+    def on_scanned(self, now: int, jobs: Sequence[KeptJob]) -> list[Effect]:
         self._is_scanning = False
+        for job in jobs:
+            if job.holds_grant and not job.is_open:
+                self._emit(EndGrant(job.job))
         open_jobs = [job for job in jobs if job.is_open]
         self._starts = {job.job: self._starts.get(job.job, _Starts(job.done)) for job in open_jobs}
         for job in open_jobs:
@@ -125,7 +138,7 @@ class Keeper(Core):
             starts = self._starts[job.job] = _Starts(job.done)
         if job.obstacle:
             self._fail(job.job, job.obstacle)
-        elif job.has_runner or now < starts.next_at:
+        elif job.has_runner or not job.has_room or now < starts.next_at:
             return
         elif starts.count >= RUNNER_CRASHES_MAX:
             self._fail(job.job, f"its runner has crashed {starts.count} times without progress")

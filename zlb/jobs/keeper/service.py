@@ -15,8 +15,6 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 
-from msgspec.structs import replace
-
 from zlb.calls.host.function_owners import FunctionOwners
 from zlb.core import humanize
 from zlb.core.effects import Effect, Send
@@ -26,11 +24,20 @@ from zlb.core.limits import JOBS_LISTED_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import control_job, start_child_runner
-from zlb.jobs.folder import DISK_FULL, JobFolder, list_folders
+from zlb.jobs.folder import JobFolder, list_folders
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
-from zlb.protocols.jobs.keeper import AnswerRequest, FailJob, KeeperEvent, KeptJob, ScanJobs, StartRunner
+from zlb.protocols.jobs.keeper import (
+    AnswerRequest,
+    EndGrant,
+    FailJob,
+    KeeperEvent,
+    KeptJob,
+    ScanJobs,
+    StartRunner,
+)
+from zlb.protocols.jobs.life import JobControl, end_grant, fail_job
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AskToKeep,
@@ -92,7 +99,10 @@ class KeeperService:
                 self._runners.append(start_child_runner(JobFolder.locate(self._state_dir, job)))
             case FailJob(job, why):
                 folder = JobFolder.locate(self._state_dir, job)
-                folder.change_control(lambda control: replace(control, wanted="cancelled", failure=why))
+                folder.change_control(partial(fail_job, why=why))
+            case EndGrant(job):
+                folder = JobFolder.locate(self._state_dir, job)
+                folder.change_control(partial(_end_grant_unless_retried, folder))
             case AnswerRequest():
                 reply = self._answer(event)
                 self._reactor.call(lambda now: [Send(event.asker, reply)])
@@ -120,10 +130,14 @@ class KeeperService:
     def _describe(self, folder: JobFolder) -> tuple[KeptJob, JobGrant | None]:
         summary, control = folder.read_summary(), folder.read_control()
         is_open = summary.is_open and control.wanted != "cancelled"
-        job = KeptJob(folder.job, is_open, is_open and folder.has_runner(), summary.progress.done)
-        # On a disk that is too full even to record the failure, the job waits, and goes on once there is room.
-        if not job.has_runner and folder.is_disk_full():
-            job = job._replace(obstacle=f"{DISK_FULL}: make room there, and then use zlb retry")
+        job = KeptJob(
+            folder.job,
+            is_open,
+            has_runner=is_open and folder.has_runner(),
+            done=summary.progress.done,
+            has_room=not folder.is_disk_full(),
+            holds_grant=control.holds_grant,
+        )
         return job, control.grant
 
     def _on_scanned(self, found: list[tuple[KeptJob, JobGrant | None]], now: int) -> list[Effect]:
@@ -132,8 +146,8 @@ class KeeperService:
         return self._peer.on_jobs_scanned(now, jobs)
 
     def _find_obstacle(self, job: KeptJob, grant: JobGrant | None) -> str:
-        if job.obstacle or grant is None or not job.is_open:
-            return job.obstacle
+        if grant is None or not job.is_open:
+            return ""
         if why := self._owners.explain_void_grant(grant, time.time_ns()):
             return why
         # A runner ends with its peer. One that is alive may belong to another peer here, with other options.
@@ -150,7 +164,7 @@ class KeeperService:
                 case AskToKeep():
                     return JobReply(number, offer=self._make_offer(ask))
                 case ReadAttempts():
-                    from zlb.jobs.local_run import FolderRun
+                    from zlb.jobs.views.local_run import FolderRun
 
                     page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only, ask.query)
                     return JobReply(number, attempts=tuple(page))
@@ -165,17 +179,17 @@ class KeeperService:
             return JobReply(number, humanize.clip(why))
 
     def _control(self, folder: JobFolder, ask: ControlRun) -> None:
-        if ask.action == "retry" and (why := self._foresee_obstacle(folder, ask.grant)):
+        if ask.action == "retry" and ask.grant and (why := self._foresee_obstacle(folder, ask.grant)):
             raise ZlbError(f"{folder.job} cannot be retried, because {why}", ExitCode.FAILED)
         control_job(folder, ask.action, ask.grant)
 
-    def _foresee_obstacle(self, folder: JobFolder, renewed: JobGrant | None) -> str:
+    def _foresee_obstacle(self, folder: JobFolder, renewed: JobGrant) -> str:
         """Return what the next scan would find if the job were open again."""
-        job, grant = self._describe(folder)
+        job, _ = self._describe(folder)
         obstacle: Future[str] = Future()
 
         def step(now: int) -> list[Effect]:
-            obstacle.set_result(self._find_obstacle(job._replace(is_open=True), renewed or grant))
+            obstacle.set_result(self._find_obstacle(job._replace(is_open=True), renewed))
             return []
 
         self._reactor.call(step)
@@ -217,6 +231,11 @@ class KeeperService:
         return KeeperOffer(
             read_host_name(), key, "", stays_on, measure_room(self._state_dir), str(self._state_dir)
         )
+
+
+def _end_grant_unless_retried(folder: JobFolder, control: JobControl) -> JobControl:
+    """Runs under the folder's lock, which a retry takes too."""
+    return control if folder.read_summary().is_open else end_grant(control)
 
 
 def _has_battery() -> bool:

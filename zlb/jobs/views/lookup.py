@@ -10,18 +10,17 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.job_phase import Waiting
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
 from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
-from zlb.jobs.local_run import FolderRun, RunView
+from zlb.jobs.views.local_run import FolderRun, RunView
 from zlb.membership.grid_target import find_target
-from zlb.nodes.program_board import KEEPER_SILENT, ProgramBoard
+from zlb.nodes.program_board import ProgramBoard
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AttemptFilter,
@@ -87,7 +86,7 @@ class RunFinder:
             if not keeper:
                 found[folder.job] = summary
             elif folder.job not in kept:
-                found[folder.job] = replace(summary, detail=KEEPER_SILENT) if summary.is_open else summary
+                found[folder.job] = summary.in_phase(Waiting("keeper")) if summary.is_open else summary
         return sorted(found.values(), key=lambda summary: summary.progress.began_wall_ns)
 
     def find(self, job: str) -> RunView:
@@ -179,7 +178,8 @@ class KeptRun(PeerRun):
             self._forget()
             return
         old = self._folder.read_control().grant
-        self._ask(ControlRun(self._job, action, old and sign_grant(self._folder, old.keeper)))
+        renewed = sign_grant(self._folder, old.keeper) if old and action == "retry" else None
+        self._ask(ControlRun(self._job, action, renewed))
         with suppress(ZlbError):  # the action has succeeded anyway
             self.read_summary()  # which updates this machine's copy
 

@@ -30,16 +30,17 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
 from zlb.core.ids import Endpoint
+from zlb.core.job_phase import Waiting
 from zlb.core.limits import JOB_PIECE_BYTES, RUNNER_CRASHES_MAX
 from zlb.core.timers import NEVER, Backoff
 from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
-from zlb.jobs.checkpoint_export import export_results
-from zlb.jobs.collected import Collected, CollectedItem, SubmittedItem
 from zlb.jobs.control import describe_lost_keeper, explain_revocation, start_runner
-from zlb.jobs.folder import DISK_FULL, JobFolder
+from zlb.jobs.folder import JobFolder
 from zlb.jobs.job_peers import KeeperCalls, RemoteKeeperCalls
 from zlb.jobs.keeper_disk import KeptDelivery
+from zlb.jobs.submitter.checkpoint_export import export_results
+from zlb.jobs.submitter.collected import Collected, CollectedItem, SubmittedItem
 from zlb.membership.bans import save_ban
 from zlb.membership.grid_target import find_grid_peers
 
@@ -184,9 +185,10 @@ class Collection:
             self._store_deliveries(
                 [(number, keeper_disk.decode_delivery(data)) for number, data in page.deliveries]
             )
-            if page.summary.detail == DISK_FULL and self._has_room:
-                log.warning("%s waits, because %s", self._folder.job, DISK_FULL)
-            self._has_room = page.summary.detail != DISK_FULL
+            has_room = page.summary.phase != Waiting("room")
+            if self._has_room and not has_room:
+                log.warning("%s waits, because %s", self._folder.job, page.summary.detail)
+            self._has_room = has_room
             self.summary = page.summary
             self._round = page.summary.retries
             if self._record.keeper:

@@ -29,7 +29,7 @@ from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.inert_pickles import peek_errors
+from zlb.jobs.keeper.inert_pickles import peek_errors
 from zlb.jobs.keeper_disk import SCHEMA, KeptDelivery, explain_full, measure_room
 from zlb.membership.bans import Ban, save_ban
 

@@ -38,16 +38,17 @@ from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobKind
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.jobs import keeper_disk
-from zlb.jobs.checkpoint_export import LaterKey, export_results
-from zlb.jobs.collected import Collected, SubmissionNote, SubmittedItem, find_uncollected
 from zlb.jobs.control import sign_grant, start_runner
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
+from zlb.jobs.folder import JobFolder, JobRecord, list_folders
 from zlb.jobs.job_peers import JobPeers, KeeperCalls, RemoteKeeperCalls
-from zlb.jobs.keeper_choice import choose_keeper
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.stored_map import MapWriter, RunRules
+from zlb.jobs.submitter.checkpoint_export import LaterKey, export_results
+from zlb.jobs.submitter.collected import Collected, SubmissionNote, SubmittedItem, find_uncollected
+from zlb.jobs.submitter.keeper_choice import choose_keeper
 from zlb.membership.bans import list_bans, read_bans
 from zlb.membership.grid_target import GridTarget
+from zlb.protocols.jobs.life import JobControl
 from zlb.wire.job_messages import ControlRun
 
 PIECES_IN_FLIGHT = 3

@@ -1,0 +1,95 @@
+"""Prints what `zlb wait` and `zlb result` collect of a detached job. They read their options from `ctx`."""
+
+from __future__ import annotations
+
+import pickle
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import click
+
+from zlb.cli.options import command as shared
+from zlb.core import humanize
+from zlb.core.errors import ExitCode
+
+if TYPE_CHECKING:
+    from zlb.core.job_summary import JobSummary
+    from zlb.jobs.folder import JobFolder
+    from zlb.jobs.submitter.collection import Collection
+    from zlb.progress.map_bar import ProgressBar
+
+
+def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadline: float | None) -> ExitCode:
+    from zlb.jobs.submitter.collection import Collection
+    from zlb.progress.map_bar import ProgressBar
+
+    with closing(Collection(folder)) as collection:
+        shows_bar = (
+            waits
+            and not ctx.params["quiet"]
+            and ctx.params["progress"] != "none"
+            and (collection.summary.is_open or collection.summary.kind == "commands")
+        )
+        bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
+        try:
+            if collection.summary.kind == "commands":
+                return _print_commands(ctx, collection, waits, deadline, bar)
+            collection.collect(waits, deadline)
+        except TimeoutError:
+            shared.complain(ctx, f"{folder.job} goes on: zlb wait {folder.job} follows it again")
+            return ExitCode.TIMEOUT
+        finally:
+            if bar:
+                bar.close()
+        if not ctx.params["quiet"]:
+            shared.complain(ctx, f"in Python, zlb.Grid().job({folder.job!r}).result() returns the results")
+        return conclude(ctx, collection.summary)
+
+
+def _print_commands(
+    ctx: click.Context,
+    collection: Collection,
+    waits: bool,
+    deadline: float | None,
+    bar: ProgressBar | None,
+) -> ExitCode:
+    """Print as the attached run would have."""
+    from zlb.cli.output.run_report import RunReport
+    from zlb.core.grid_errors import JobFailed
+    from zlb.core.job_phase import Cancelled, Failed, Halted
+
+    request, wants_json = pickle.loads(collection.note.report)
+    report = RunReport(ctx, request, wants_json or ctx.params["json"], ctx.params["quiet"])
+    report.job, report.keeper = collection.summary.job, collection.summary.keeper
+    with closing(collection.follow(request.options.keeps_order, waits, deadline)) as items:
+        for item, outcome in items:
+            report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)
+    if bar:
+        bar.close()  # before the summary
+    summary = collection.summary
+    if summary.is_open:
+        shared.complain(ctx, f"{summary.job} is still {summary.state}: {summary.progress.describe_count()}")
+        return ExitCode.TIMEOUT
+    match summary.phase:
+        case Halted():
+            report.has_halted = True
+        case Cancelled():
+            report.failure = JobFailed(f"{summary.job} was cancelled")
+        case Failed(error) if error:
+            report.failure = JobFailed(f"{summary.job} has failed: {humanize.text(error)}")
+    return report.finish(summary.repeated, summary.lost_ns, is_interrupted=False)
+
+
+def conclude(ctx: click.Context, summary: JobSummary) -> ExitCode:
+    from zlb.api.status_fields import summary_fields
+
+    if ctx.params["json"]:
+        click.echo(shared.as_json(summary_fields(summary)))
+    elif not ctx.params["quiet"] or summary.state != "complete":
+        facts = ", ".join(
+            filter(None, [summary.progress.describe_count(), *summary.progress.list_facts(), summary.detail])
+        )
+        shared.complain(ctx, f"{summary.job}: {summary.state}, {humanize.text(facts)}")
+    if summary.is_open:
+        return ExitCode.TIMEOUT
+    return ExitCode.FOUND if summary.state == "complete" else ExitCode.FAILED

@@ -1,0 +1,129 @@
+"""The state of a map or `zlb run`. Each phase carries its own data, and all text for people is rendered from it.
+
+```
+          ┌──► Paused ───┐
+ Running ◄┤              ├─ cancel ─► Stopping ─► Cancelled ─┐
+    │     └──► Waiting ──┘                                   ├─ retry ─► Running
+    └──► Complete, Halted or Failed ─────────────────────────┘
+```
+
+Phases are stored in job folders and journals, and travel in a `JobSummary`. A tag keeps its meaning, and fields are
+only appended. `protocols/jobs/life.py` has the transitions of a detached job.
+"""
+
+from __future__ import annotations
+
+from typing import Literal, assert_never
+
+from msgspec import Struct
+
+from zlb.core.message import Text
+
+JobStatus = Literal["running", "paused", "complete", "failed", "cancelled"]
+"""The values of a search's status that apply. A job is complete only if all its items have succeeded."""
+OPEN_STATUSES = "running", "paused"
+HALTED = "stopped by --halt"
+
+
+class Phase(Struct, array_like=True, frozen=True, gc=False):
+    """Base of the phases. Each is an array that begins with its tag."""
+
+
+class Running(Phase, frozen=True, tag=1):
+    """Items start whenever there is a slot."""
+
+    remark: Text = ""
+    """The latest warning, until another item ends."""
+
+
+class Paused(Phase, frozen=True, tag=2):
+    """No item starts. Those that have started finish."""
+
+
+class Waiting(Phase, frozen=True, tag=3):
+    """The job goes on by itself once it has what it lacks."""
+
+    lacks: Literal["runner", "room", "keeper", "machine"]
+    """A process that runs it, room on its keeper's disk, an answer from its keeper, or a machine for its items."""
+    explanation: Text = ""
+    """Which machine it needs."""
+
+
+class Stopping(Phase, frozen=True, tag=4):
+    """The job was cancelled, and its runner has not yet exited."""
+
+
+class Complete(Phase, frozen=True, tag=5):
+    """All items have succeeded."""
+
+
+class Halted(Phase, frozen=True, tag=6):
+    """`--halt` has ended the job."""
+
+    has_succeeded: bool
+    """Whether the rule counted successes. Failed items do not matter then."""
+
+
+class Failed(Phase, frozen=True, tag=7):
+    """Some items have failed, or the job as a whole."""
+
+    error: Text = ""
+    """Why the job has ended early. It is empty if every item was tried."""
+
+
+class Cancelled(Phase, frozen=True, tag=8):
+    """The job was cancelled, and nothing of it runs any more."""
+
+
+JobPhase = Running | Paused | Waiting | Stopping | Complete | Halted | Failed | Cancelled
+
+_WAITS = {
+    "runner": "nothing runs it at present",
+    "room": "its keeper has no room for more results: collect them with zlb wait, or free some of its disk",
+    "keeper": "its keeper does not answer; this is its last known state",
+}
+
+
+def describe_phase(phase: JobPhase) -> tuple[JobStatus, str]:
+    """Return the status and the detail that people and JSON get."""
+    match phase:
+        case Running(remark):
+            return "running", remark
+        case Paused():
+            return "paused", ""
+        case Waiting(lacks, explanation):
+            return "running", _WAITS.get(lacks, explanation)
+        case Stopping():
+            return "running", "it is being stopped"
+        case Complete():
+            return "complete", ""
+        case Halted(has_succeeded):
+            return ("complete" if has_succeeded else "failed"), HALTED
+        case Failed(error):
+            return "failed", error
+        case Cancelled():
+            return "cancelled", ""
+        case _:
+            assert_never(phase)
+
+
+_PHASES_OF_0_4: dict[tuple[JobStatus, str], JobPhase] = {
+    ("running", "it is being stopped"): Stopping(),
+    ("running", "nothing runs it at present"): Waiting("runner"),
+    ("running", "the disk of its keeper is full"): Waiting("room"),
+    ("complete", "stopped by --halt"): Halted(has_succeeded=True),
+    ("failed", "stopped by --halt"): Halted(has_succeeded=False),
+}
+"""Release 0.4.0 stored and sent these sentences instead of a phase. They are data, and never change."""
+
+
+def infer_phase(status: JobStatus, detail: str) -> JobPhase:
+    """Return the phase of a summary that has none, because it comes from release 0.4.0."""
+    general: dict[JobStatus, JobPhase] = {
+        "running": Running(detail),
+        "paused": Paused(),
+        "complete": Complete(),
+        "failed": Failed(detail),
+        "cancelled": Cancelled(),
+    }
+    return _PHASES_OF_0_4.get((status, detail), general[status])

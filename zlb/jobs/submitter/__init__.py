@@ -1,0 +1,1 @@
+"""What runs on the machine that submits and collects a detached job."""
