@@ -527,6 +527,8 @@ CIRCUIT_IDLE_NS = 60 * SECOND
 """A live link carries a keep-alive every few seconds, so a circuit that is silent for this long has been abandoned."""
 SUBWORKERS_CREDITED_MAX = 4_096
 """Subworkers that one coordinator credits by name. The work of further ones counts for the peer that reported it."""
+TEAM_NAMED_MAX = 32
+"""Peers that a hub names as ready to search, and that a lease excludes. More than the members of any quorum."""
 SUBWORKER_SPANS_MAX = 1_024
 """Intervals that one report attributes to subworkers: at most 90 KB."""
 
