@@ -1,0 +1,181 @@
+"""Generated lines of `zlb run`, and the same work for a shell."""
+
+import os
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.modes.choices import choice, flag
+from tests.modes.work import Body, Work
+
+BODIES = {
+    "print": Body("cat {}"),
+    "words": Body("echo {} {/.} {#}", reads_item=False),
+    "fallback": Body("no-such-program {/} 2>/dev/null || echo none for {/}", reads_item=False),
+    "computed name": Body("cat $(printf 'r%s' ef) 2>/dev/null | wc -l", reads_item=False),
+    "scratch": Body("sort {} > sorted; uniq sorted | wc -l", writes="undeclared"),
+    "sort": Body("sort {} > {}.out", ("{}.out",), "own"),
+    "tee": Body("cat {} | tee {.}.out", ("{.}.out",), "own"),
+    "mode": Body("cp {} {}.out; chmod +x {}.out", ("{}.out",), "own"),
+    "join": Body("mkdir -p out; cat ref {} > out/{#}", ("out/{#}",), "own"),
+    "directory": Body("mkdir -p r{#}; cp {} r{#}/copy", ("r{#}",), "own"),
+    "split": Body("split -l1 {} {.}_", ("{.}_*",), "own"),
+    "edit": Body("sed -i s/$/0/ {}", ("{}",), "input"),
+    "append": Body("echo more >> {}", ("{}",), "input"),
+    "log": Body("cat {} >> all.log", ("all.log",), "log"),
+    "overwrite": Body("cat {} > last", ("last",), "common"),
+}
+SETTINGS = {
+    "": "",
+    "named": "echo $STAGE",
+    "option": "stage",
+    "unnamed": "stage",
+    "path": "flavour",
+}
+"""How a command depends on the terminal. `stage` prints a variable, and `flavour` tells which `PATH` has found it."""
+HARMLESS = (
+    "--bar",
+    "--progress",
+    "--eta",
+    "--will-cite",
+    "--no-notice",
+    "--gnu",
+    "--line-buffer",
+    "--timeout=1h",
+)
+
+
+@dataclass(frozen=True)
+class Commands(Work):
+    """A `zlb run`."""
+
+    body_name: str = choice("print", *BODIES, "edit", "log", "sort", rate=1)
+    files: str = choice("", "sent", "sent", "sent", "sent", "workdir", rate=0.75)
+    """`sent` uses `--send` and `--return`. Without a value, zlb chooses the directory."""
+    setting: str = choice("", *list(SETTINGS)[1:], rate=0.35)
+    source: str = choice(":::", "stdin", "::::", "table", "table of tabs", rate=0.25)
+    tag: bool = flag(0.15)
+    retries: bool = flag(0.15)
+    halt: str = choice("", "soon,fail=1", "now,fail=1", "soon,success=1", "soon,success=2", rate=0.2)
+    slots: str = choice("-j1", "-j2", "-P1", "-j+0", "-j90%", rate=0.2)
+    harmless: str = choice("", *HARMLESS, rate=0.06)
+    mistake: str = choice("", "label", "input", rate=0.05)
+    """What `--detach` must report before its user leaves."""
+
+    @property
+    def body(self) -> Body:
+        return BODIES[self.body_name]
+
+    @property
+    def declares_files(self) -> bool:
+        return self.files == "sent"
+
+    def is_valid(self) -> bool:
+        depends_on_order = (
+            self.halt or self.has_duplicates or self.body.writes in ("log", "common", "undeclared")
+        )
+        if depends_on_order and self.slots not in ("-j1", "-P1"):
+            return False
+        if not self.body.reads_item and (self.declares_files or self.failure == "bad input"):
+            return False
+        if self.tag and self.source.startswith("table"):
+            return False
+        if self.mistake == "input" and not self.declares_files:
+            return False
+        return self.visits or self.failure != "busy"
+
+    def list_files(self, disk: Path) -> dict[str, str]:
+        files = {}
+        if self.body.reads_item:
+            files |= self.list_inputs(disk)
+        if self.body_name in ("join", "computed name"):
+            files["ref"] = "ref\n"
+        if self.body.writes in ("log", "common"):
+            files[self.body.outputs[0]] = "old\n"
+        return files
+
+    def list_programs(self, disk: Path) -> dict[str, str]:
+        """Return the files that describe the work, and change with it."""
+        items = self.list_items(disk)
+        if self.source == "::::":
+            return {"list": "".join(f"{item}\n" for item in items)}
+        if self.source.startswith("table"):
+            quoted = [item.replace('"', '""') for item in items]
+            return {"list": "path\tsize\n" + "".join(f'"{item}"\t1\n' for item in quoted)}
+        return {}
+
+    def make_key(self, index: int) -> str:
+        return str(index + 1)
+
+    def find_output(self, disk: Path, index: int) -> str:
+        """Return one of the files that an item writes."""
+        pattern = self.body.outputs[0].replace("_*", "_aa").replace("r{#}", "r{#}/copy")
+        return _fill(pattern, self.list_items(disk)[index], index, str)
+
+    def make_template(self) -> str:
+        steps = [SETTINGS[self.setting], self.body.text]
+        if self.visits:
+            steps.insert(0, "visit {#} || exit")
+        if self.edition == "draft":
+            steps.append("echo draft >> " + self.body.outputs[0])
+        if self.failure == "bad input":
+            steps.append("! grep -q bad {}")
+        return "; ".join(step for step in steps if step)
+
+    def make_shell_line(self, disk: Path, index: int) -> str:
+        return _fill(self.make_template(), self.list_items(disk)[index], index, shlex.quote)
+
+    def make_words(self, disk: Path, *more: str) -> tuple[list[str], str]:
+        """Return the command line with further options, and its stdin."""
+        words = ["-k", self.slots, *more, *self._list_options(), self.make_template()]
+        items = self.list_items(disk)
+        if self.mistake == "input":
+            items[-1] = "mistyped.txt"
+        stdin = ""
+        if self.source == ":::" or self.mistake:
+            words += [":::", *items]
+        elif self.source == "stdin":
+            stdin = "".join(f"{item}\n" for item in items)
+        elif self.source == "::::":
+            words += ["::::", "list"]
+        else:
+            words = [re.sub(r"\{([./]*)\}", r"{1\1}", word) for word in words]
+            separator = ["--colsep", r"\t"] if self.source == "table" else []
+            words = ["--header", ":", *separator, *words, "::::", "list"]
+        return ["zlb", "run", *words], stdin
+
+    def _list_options(self) -> list[str]:
+        options = []
+        if self.declares_files:
+            options += ["--send", "{}"]
+            if self.body_name == "join":
+                options += ["--send", "ref"]
+            for pattern in self.body.outputs:
+                options += ["--return", pattern]
+        for is_wanted, words in (
+            (self.files == "workdir", ["--workdir", "."]),
+            (self.checkpoint, ["--checkpoint", "c.db"]),
+            (self.setting == "option", ["--env", "STAGE"]),
+            (self.tag, ["--tag"]),
+            (self.retries, ["--retries", "2"]),
+            (self.halt, ["--halt", self.halt]),
+            (self.harmless, [self.harmless]),
+            (self.mistake == "label", ["--label", "mistyped"]),
+        ):
+            if is_wanted:
+                options += words
+        return options
+
+
+def _fill(template: str, item: str, index: int, quote) -> str:
+    """Replace the placeholders of GNU parallel."""
+    name = os.path.basename(item)
+    values = {
+        "{}": item,
+        "{.}": os.path.splitext(item)[0],
+        "{/}": name,
+        "{/.}": os.path.splitext(name)[0],
+        "{#}": str(index + 1),
+    }
+    return re.sub(r"\{[./#]*\}", lambda found: quote(values[found[0]]), template)

@@ -1,0 +1,272 @@
+"""A user who detaches the work, and collects it in the morning."""
+
+import json
+import os
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.modes.attached_user import KILLED, NEIGHBOUR, AttachedUser
+from tests.modes.machines import Server, Terminal
+from tests.modes.maps import Map
+from tests.modes.outcomes import Outcome
+from tests.modes.processes import Process, Stuck
+
+SEARCH = ["--tracker", "127.0.0.1:7101", "--algo", "sleep", "--range", ":1", "--all", "--detach"]
+STATE = ".local/state/zlb"
+
+
+class NotSubmitted(Exception):
+    """The work was refused, so the round ends with this process."""
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+
+
+class DetachedUser(AttachedUser):
+    def __init__(self, lab, scenario) -> None:
+        super().__init__(lab, scenario)
+        self.later_terminal = lab.open_other_terminal() if self.morning.from_elsewhere else self.terminal
+        self._job = ""
+        self._older_job = ""
+
+    def do_first_round(self) -> Outcome:
+        try:
+            self._start_older_job()
+            if self.work.mistake:
+                self._submit(self.terminal)
+                self._control("cancel", self._job)
+                return Outcome(None, stderr=self._said)
+            disturb = getattr(
+                self, "_" + (self.fault.kind or self.morning.meanwhile or "sleep").replace(" ", "_")
+            )
+            collected = disturb() or self._collect(self.later_terminal)
+        except NotSubmitted as refusal:
+            return self.conclude(refusal.process)
+        if self.morning.beside == "uncollected job" and self.morning.calls_job != "by nothing":
+            self.lab.run(["zlb", "wait", self._older_job], self.later_terminal)
+        return self.conclude(collected)
+
+    def repeat(self) -> Outcome:
+        try:
+            self._submit(self.terminal, is_first=False)
+        except NotSubmitted as refusal:
+            return self.conclude(refusal.process)
+        return self.conclude(self._collect(self.later_terminal))
+
+    def retry(self) -> Outcome:
+        retried = self.type(["zlb", "retry", *self._name_job(is_change=True)], self.later_terminal)
+        return self.conclude(retried if retried.code else self._collect(self.later_terminal))
+
+    def collect_again(self, first: Outcome) -> Outcome:
+        return self.conclude(self._collect(self.later_terminal))
+
+    # The ways to spend the night. Each submits the job. One that also collects it returns that process.
+
+    def _sleep(self) -> None:
+        self._submit(self.terminal)
+
+    def _collect_early(self) -> None:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            self._await_last_item()
+            self.type(["zlb", "result", *self._name_job(is_change=True)], self.later_terminal)
+
+    def _pause(self) -> None:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            self._control("pause", *self._name_job(is_change=True))
+        if self.lab.run(["zlb", "resume", self._job], self.later_terminal).code:
+            self._await_end(self._job)  # items that had started may have finished it
+
+    def _cancel(self) -> None:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            self._await_last_item()
+            self._control("cancel", *self._name_job(is_change=True))
+            self._await_end(self._job)
+            self.lab.wait_until(self._is_nothing_held, "the end of the cancelled item")
+        self._control("retry", self._job)
+
+    def _run_attached(self) -> None:
+        self._submit(self.terminal)
+        self._await_end(self._job)
+        self.start_work(self.terminal)
+
+    def _kill_submitter(self) -> None:
+        known = {job["job"] for job in self.lab.list_jobs()}
+        try:
+            self._submit(self.arm(self.terminal, self.lab.home, self.lab.disk))
+        except NotSubmitted as refusal:
+            if refusal.process.code != KILLED:
+                raise
+            for job in self.lab.list_jobs():
+                if job["job"] not in known:
+                    self.lab.run(["zlb", "wait", job["job"]], self.later_terminal)
+            self._submit(self.terminal)
+
+    def _kill_runner(self) -> None:
+        if self.scenario.mode.peer:
+            self._kill_on_keeper(in_child=True)
+        else:
+            self._submit(self.arm(self.terminal, self.lab.home / STATE, in_child=True))
+
+    def _kill_keeper(self) -> None:
+        self._kill_on_keeper(in_child=False)
+
+    def _kill_on_keeper(self, in_child: bool) -> None:
+        self.lab.restart_peer(**self.make_tripwire([self.lab.peer.home / STATE], in_child))
+        self.lab.peer.is_supervised = True
+        with self._holding(range(self.work.count)):
+            self._submit(self.terminal)
+            victim = "the job's runner" if in_child else "the peer, which is then restarted,"
+            self.lab.note(
+                f"# From now on, SIGKILL strikes {victim} just before its write number {self.fault.write}."
+            )
+            self.armed.touch()
+
+    def _kill_collector(self) -> Process | None:
+        self._submit(self.terminal)
+        collected = self._collect(self.arm(self.later_terminal, self.lab.home, self.lab.disk))
+        self.armed.unlink(missing_ok=True)
+        return None if collected.code == KILLED else collected
+
+    def _full_disk(self) -> None:
+        self._submit(self.terminal)
+        self._await_end(self._job)
+        usage = os.statvfs(self.lab.disk)
+        self.lab.note("# The user's disk is a tmpfs.")
+        self.lab.shell(f"mount -o remount,nr_blocks={usage.f_blocks - usage.f_bfree} {self.lab.disk}")
+        try:
+            self.type(["zlb", "result", self._job], self.later_terminal)
+        finally:
+            self.lab.shell(f"mount -o remount,size=50% {self.lab.disk}")
+
+    def _keeper_off(self) -> Process:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            self.lab.stop_peer()
+        waiting = self.lab.start(["zlb", "wait", *self._name_job()], self.later_terminal)
+        self.lab.restart_peer()
+        self.lab.wait(waiting, "zlb wait")
+        self.read_messages(waiting)
+        return None if isinstance(self.work, Map) else waiting
+
+    def _restored_keeper(self) -> None:
+        state = self.lab.peer.home / STATE
+        with self._holding_last_item():
+            with self._holding(range(self.work.count - 1)):
+                self._submit(self.terminal)
+                self.lab.stop_peer()
+                self.lab.shell(f"cp -a {state} {self.lab.control}/backup")
+            (self.lab.control / "starts").write_text("")
+            self.lab.restart_peer()
+            self._await_last_item()
+            self.type(["zlb", "result", self._job], self.later_terminal)
+            self.lab.stop_peer()
+        self.lab.shell(f"rm -r {state}; cp -a {self.lab.control}/backup {state}")
+        self.lab.restart_peer()
+
+    # Steps
+
+    def _start_older_job(self) -> None:
+        beside = self.morning.beside
+        if beside == "search":
+            if not self.lab.has_namespaces:
+                return
+            tracker = Server(Terminal(self.lab.home, {}), self.lab.home, ["env"])
+            self.lab.start_server(tracker, ["zlb", "tracker", "--data", "tracker", "--bootstrap"], "leads")
+            self._control(
+                "cancel", self._read_id(self.lab.run(["zlb", "submit", *SEARCH], self.terminal), "search")
+            )
+        elif beside:
+            words, stdin = ["zlb", "run", "--detach", *NEIGHBOUR], ""
+            if beside == "draft":
+                words, stdin = self.make_draft().make_words(self.lab.disk, "--detach")
+            self._older_job = self._read_id(self.lab.run(words, self.terminal, stdin), "older")
+            if beside == "collected job":
+                self.lab.run(["zlb", "wait", self._older_job], self.terminal)
+            else:
+                self._await_end(self._older_job)
+
+    def _submit(self, terminal: Terminal, is_first: bool = True) -> None:
+        is_previous = is_first and self.scenario.mode.by_previous_release
+        self._job = self._read_id(self.start_work(terminal, detach=True, is_previous=is_previous), "job")
+        if self.morning.beside == "draft" and is_first:
+            self.lab.run(["zlb", "wait", self._older_job], self.later_terminal)
+
+    def _read_id(self, submission: Process, variable: str) -> str:
+        if submission.code:
+            raise NotSubmitted(submission)
+        job = submission.stdout.strip()
+        self.lab.keep_in_variable(job, variable)
+        return job
+
+    def _name_job(self, is_change: bool = False) -> list[str]:
+        """A command that changes a job need not choose among several."""
+        if self.morning.calls_job == "by checkpoint":
+            return [str(self.lab.project / "c.db")]
+        is_ambiguous = is_change and (self.morning.beside or self.fault.kind == "kill submitter")
+        if self.morning.calls_job == "by id" or is_ambiguous:
+            return [self._job]
+        return []
+
+    def _collect(self, terminal: Terminal) -> Process:
+        if not isinstance(self.work, Map):
+            return self.type(["zlb", "wait", *self._name_job()], terminal)
+        if self.work.waits_first or self.morning.calls_job != "by id":
+            waited = self.type(["zlb", "wait", *self._name_job()], terminal)
+            if waited.code == KILLED:
+                return waited
+            if waited.code not in (0, 6) or (waited.code and not self.work.failure):
+                return waited
+        script = str(self.lab.project / "program.py")
+        fetched = self.lab.run(["python", script, "collect", self._job], terminal)
+        if fetched.code or not self.work.waits_first:  # otherwise zlb wait alone must have given the warnings
+            self.read_messages(fetched)
+        return fetched
+
+    def _control(self, *words: str) -> None:
+        process = self.lab.run(["zlb", *words], self.later_terminal)
+        if process.code:
+            raise Stuck(f"zlb {words[0]} has failed with exit code {process.code}: {process.stderr}")
+
+    def _await_end(self, job: str) -> None:
+        """Wait without collecting."""
+
+        def has_ended() -> bool:
+            with self.lab.unrecorded():
+                status = self.lab.run(["zlb", "status", job, "--json"], self.terminal)
+            return not status.code and json.loads(status.stdout)["status"] in (
+                "complete",
+                "failed",
+                "cancelled",
+            )
+
+        self.lab.note(
+            f"until terminal1 zlb status {job} | grep -E '^status +(complete|failed|cancelled)'; do sleep 1; done"
+        )
+        self.lab.wait_until(has_ended, f"the end of {job}", pause_s=0.4)
+
+    def _await_last_item(self) -> None:
+        key = self.work.make_key(self.work.count - 1)
+        self.lab.note(f"until grep -sqxF {shlex.quote(key)} {self.lab.control}/starts; do sleep 1; done")
+        self.lab.wait_until(lambda: key in self.list_starts(), "the start of the last item")
+
+    def _is_nothing_held(self) -> bool:
+        return not self.lab.count_processes("visit")
+
+    def _holding_last_item(self):
+        return self._holding([self.work.count - 1])
+
+    @contextmanager
+    def _holding(self, indexes) -> Iterator[None]:
+        """Meanwhile these items wait at their start."""
+        keys = {self.work.make_key(index) for index in indexes}
+        gates = [self.lab.control / f"hold-{key}" for key in sorted(keys)]
+        gates = [gate for gate in gates if not gate.exists()]
+        for gate in gates:
+            self.lab.write(gate, "")
+        yield
+        for gate in gates:
+            self.lab.remove(gate)

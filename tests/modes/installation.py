@@ -1,0 +1,55 @@
+"""A private virtual environment with one version of zlb. The checkout may change while a comparison runs."""
+
+import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+PREVIOUS_RELEASE = "d8c82628"
+LOAD_TRIPWIRE = "import os; 'TRIPWIRE' in os.environ and __import__('tripwire').install()\n"
+
+
+class Unavailable(Exception):
+    """This machine cannot provide what a mode needs."""
+
+
+def install_checkout(checkout: Path, target: Path) -> Path:
+    """Return the directory with its `python` and `zlb`."""
+    site = _make_environment(target)
+    shutil.copytree(checkout / "zlb", site / "zlb")
+    return target / "bin"
+
+
+def install_previous_release(target: Path) -> Path:
+    """Return the directory with its `python` and `zlb`."""
+    if shutil.which("git") is None:
+        raise Unavailable("the previous release needs git")
+    command = ["git", "-c", "safe.directory=*", "archive", PREVIOUS_RELEASE, "zlb"]
+    archive = subprocess.run(command, cwd=CHECKOUT, capture_output=True, check=False)
+    if archive.returncode:
+        raise Unavailable(f"the previous release, {PREVIOUS_RELEASE}, is not in this clone's history")
+    site = _make_environment(target)
+    subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
+    return target / "bin"
+
+
+def _make_environment(target: Path) -> Path:
+    """Link this interpreter and its packages, except zlb. Return the new `site-packages`."""
+    site = Path(sysconfig.get_path("purelib", "venv", {"base": str(target)}))
+    site.mkdir(parents=True)
+    for entry in Path(sysconfig.get_path("purelib")).iterdir():
+        if entry.name not in ("zlb", "__pycache__") and entry.suffix != ".pth":
+            (site / entry.name).symlink_to(entry)
+    for module in (Path(__file__).parent / "installed").glob("*.py"):
+        shutil.copy(module, site)
+    (site / "tripwire.pth").write_text(LOAD_TRIPWIRE)
+
+    interpreter = Path(sys.executable).resolve()
+    (target / "pyvenv.cfg").write_text(f"home = {interpreter.parent}\n")
+    (target / "bin").mkdir()
+    (target / "bin/python").symlink_to(interpreter)
+    (target / "bin/zlb").write_text(f"#!{target}/bin/python\nfrom zlb.cli.start import main\nmain()\n")
+    (target / "bin/zlb").chmod(0o755)
+    return site

@@ -1,0 +1,68 @@
+"""A process that has imported zlb's commands, and forks one for each request. That saves 0.3 s of CPU per command.
+
+A request is a JSON line with `words`, `directory`, `environment`, `stdin`, `stdout` and `stderr`. The reply is a
+process id. The new process is orphaned at once, so the requester, a subreaper, becomes its parent. Programs other than
+`zlb` are executed as usual.
+"""
+
+import json
+import os
+import sys
+from importlib import import_module
+
+import tripwire
+
+
+def import_commands():
+    """Load what the commands would load. A module that another version lacks only makes this less effective."""
+    from zlb.cli.main import zlb
+
+    for name in ("run", "wait", "retry"):
+        zlb.get_command(None, name)
+    package = os.path.dirname(sys.modules["zlb"].__file__)
+    for part in ("api", "jobs", "cli/output"):
+        for folder, _, names in os.walk(os.path.join(package, part)):
+            prefix = os.path.relpath(folder, os.path.dirname(package)).replace("/", ".")
+            for name in sorted(names):
+                if name.endswith(".py") and not name.startswith("_"):
+                    import_module(f"{prefix}.{name[:-3]}")
+
+
+def serve():
+    """Return in each new process, with its request."""
+    with open(os.dup(0)) as requests:
+        for line in requests:
+            middle = os.fork()
+            if middle:
+                os.waitpid(middle, 0)
+                continue
+            child = os.fork()
+            if not child:
+                return json.loads(line)
+            os.write(1, b"%d\n" % child)
+            os._exit(0)
+    sys.exit()
+
+
+def become(request):
+    os.setsid()
+    os.chdir(request["directory"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    for number, stream in enumerate(("stdin", "stdout", "stderr")):
+        descriptor = os.open(request[stream], os.O_RDWR | os.O_APPEND)
+        os.dup2(descriptor, number)
+        os.close(descriptor)
+    words = request["words"]
+    if words[0] != "zlb":
+        os.execvp(words[0], words)
+    sys.argv = words
+    tripwire.install()
+    from zlb.cli.start import main
+
+    main()
+
+
+if __name__ == "__main__":
+    import_commands()
+    become(serve())

@@ -1,0 +1,48 @@
+"""Moves this program into namespaces of its own, so that its servers, mounts and processes concern nobody else."""
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.modes.machines import ADDRESS, Lab
+
+ROOT_VARIABLE = "COMPARE_ROOT"
+"""Set for the copy of this program that runs inside the namespaces."""
+UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
+PREPARE = f'ip link set lo up && ip address add {ADDRESS}/32 dev lo && mount -t tmpfs lab "${ROOT_VARIABLE}" && "$@"'
+
+
+@contextmanager
+def open_lab(checkout: Path, patience_s: float) -> Iterator[Lab]:
+    """If namespaces are available, run this program again inside them, and exit with its code."""
+    if ROOT_VARIABLE in os.environ:
+        with _closing_lab(Path(os.environ[ROOT_VARIABLE]), checkout, True, patience_s) as lab:
+            yield lab
+        return
+    with TemporaryDirectory(prefix="zlb-") as root:
+        environment = os.environ | {ROOT_VARIABLE: root, "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
+        enter = [*UNSHARE, "sh", "-c", PREPARE, "sh"]
+        if os.geteuid():
+            enter.insert(1, "--map-root-user")
+        if shutil.which("unshare") and _succeeds([*enter, "true"], environment):
+            sys.exit(subprocess.call([*enter, sys.executable, *sys.orig_argv[1:]], env=environment))
+        with _closing_lab(Path(root), checkout, False, patience_s) as lab:
+            yield lab
+
+
+@contextmanager
+def _closing_lab(*arguments) -> Iterator[Lab]:
+    lab = Lab(*arguments)
+    try:
+        yield lab
+    finally:
+        lab.close()
+
+
+def _succeeds(command: list[str], environment: dict[str, str]) -> bool:
+    return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0

@@ -1,0 +1,246 @@
+"""Generated Python programs that map a function, with zlb or with a plain loop."""
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from textwrap import indent
+
+from tests.modes.choices import choice, flag
+from tests.modes.work import Body, Work
+
+BODIES = {
+    "pure": Body("value = len(path.name)", reads_item=False),
+    "read": Body("value = path.read_text()"),
+    "write": Body('value = Path(f"{path}.out").write_text(path.read_text() * 2)', ("**/*.out",), "own"),
+    "edit": Body('value = path.write_text(path.read_text() + "0")', ("**/*.txt",), "input"),
+    "log": Body(
+        'with open("all.log", "a") as log:\n    value = log.write(path.read_text())', ("all.log",), "log"
+    ),
+    "overwrite": Body('value = Path("last").write_text(path.read_text())', ("last",), "common"),
+    "undeclared": Body(
+        'value = Path("model.bin").write_text("weights")', writes="undeclared", reads_item=False
+    ),
+}
+
+
+@dataclass(frozen=True)
+class Feature:
+    """Something that the function uses, as pieces of the program."""
+
+    expression: str
+    """Becomes part of each result."""
+    script: str = ""
+    """At the top of the script."""
+    module: str = ""
+    """In `helper.py`, where `EDITION` stands for a number that an edit changes."""
+
+
+FEATURES = {
+    "": Feature("None"),
+    "global": Feature("RATE", "RATE = 2\nRATE += 1"),
+    "function": Feature("scale(3)", "from helper import scale", "def scale(x):\n    return x * EDITION"),
+    "variable": Feature("helper.RATE", "import helper\nhelper.RATE += 5", "RATE = EDITION"),
+    "container": Feature(
+        "get()",
+        "from helper import TABLE, get\nTABLE['x'] = 7",
+        "TABLE = {'y': EDITION}\n\n\ndef get():\n    return sorted(TABLE.items())",
+    ),
+    "eval": Feature(
+        "cut()", "from helper import cut", "CUT = EDITION\n\n\ndef cut():\n    return eval('CUT')"
+    ),
+    "subclass": Feature(
+        "find()",
+        "from helper import find",
+        "class Base:\n    pass\n\n\nclass Plugin(Base):\n    size = EDITION\n\n\n"
+        "def find():\n    return Base.__subclasses__()[0].size",
+    ),
+    "cached call": Feature(
+        "model(1)",
+        "from helper import model",
+        "import functools\n\n\nclass Model:\n    @functools.lru_cache\n    def __call__(self, x):\n"
+        "        return x * EDITION\n\n\nmodel = Model()",
+    ),
+    "environment": Feature("os.environ.get('STAGE')"),
+    "environment at import": Feature(
+        "helper.STAGE", "import helper", "import os\n\nSTAGE = os.environ.get('STAGE')"
+    ),
+    "env option": Feature("os.environ.get('STAGE')"),
+    "path": Feature("subprocess.check_output('flavour')"),
+    "decimal": Feature("str(decimal.Decimal(1) / 3)", "import decimal\ndecimal.getcontext().prec = 4"),
+    "logging": Feature(
+        "logging.info('seen')",
+        "import logging\nlogging.basicConfig(level='INFO', filename='run.log', format='%(message)s')\n"
+        "logging.getLogger('zlb').addHandler(logging.StreamHandler())\nlogging.getLogger('zlb').propagate = False",
+    ),
+}
+EFFECTS = {
+    "": "",
+    "appends": "with open('effect.txt', 'a') as file:\n    file.write('imported\\n')",
+    "truncates": "open('effect.txt', 'w').close()",
+}
+"""What `report.py` does when it is imported."""
+RESULTS = {
+    "tuple": ("", "{}", "True"),
+    "dataclass": (
+        "@dataclasses.dataclass\nclass Trial:\n    value: object",
+        "Trial({})",
+        "isinstance(result, Trial)",
+    ),
+    "enum": ("class Verdict(enum.Enum):\n    GOOD = 1", "(Verdict.GOOD, {})", "result[0] is Verdict.GOOD"),
+}
+"""A class of the script, how a result is made, and how the script recognises it."""
+
+SHOW = """\
+def show(result):
+    if isinstance(result, Exception):
+        print("failed:", result, isinstance(result, Rejected))
+    else:
+        print(repr(result), {check})
+"""
+PLAIN_LOOP = """\
+for item in sys.argv[1:]:
+    try:
+        show(work(Path(item)))
+    except Exception as error:
+        show(error)
+"""
+WITH_ZLB = """\
+action, *items = sys.argv[1:]
+with zlb.Grid({grid}) as grid:
+    if action == "collect":
+        results = grid.job(items[0]).result()
+    else:
+        paths = [{wrap}(item) for item in items]
+        results = {call}
+    if action == "submit":
+        print(results.id)
+    elif action != "unread":
+        for result in results:
+            show(result)
+"""
+
+
+@dataclass(frozen=True)
+class Map(Work):
+    """A program that maps a function over files."""
+
+    body_name: str = choice("pure", *BODIES, rate=1)
+    feature_name: str = choice("", *list(FEATURES)[1:], rate=0.8)
+    result: str = choice("tuple", "dataclass", "enum", rate=0.4)
+    effect: str = choice("", "appends", "truncates", rate=0.25)
+    calls_need_report: bool = flag(0.5)
+    """Whether the function uses the module with the effect. Otherwise it only has a local variable of that name."""
+    imports_zlb_last: bool = flag(0.4)
+    is_partial: bool = flag(0.15)
+    is_unread: bool = flag(0.12)
+    """Whether the program ignores the results."""
+    waits_first: bool = flag(0.4)
+    """Whether `zlb wait` collects a detached map before the program asks for the results."""
+
+    halt = ""
+    retries = False
+    mistake = ""
+
+    @property
+    def body(self) -> Body:
+        return BODIES[self.body_name]
+
+    @property
+    def feature(self) -> Feature:
+        return FEATURES[self.feature_name]
+
+    @property
+    def declares_files(self) -> bool:
+        return self.body.reads_item
+
+    def is_valid(self) -> bool:
+        if self.failure == "bad input" and not self.body.reads_item:
+            return False
+        if self.body.writes in ("own", "input") and self.folder not in ("here", "below", "dot", "absolute"):
+            return False  # output patterns are relative
+        if self.calls_need_report and not self.effect:
+            return False
+        if self.is_unread and self.checkpoint:
+            return False
+        return self.visits or self.failure != "busy"
+
+    def list_files(self, disk: Path) -> dict[str, str]:
+        files = {}
+        if self.body.reads_item:
+            files |= self.list_inputs(disk)
+        if self.body.writes in ("log", "common"):
+            files[self.body.outputs[0]] = "old\n"
+        return files
+
+    def list_programs(self, disk: Path) -> dict[str, str]:
+        """Return the modules. `make_script` gives the script."""
+        modules = {}
+        if self.feature.module:
+            number = (
+                "300" if self.edition == "edited" else "2"
+            )  # of another length, or Python might keep its .pyc
+            modules["helper.py"] = self.feature.module.replace("EDITION", number) + "\n"
+        if self.effect:
+            modules["report.py"] = f"{EFFECTS[self.effect]}\nTITLE = 'report'\n"
+        return modules
+
+    def make_key(self, index: int) -> str:
+        return os.path.basename(self.list_items(Path("/"))[index])
+
+    def find_output(self, disk: Path, index: int) -> str:
+        return self.list_items(disk)[index] + ".out"
+
+    def make_plain_script(self) -> str:
+        return self._make_definitions("") + PLAIN_LOOP
+
+    def make_script(self, has_grid: bool) -> str:
+        """Return a program that takes `run`, `unread` or `submit` with the items, or `collect` with a job."""
+        grid = [] if has_grid else ["1"]
+        if self.feature_name == "env option":
+            grid.append("env=['STAGE']")
+        view = "grid"
+        if self.body.outputs:
+            view = f"grid.options(outputs={self.body.outputs[0]!r})"
+        arguments = ["functools.partial(work)" if self.is_partial else "work", "paths"]
+        if not self.is_unread:
+            arguments += ["return_exceptions=True", "detach=action == 'submit'"]
+        if self.checkpoint:
+            arguments.append("checkpoint='c.db'")
+        main = WITH_ZLB.format(
+            grid=", ".join(grid),
+            wrap="zlb.File" if self.declares_files else "Path",
+            call=f"{view}.map({', '.join(arguments)})",
+        )
+        return self._make_definitions("import zlb") + main
+
+    def _make_definitions(self, import_zlb: str) -> str:
+        own = [self.feature.script]
+        if self.effect:
+            own.append(
+                "import report\nwith open('effect.txt', 'a') as file:\n    file.write('started\\n')\ndel file"
+            )
+        imports = [*own, import_zlb] if self.imports_zlb_last else [import_zlb, *own]
+        result_class, make_result, check = RESULTS[self.result]
+        parts = [
+            "import dataclasses, enum, functools, os, subprocess, sys\nfrom pathlib import Path",
+            *imports,
+            "class Rejected(Exception):\n    pass" if result_class else "Rejected = LookupError",
+            result_class,
+            "def work(path):\n" + indent(self._make_function(make_result), "    "),
+            SHOW.format(check=check),
+        ]
+        return "\n".join(part for part in parts if part)
+
+    def _make_function(self, make_result: str) -> str:
+        lines = []
+        if self.visits:
+            lines.append("if subprocess.call(['visit', path.name]):\n    raise Rejected('rejected as busy')")
+        if self.failure == "bad input":
+            lines.append("if 'bad' in path.read_text():\n    raise Rejected('rejected as bad')")
+        lines.append(self.body.text)
+        if self.calls_need_report:
+            lines.append("value = value, report.TITLE")
+        elif self.effect:
+            lines.append("report = [value]\nvalue = report")
+        lines.append("return " + make_result.format(f"(value, {self.feature.expression})"))
+        return "\n".join(lines)

@@ -1,0 +1,131 @@
+"""Starts, awaits and ends real processes. This process adopts all orphans, so none outlives its scenario."""
+
+import ctypes
+import itertools
+import json
+import os
+import select
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+PR_SET_CHILD_SUBREAPER = 36
+
+
+class Stuck(Exception):
+    """Something has not happened within the deadline."""
+
+
+class Process:
+    """A child of this process, with its output in files."""
+
+    def __init__(self, pid: int, streams: Path) -> None:
+        self.pid = pid
+        self.name = streams.name
+        self.code: int | None = None
+        self._streams = streams
+
+    @property
+    def stdout(self) -> str:
+        return self._streams.with_suffix(".stdout").read_text(errors="replace")
+
+    @property
+    def stderr(self) -> str:
+        return self._streams.with_suffix(".stderr").read_text(errors="replace")
+
+    def has_ended(self, within_s: float = 0) -> bool:
+        if self.code is not None:
+            return True
+        descriptor = os.pidfd_open(self.pid)
+        ended, _, _ = select.select([descriptor], [], [], within_s)
+        os.close(descriptor)
+        if ended:
+            self.code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        return bool(ended)
+
+    def kill(self) -> None:
+        """End it and all its descendants at once, as a power cut does."""
+        if not self.has_ended():
+            descendants = psutil.Process(self.pid).children(recursive=True)
+            os.kill(self.pid, signal.SIGKILL)
+            _kill_all(descendants)
+            self.has_ended(60)
+            wait_until(lambda: not any(map(_is_alive, descendants)), "the end of killed processes", 60)
+
+
+class Launcher:
+    """The requesting side of a zygote (`installed/zygote.py`), for one installation of zlb."""
+
+    _numbers = itertools.count()
+
+    def __init__(self, programs: Path, streams: Path) -> None:
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        self.programs = programs
+        self._streams = streams
+        self._zygote = subprocess.Popen(
+            [programs / "python", "-P", "-m", "zygote"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env={"LANG": "C.UTF-8", "HOME": str(streams)},
+            cwd=streams,
+            text=True,
+        )
+        self.pid = self._zygote.pid
+
+    def start(self, words: list[str], directory: Path, environment: dict[str, str], stdin: str) -> Process:
+        streams = self._streams / str(next(self._numbers))
+        request = {"words": words, "directory": str(directory), "environment": environment}
+        for stream, text in (("stdin", stdin), ("stdout", ""), ("stderr", "")):
+            path = streams.with_suffix(f".{stream}")
+            path.write_text(text)
+            request[stream] = str(path)
+        print(json.dumps(request), file=self._zygote.stdin, flush=True)
+        process = Process(int(self._zygote.stdout.readline()), streams)
+        wait_until(lambda: psutil.Process(process.pid).ppid() == os.getpid(), "the adoption", 60, 0.001)
+        return process
+
+
+def wait_until(holds: Callable[[], object], what: str, patience_s: float, pause_s: float = 0.02) -> None:
+    """Raise `Stuck` if it does not come true. Pauses grow, because some conditions cost a process."""
+    deadline = time.monotonic() + patience_s
+    while not holds():
+        if time.monotonic() > deadline:
+            raise Stuck(f"waited {patience_s:.0f} s for {what}")
+        time.sleep(pause_s)
+        pause_s = min(pause_s * 1.3, 2)
+
+
+def kill_strays(spared: Iterable[int]) -> None:
+    """End the children of this process, with their descendants, except those with the given ids."""
+    spared = set(spared)
+    while strays := [child for child in psutil.Process().children() if child.pid not in spared]:
+        _kill_all(strays)
+        for stray in strays:
+            os.waitpid(stray.pid, 0)
+
+
+def list_descendant_names() -> list[str]:
+    names = []
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            if _is_alive(process):
+                names.append(process.name())
+    return names
+
+
+def _kill_all(processes: list[psutil.Process]) -> None:
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+
+
+def _is_alive(process: psutil.Process) -> bool:
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False

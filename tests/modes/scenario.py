@@ -1,0 +1,176 @@
+"""A scenario is some work, a mode, a morning and a fault. A seed determines all four."""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from random import Random
+
+from tests.modes.choices import choice, draw_changes, flag, list_changes
+from tests.modes.commands import Commands
+from tests.modes.maps import Map
+from tests.modes.modes import MODES, Mode
+
+KINDS = {"commands": Commands, "map": Map}
+
+
+@dataclass(frozen=True)
+class Morning:
+    """What the user does after starting the work."""
+
+    again: str = choice("", "repeat", "repeat", "repeat", "retry", "retry", "collect", rate=0.75)
+    """A second round: the same line once more, `zlb retry`, or collecting the same job."""
+    change: str = choice("", "edit input", "remove output", "add item", "edit code", "edit code", rate=0.55)
+    """Before `repeat`."""
+    meanwhile: str = choice("", "collect early", "pause", "cancel", "run attached", rate=0.4)
+    """Between submitting and collecting. `cancel` is followed by `zlb retry`."""
+    beside: str = choice("", "collected job", "uncollected job", "draft", "draft", "search", rate=0.35)
+    """An older job. A `draft` writes the same files, and is collected just before the real job."""
+    from_elsewhere: bool = flag(0.5)
+    """Whether the job commands are typed in a terminal with another directory and environment."""
+    calls_job: str = choice("by id", "by nothing", "by nothing", "by checkpoint", rate=0.5)
+
+
+@dataclass(frozen=True)
+class Fault:
+    """What goes wrong in the first round. The user then does the obvious thing, such as repeating a command."""
+
+    kind: str = choice(
+        "",
+        *("kill submitter", "kill runner", "kill keeper", "kill collector", "kill collector"),
+        *("full disk", "keeper off", "restored keeper"),
+        rate=0.45,
+    )
+    write: int = choice(1, *range(2, 13), *range(2, 30), rate=0.97)
+    """The victim of a kill dies just before this write, if it makes so many."""
+
+
+@dataclass(frozen=True)
+class Scenario:
+    mode_name: str
+    work: Commands | Map
+    morning: Morning = field(default_factory=Morning)
+    fault: Fault = field(default_factory=Fault)
+
+    @property
+    def mode(self) -> Mode:
+        return MODES[self.mode_name]
+
+    def change(self, part: str, **values) -> "Scenario":
+        return replace(self, **{part: replace(getattr(self, part), **values)})
+
+    def make_twin(self) -> "Scenario":
+        """Return the attached, undisturbed scenario that must have the same outcomes."""
+        morning = Morning(self.morning.again, self.morning.change)
+        if self.morning.beside in ("draft", "collected job", "uncollected job"):
+            morning = replace(morning, beside=self.morning.beside)
+        twin = Scenario(self.mode.twin, self.work, morning)
+        if morning.again == "retry":
+            twin = twin.change("work", checkpoint=True).change("morning", again="repeat")
+        return twin
+
+    def to_json(self) -> str:
+        (kind,) = [name for name, kind in KINDS.items() if isinstance(self.work, kind)]
+        parts = {"mode": self.mode_name, kind: list_changes(self.work)}
+        for part in ("morning", "fault"):
+            if changes := list_changes(getattr(self, part)):
+                parts[part] = changes
+        return json.dumps(parts)
+
+    @classmethod
+    def from_json(cls, text: str) -> "Scenario":
+        parts = json.loads(text)
+        (work,) = [kind(**parts[name]) for name, kind in KINDS.items() if name in parts]
+        return cls(parts["mode"], work, Morning(**parts.get("morning", {})), Fault(**parts.get("fault", {})))
+
+    def is_valid(self) -> bool:
+        """Whether it can be played, and the manual promises one outcome for it."""
+        return self.work.is_valid() and self._fits_mode() and self._fits_morning() and self._fits_fault()
+
+    def _fits_mode(self) -> bool:
+        work, morning, mode = self.work, self.morning, self.mode
+        if isinstance(work, Map):
+            if work.waits_first and not mode.is_detached:
+                return False
+            has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
+            if has_effects_here and (mode.is_detached or mode.by_previous_release):
+                return False  # the oracle has one program, which is there while the calls run
+        elif mode.by_previous_release and (work.harmless or work.slots not in ("-j1", "-j2") or work.mistake):
+            return False
+        elif mode.peer == "far" and mode.is_detached and work.body.reads_item and not work.declares_files:
+            return False  # that keeper cannot run it
+        if mode.is_detached:
+            return True
+        is_attached_morning = replace(morning, again="", change="") == Morning() and morning.again in (
+            "",
+            "repeat",
+        )
+        return is_attached_morning and not work.mistake
+
+    def _fits_morning(self) -> bool:
+        work, morning = self.work, self.morning
+        if work.mistake and (morning != Morning() or self.fault.kind):
+            return False
+        if morning.change and morning.again != "repeat":
+            return False
+        has_own_outputs = work.body.writes == "own" and not work.has_duplicates
+        requirements = {
+            "retry": work.failure,
+            "edit input": work.body.reads_item and work.failure != "bad input",
+            "remove output": has_own_outputs and not (work.failure and work.failing_index == 0),
+            "edit code": isinstance(work, Map) and work.feature.module and work.checkpoint,
+            "collect early": work.visits and not work.halt,
+            "pause": work.visits and not work.halt,
+            "cancel": work.visits and not work.halt and (work.count == 1 or self._runs_in_order()),
+            "run attached": work.checkpoint and not work.failure and not work.halt,
+            "draft": has_own_outputs
+            and work.body_name in ("sort", "tee", "mode", "join")
+            and not work.failure,
+            "search": not self.mode.peer,
+            "by checkpoint": work.checkpoint,
+        }
+        steps = morning.again, morning.change, morning.meanwhile, morning.beside, morning.calls_job
+        return all(requirements.get(step, True) for step in steps)
+
+    def _runs_in_order(self) -> bool:
+        return isinstance(self.work, Map) or self.work.slots in ("-j1", "-P1")
+
+    def _fits_fault(self) -> bool:
+        work, mode, kind = self.work, self.mode, self.fault.kind
+        if self.fault.write != 1 and not kind.startswith("kill"):
+            return False
+        if not kind:
+            return True
+        if self.morning.meanwhile or work.halt or mode.by_previous_release:
+            return False
+        if isinstance(work, Map) and (work.effect or work.feature_name == "logging"):
+            return False
+        may_run_twice = work.body.may_repeat or work.declares_files
+        has_other_keeper = mode.is_detached and mode.peer in ("far", "shared")
+        requirements = {
+            "kill submitter": work.body.may_repeat and not self.morning.beside,
+            "kill runner": mode.is_detached and may_run_twice and work.visits,
+            "kill keeper": mode.is_detached and mode.peer and may_run_twice and work.visits,
+            "kill collector": mode.is_detached,
+            "full disk": mode.is_detached and work.declares_files and work.body.outputs,
+            "keeper off": has_other_keeper and may_run_twice and work.visits,
+            "restored keeper": has_other_keeper and work.declares_files and work.visits,
+        }
+        return bool(requirements[kind])
+
+
+def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = ()) -> Scenario:
+    """Begin with the simplest scenario, and apply each drawn change that leaves it valid.
+
+    A change whose JSON contains a text of `without` is left out.
+    """
+    rng = Random(seed)
+    weights = [3 if name in ("detached", "far-keeper") else 1 for name in modes]
+    (mode,) = rng.choices(modes, weights)
+    scenario = Scenario(mode, KINDS[rng.choice(kinds)]())
+    parts = {"work": type(scenario.work), "morning": Morning, "fault": Fault}
+    changes = [(part, change) for part, kind in parts.items() for change in draw_changes(kind, rng)]
+    for part, change in changes * 2:  # a change may need a later one
+        changed = scenario.change(part, **change)
+        if changed.is_valid() and not any(text in json.dumps(change) for text in without):
+            scenario = changed
+    return scenario
