@@ -33,6 +33,7 @@ from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.program.watched_modules import force_large_checks
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
+from zlb.calls.unread_failures import MapFailures, report_counts
 from zlb.core.ids import JobId
 from zlb.drivers.random_names import RUN_PREFIX
 from zlb.drivers.state_dir import default_state_dir
@@ -191,6 +192,7 @@ class Grid(Executor):
         if_changed: IfChanged = "error",
         progress: bool | str = False,
         version: str | None = None,
+        key: Callable[..., object] | None = None,
         detach: Literal[False] = False,
     ) -> Results[T]: ...
     @overload
@@ -204,6 +206,7 @@ class Grid(Executor):
         checkpoint: str | os.PathLike[str] | None = None,
         if_changed: IfChanged = "error",
         version: str | None = None,
+        key: Callable[..., object] | None = None,
         detach: Literal[True],
         keeper: str | None = None,
     ) -> DetachedJob: ...
@@ -221,6 +224,7 @@ class Grid(Executor):
         if_changed: IfChanged = "error",
         progress: bool | str = False,
         version: str | None = None,
+        key: Callable[..., object] | None = None,
         detach: bool = False,
         keeper: str | None = None,
     ) -> Results[Any] | TaskJob | DetachedJob:
@@ -236,6 +240,7 @@ class Grid(Executor):
         The file `checkpoint` stores each result as it arrives, and a later run computes only those that it lacks. If
         `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
         With a `version`, you vouch for the code: only that text and the arguments are compared.
+        `key` is called here with the arguments of each call, and its value identifies the item in their place.
 
         With `detach`, all of the input goes to a `keeper`, which runs the map in this program's place: by default
         another machine that stays on, or without a grid a background process. `map` then returns a `DetachedJob`.
@@ -245,7 +250,7 @@ class Grid(Executor):
         self._check_process()
         shape = chunksize, buffersize, costs, ordered, return_exceptions
         given = MapArguments(
-            iterables, timeout, *shape, checkpoint, if_changed, progress, version, detach, keeper
+            iterables, timeout, *shape, checkpoint, if_changed, progress, version, detach, keeper, key
         )
         given.check()
         if (task := find_name(fn)) is not None:
@@ -258,12 +263,14 @@ class Grid(Executor):
         given, order = given.prepare()
         if given.checkpoint is not None and options.wait is None:  # it is meant to last, and peers may reboot
             options = options._replace(wait=math.inf)
-        with self._open_checkpoint(given.checkpoint, given.if_changed, fn, given.version) as store:
+        with self._open_checkpoint(given.checkpoint, given.if_changed, fn, given) as store:
             has_journal = store is not None or self._runs_commands
             spec = pack_map(self._calls, options._replace(measures_memory=has_journal), fn)
             source = MapInput(given.iterables, spec.name, store.find if store else None)
             journal = self._open_journal(spec.name) if has_journal else None
             calls = self._make_map(self._calls, spec, source, given.buffersize, given.ordered, store, journal)
+        if not self._runs_commands:  # `zlb run` has its own report
+            calls.mapping.unread = MapFailures(spec.name)
         if journal:
             from zlb.jobs.recorder import record_attached
 
@@ -310,7 +317,7 @@ class Grid(Executor):
             rules,
             None if given.checkpoint is None else Path(given.checkpoint),
             given.if_changed,
-            lambda path, if_changed: self._open_checkpoint(path, if_changed, fn, given.version),
+            lambda path, if_changed: self._open_checkpoint(path, if_changed, fn, given),
             return_exceptions=given.return_exceptions,
         )
 
@@ -335,7 +342,7 @@ class Grid(Executor):
 
     @contextmanager
     def _open_checkpoint(
-        self, path: str | os.PathLike[str] | None, if_changed: str, function: object, version: str | None
+        self, path: str | os.PathLike[str] | None, if_changed: str, function: object, given: MapArguments
     ) -> Iterator[MapCheckpoint | None]:
         """The checkpoint stays open for the map, unless the block raises."""
         if path is None:
@@ -347,7 +354,9 @@ class Grid(Executor):
         program = self._calls.program
         force_large_checks()  # the results must belong to the values that the checkpoint records
         code = list_code(function, self._options, program)
-        checkpoint = MapCheckpoint(path, if_changed, code, version=version, program=program)
+        checkpoint = MapCheckpoint(
+            path, if_changed, code, version=given.version, program=program, key=given.key
+        )
         try:
             yield checkpoint
         except BaseException:
@@ -507,6 +516,7 @@ class Grid(Executor):
         self._calls.shutdown(wait, cancel_waiting, cancel_running)
         if tasks is not None:
             tasks.shutdown(wait, cancel_waiting, cancel_running)
+        report_counts()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

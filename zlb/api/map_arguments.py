@@ -6,7 +6,7 @@ import logging
 import math
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Literal, NamedTuple, get_args
 
 from zlb.calls.map.input_reader import order_by_cost
@@ -32,6 +32,7 @@ class MapArguments(NamedTuple):
     version: str | None = None
     detach: bool = False
     keeper: str | None = None
+    key: Callable[..., object] | None = None
 
     def check(self) -> None:
         if not isinstance(self.progress, bool | str):
@@ -40,6 +41,10 @@ class MapArguments(NamedTuple):
             raise TypeError(f"version must be a string, not {self.version!r:.40}")
         if self.version is not None and self.checkpoint is None:
             raise ValueError("version needs a checkpoint")
+        if self.key is not None and not callable(self.key):
+            raise TypeError(f"key must be a function of an item, not {self.key!r:.40}")
+        if self.key is not None and self.checkpoint is None:
+            raise ValueError("key needs a checkpoint")
         if type(self.detach) is not bool:
             raise TypeError(f"detach must be True or False, not {self.detach!r:.40}")
         if self.keeper is not None and not self.detach:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zlb.calls.packing.pickled_calls import ResultSnapshot
+from zlb.calls.unread_failures import FutureFailure
 from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
 
 T = TypeVar("T")
@@ -25,6 +26,9 @@ class Future(futures.Future[T]):
     """Shared by the calls that wait for the result."""
     _value: tuple[T] | None = None
     """The result, from just before the program can see it."""
+    _failure: FutureFailure | None = None
+    function_name = "a task"
+    """For the log, if nobody retrieves the exception."""
 
     def __init__(self, stop: Callable[[Future[T]], None], has_started: Callable[[], bool] = bool) -> None:
         super().__init__()
@@ -76,21 +80,32 @@ class Future(futures.Future[T]):
                     snapshot.take(self, value)
                 self.set_result(value)
             else:
+                self._failure = FutureFailure(self.function_name, error)
                 self.set_exception(error)
         except futures.InvalidStateError:
-            pass
+            self._dismiss_failure()
 
-    if WAITS_IGNORE_CTRL_C:
+    def _dismiss_failure(self) -> None:
+        if self._failure is not None:
+            self._failure.dismiss()
 
-        def result(self, timeout: float | None = None) -> T:
+    def result(self, timeout: float | None = None) -> T:
+        try:
             self.exception(timeout)
             return super().result()
+        finally:
+            del self  # the exception's traceback would form a cycle with this future
 
-        def exception(self, timeout: float | None = None) -> BaseException | None:
-            wait_interruptibly(
-                lambda slice_s: self.done() or bool(futures.wait([self], slice_s).done), timeout
-            )
-            return super().exception(0)
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        if WAITS_IGNORE_CTRL_C:
+            wait_interruptibly(self._wait_until_done, timeout)
+            timeout = 0
+        error = super().exception(timeout)
+        self._dismiss_failure()
+        return error
+
+    def _wait_until_done(self, timeout: float | None) -> bool:
+        return self.done() or bool(futures.wait([self], timeout).done)
 
     def __await__(self) -> Generator[Any, None, T]:
         import asyncio  # it takes longer to load than all the rest

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import CancelledError
 from typing import Any, NamedTuple
 
 from zlb.calls.packing.blobs import Blob
@@ -41,6 +42,20 @@ class MapDelivery(NamedTuple):
         if isinstance(self.results, Blob | Unpacked):
             return self.results.size
         return len(self.results) if isinstance(self.results, bytes) else 0
+
+    def count_failures(self) -> int:
+        """Return how many of the calls have failed, without unpacking. A cancelled call has not."""
+        if isinstance(self.results, Unpacked):
+            return sum(not isinstance(error, CancelledError) for error in self.results.errors.values())
+        if isinstance(self.results, BaseException):
+            return 0 if isinstance(self.results, CancelledError) else self.calls
+        return self.failed
+
+    def load_first_error(self) -> BaseException:
+        errors = self.unpack().errors
+        if not errors:  # the peer's count was wrong
+            return RuntimeError(self.last_error)
+        return errors[min(errors)]
 
     def unpack(self, warns: bool = True) -> Unpacked:
         if isinstance(self.results, Unpacked):

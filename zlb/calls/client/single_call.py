@@ -46,6 +46,7 @@ class SingleCall(Call):
         if inputs:
             self._snapshots = {index: snapshot_result(future) for index, future in inputs.items()}
         self.future: Future[Any] = Future(self._interrupt, self.has_started)
+        self.future.function_name = spec.name
         queue.begin(self)
         if queue.is_remote:
             self._tally = queue.tallies.add_call(spec.name)

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.map.input_reader import MapInput, PackedRow, Row, StoredResult
+from zlb.calls.unread_failures import MapFailures
 from zlb.core.ids import find_machine
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here
@@ -94,6 +95,8 @@ class MapBuffer:
         self.is_saving = False
         """Whether a checkpoint is open. The consumer's last step waits until all is committed."""
         self._save_error: BaseException | None = None
+        self.unread: MapFailures | None = None
+        """Set before the map starts, if failures that the consumer never gets are to be logged."""
         self.is_alone = False
         """Whether each call needs a batch, and so a delivery, of its own."""
         self.skips_cancelled = False
@@ -183,10 +186,17 @@ class MapBuffer:
             self.tally.add(delivery.calls, delivery.where, delivery.failed, delivery.last_error)
         with self._changed:
             self._out -= delivery.calls
+            self._note_failures(first, delivery)
             if not (self._is_closed or self._is_abandoned):
                 self._results[first] = delivery
                 self._result_bytes += delivery.size
             self._changed.notify_all()
+
+    def _note_failures(self, first: int, delivery: MapDelivery) -> None:
+        if self.unread and (count := delivery.count_failures()):
+            self.unread.add(first, count, delivery.load_first_error)
+            if self._is_abandoned:
+                self.unread.compact()
 
     def put_back(self, rows: CallRows) -> None:
         """Take back calls that a worker has not started because their batch was slower than expected."""
@@ -212,6 +222,8 @@ class MapBuffer:
             ]
             for first in sorted(suspects, reverse=True):
                 delivery = self._results.pop(first)
+                if self.unread:
+                    self.unread.remove(first)
                 self._result_bytes -= delivery.size
                 self._out += delivery.calls
                 self.tally.retract(delivery.calls)
@@ -353,6 +365,8 @@ class MapBuffer:
                     found, was_full = self._results.pop(first), self._is_full()
                     self._result_bytes -= found.size
                     self._taken += found.calls
+                    if self.unread:
+                        self.unread.remove(first)
                     if self._reader is not None:
                         self._changed.notify_all()
                     break
@@ -374,6 +388,8 @@ class MapBuffer:
     def finish_tally(self) -> None:
         """Also called by the consumer, so that a bar is complete before the program goes on."""
         self.tally.finish(self.is_complete)
+        if self.unread and (self._is_abandoned or self._is_closed):
+            self.unread.report()
 
     def end_saving(self, error: BaseException | None) -> None:
         """Note that the checkpoint is closed."""
@@ -397,6 +413,10 @@ class MapBuffer:
         if was_full:
             self._kick()
         self._log_lost_error()
+        if self._save_error and not self._is_closed:
+            logging.getLogger("zlb").error("%s", self._save_error)
+        if self.unread and self.is_over:
+            self.unread.report()
 
     def _log_lost_error(self) -> None:
         if self._is_abandoned and isinstance(self._end_error, Exception) and not self._is_withdrawn:

@@ -329,7 +329,8 @@ class _MapCall(Call):
         delivery = MapDelivery(
             count, returned.results, batch.where, False, returned.failed, returned.last_error
         )
-        if mapping.tally.on_finished and not returned.done + returned.failed:  # a bar needs the failures
+        needs_failures = mapping.tally.on_finished or mapping.unread  # for a bar, or for the log
+        if needs_failures and not returned.done + returned.failed:
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
         if _tells_of_discarded(returned.results) and not self._spec.options.hold_files:

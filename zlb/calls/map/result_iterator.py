@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import CancelledError
 from typing import Any, NamedTuple, TypeVar
 
 from zlb.calls.client.map_delivery import MapDelivery
@@ -16,6 +17,10 @@ class _Raised(NamedTuple):
     """Stands among results for what a call has raised."""
 
     error: BaseException
+    number: int
+
+    def load(self) -> BaseException:
+        return self.error
 
 
 class CallOutcome(NamedTuple):
@@ -64,11 +69,22 @@ class Results(Iterator[T]):
                 self._fill()
                 continue
             if type(value) is _Raised:
-                self.close()
-                if isinstance(value.error, StopIteration):  # it would look like the end of the results
-                    raise RuntimeError("a call raised StopIteration") from value.error
-                raise value.error
+                value = self._retrieve(value)
             return value  # type: ignore[no-any-return]
+
+    def _retrieve(self, raised: _Raised) -> BaseException:
+        """Return the exception of a call, or end the map with it."""
+        unread = self._mapping.unread
+        if self._return_exceptions:
+            if unread:
+                unread.remove(raised.number)
+            return raised.error
+        if unread:
+            unread.dismiss()
+        self.close()
+        if isinstance(raised.error, StopIteration):  # it would look like the end of the results
+            raise RuntimeError("a call raised StopIteration") from raised.error
+        raise raised.error
 
     def _fill(self) -> None:
         """Unpack the next batch of results, unless another thread has done so meanwhile."""
@@ -77,9 +93,12 @@ class Results(Iterator[T]):
                 return
             if (found := self._wait()) is None:
                 raise StopIteration
-            values, errors, _ = found[1].unpack()
+            first, delivery = found
+            values, errors, _ = delivery.unpack()
             for index, error in errors.items():
-                values[index] = error if self._return_exceptions else _Raised(error)
+                values[index] = raised = _Raised(error, first + index)
+                if self._mapping.unread and not isinstance(error, CancelledError):
+                    self._mapping.unread.add(raised.number, 1, raised.load)
             values.reverse()
             self._values = values
 

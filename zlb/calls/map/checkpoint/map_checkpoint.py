@@ -16,6 +16,7 @@ from typing import NamedTuple
 from zlb.calls.client.call_queue import Options
 from zlb.calls.input_files import File
 from zlb.calls.map.checkpoint.code_versions import CodeChanged, CurrentCode, RowKeys
+from zlb.calls.map.checkpoint.item_keys import KEY, ItemKeys
 from zlb.calls.map.checkpoint.store import NewRow, ResultStore, StoredRow
 from zlb.calls.map.checkpoint.stored_outputs import check_output, describe_output
 from zlb.calls.map.checkpoint.watched_inputs import WatchedInputs, describe_files, find_changed_file
@@ -80,7 +81,13 @@ class MapCheckpoint(ResultWriter):
         is_read_only: bool = False,
         version: str | None = None,
         program: ProgramTracker | None = None,
+        key: Callable[..., object] | None = None,
     ) -> None:
+        self._list_keys = hooks.list_keys if hooks else None
+        if key is not None:
+            self._list_keys = ItemKeys(key).list_keys
+            code = code | {KEY: key}
+        self._key_advice = "" if self._list_keys else "; pass key= to say what identifies an item"
         self._directory = DirectoryReader().read()
         current = CurrentCode(code, version, path)
         walk = current.walk
@@ -138,7 +145,7 @@ class MapCheckpoint(ResultWriter):
         """Return the stored result of each row, or None if the call has to run. No rows mean the end of the input."""
         if not rows:
             self._report_no_match()
-        list_keys = self._hooks.list_keys if self._hooks else None
+        list_keys = self._list_keys
         choices = [list_keys(number, row) if list_keys else (row,) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
@@ -173,7 +180,8 @@ class MapCheckpoint(ResultWriter):
             if not digest.opaque:
                 return digest
             why = f"it has a {digest.opaque[0]}"
-        self._warn("calls are not stored if their arguments cannot be compared", f"call {number}: {why}")
+        text = "calls are not stored if their arguments cannot be compared"
+        self._warn(text, f"call {number}: {why}{self._key_advice}")
         return None
 
     def _take_under_other_keys(self, rows: Sequence[Row]) -> tuple[StoredRow | None, RowDigest | None]:
@@ -203,9 +211,8 @@ class MapCheckpoint(ResultWriter):
     def _report_no_match(self) -> None:
         if self._expects_matches and self._looked_up and not self._matched:
             count = self._store.counts[self.version.number]
-            self._warn(
-                "no stored result matches the arguments of this map, so all calls run", f"it has {count:,}"
-            )
+            text = "no stored result matches the arguments of this map, so all calls run"
+            self._warn(text, f"it has {count:,}{self._key_advice}")
 
     def _load(self, stored: StoredRow) -> StoredResult | None:
         try:
