@@ -12,6 +12,7 @@ import sys
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import cached_property, partialmethod, singledispatchmethod
 from hashlib import sha256
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -35,6 +36,8 @@ from zlb.calls.worker.value_encoder import KEY_BYTES, SCALARS, ValueEncoder, joi
 
 ORDER_BYTES = 8
 FUNCTION = "the function"
+MODULE = "the module "
+"""Followed by its name, the part that stands for the whole source of a module."""
 TEXTS_MAX, PATH_LENGTH_MAX = 256, 1024
 """So many strings of one value are remembered as possible paths."""
 _REFLECTION = frozenset(("globals", "eval", "exec"))
@@ -103,6 +106,8 @@ class ValueWalk(ValueEncoder):
         """Strings that may be the paths of files which calls read."""
         self.modules: set[str] = set()
         """All modules that were met, including installed ones."""
+        self.sources: set[str] = set()
+        """The modules that have a part for their source."""
         self.late_imports: set[str] = set()
         """The program's modules that functions import. This process need not have imported them."""
         self.imports_by_name = False
@@ -110,6 +115,7 @@ class ValueWalk(ValueEncoder):
         self._cache, self._move = cache, move
         self._pending: dict[str, object] = {}
         self._whole: set[str] = set()
+        self._wrapped_methods: dict[str, object] = {}
         self._documented: list[FunctionType | type] = []
         self._reads_docs = False
 
@@ -148,6 +154,19 @@ class ValueWalk(ValueEncoder):
             self.parts["a docstring"] = join(
                 "docs", sorted(ascii(one.__doc__).encode() for one in self._documented)
             )
+
+    def add_wrapped_methods(self) -> None:
+        """Add the special methods that a decorator has turned into other objects, as `functools.cache` does.
+
+        Stored digests were made without them. So they are parts of their own, and come from a separate walk.
+        """
+        walk = type(self)(None, self._move)
+        walk._wrapped_methods = dict(self._wrapped_methods)
+        while names := sorted(walk._wrapped_methods.keys() - walk.parts.keys()):
+            walk.add(names[0], walk._wrapped_methods[names[0]])
+        self.parts = walk.parts | self.parts
+        self.opaque_parts = walk.opaque_parts | self.opaque_parts
+        self.sources |= walk.sources
 
     def digest_whole(self, value: object) -> bytes:
         self.add("", value)
@@ -230,6 +249,9 @@ class ValueWalk(ValueEncoder):
             return join(name, ())
         self.classes[name] = kind if self.classes.get(name, kind) is kind else None
         self._documented.append(kind)
+        for key, value in vars(kind).items():
+            if not _is_behaviour(key, value) and _is_wrapped_method(value):
+                self._wrapped_methods[name_variable(kind.__module__, f"{kind.__qualname__}.{key}")] = value
         attributes = {key: value for key, value in vars(kind).items() if _is_behaviour(key, value)}
         return self._encode_all(name, (type(kind), kind.__bases__, attributes))
 
@@ -319,9 +341,10 @@ class ValueWalk(ValueEncoder):
 
     def _add_sources(self, name: str) -> None:
         self.modules.add(name)
-        if name != "__main__" and f"the module {name}" not in self.parts and is_own(name):
+        if name != "__main__" and name not in self.sources and is_own(name):
             digests = digest_sources(name, self._digest_code)
-            self.parts |= {f"the module {key}": digest for key, digest in digests.items()}
+            self.parts |= {MODULE + key: digest for key, digest in digests.items()}
+            self.sources.update(digests)
 
     def _add_whole_module(self, name: str) -> None:
         """Code that passes a module on, or looks names up in it, can reach all its variables."""
@@ -370,3 +393,9 @@ def _is_behaviour(name: str, value: object) -> bool:
     if name.startswith("__") and name.endswith("__"):
         return isinstance(value, FunctionType | staticmethod | classmethod) or name.endswith("_fields__")
     return name not in _GENERATED
+
+
+def _is_wrapped_method(value: object) -> bool:
+    if issubclass(type(value), property | cached_property | partialmethod | singledispatchmethod):
+        return True
+    return callable(value) and "__wrapped__" in getattr(value, "__dict__", ())

@@ -13,15 +13,27 @@ import logging
 import os
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.program.digests import FUNCTION, ArgumentWalk, Cache, Move, RowDigest, ValueWalk, digest_files
+from zlb.calls.map.checkpoint.watched_sources import SOURCE, locate_source
+from zlb.calls.program.digests import (
+    FUNCTION,
+    MODULE,
+    ArgumentWalk,
+    Cache,
+    Move,
+    RowDigest,
+    ValueWalk,
+    digest_files,
+)
 from zlb.calls.program.legacy_digests import LegacyWalk
 from zlb.calls.program.module_state import list_changed_variables
+from zlb.calls.program.own_code import digest_code, digest_sources
 from zlb.calls.worker.installed import is_installed
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import list_some
@@ -42,7 +54,8 @@ class CodeChanged(ZlbError):
 
     def __init__(self, name: str, parts: Sequence[str]) -> None:
         remedy = (
-            'Pass if_changed="restart" to set the old results aside, or if_changed="reuse" to accept them'
+            'Pass if_changed="restart" to set the old results aside, or if_changed="reuse" to accept them. '
+            "To decide yourself when the code counts as changed, name it with version="
         )
         super().__init__(
             f"{name} was written before a change to {list_some(parts, NAMED_MAX)}. {remedy}", ExitCode.USAGE
@@ -120,9 +133,14 @@ class CurrentCode:
     def _walk_code(self, kind: type[ValueWalk], move: Move | None) -> ValueWalk:
         if (kind, move) not in self._walks:
             walk = self._walks[kind, move] = kind(None, move)
-            for name, value in self._code.items():
+            steps: dict[str, Callable[[], None]] = {
+                name: partial(walk.add, name, value) for name, value in self._code.items()
+            }
+            if kind is ValueWalk:
+                steps["a special method"] = walk.add_wrapped_methods
+            for name, step in steps.items():
                 try:
-                    walk.add(name, value)
+                    step()
                 except RecursionError:
                     if not self._is_vouched:
                         remedy = 'pass version="1" to vouch for the code yourself'
@@ -154,17 +172,47 @@ class CurrentCode:
             changes.append({name for name in parts.keys() & known.keys() if parts[name] != known[name]})
         return sorted(set.intersection(*changes), key=lambda name: (name != FUNCTION, name))
 
+    def _select_unreached(self, version: CodeVersion, changes: Sequence[str]) -> list[str]:
+        """Return the changed modules for which `WatchedInputs` warns, so that they need not be refused.
+
+        What the code uses of a module are parts of their own. That does not hold for a compiled module, nor for one
+        that the code imports itself, which this process may never have run.
+        """
+        modules = [part.removeprefix(MODULE) for part in changes if part.startswith(MODULE)]
+        if not modules:
+            return []
+        imported = {name for module in self.walk.late_imports for name in digest_sources(module, digest_code)}
+        return [
+            MODULE + module
+            for module in modules
+            if module not in imported
+            and SOURCE + module in version.inputs
+            and locate_source(module).endswith(".py")
+        ]
+
     def choose_version(
         self, stored: Sequence[CodeVersion], counts: Mapping[int, int], if_changed: str, name: str
     ) -> CodeVersion:
         """Return the version to go on with, brought up to date. `stored` begins with the latest."""
         changes = [self._list_changes(version) for version in stored]
         serious = [[part for part in parts if part not in (ORDER, CONTENTS)] for parts in changes]
+        unreached: list[list[str]] = [[] for _ in stored]
+        if [] not in serious and if_changed == "error":
+            unreached = list(map(self._select_unreached, stored, serious))
+            serious = [
+                [part for part in parts if part not in spared]
+                for parts, spared in zip(serious, unreached, strict=True)
+            ]
         if [] in serious:
             index = serious.index([])
             version = stored[index]
             self._report_doubts(version, changes[index], if_changed == "reuse", name)
-            version.parts = self.parts if version.forms[-1] != self.form else version.parts | self.parts
+            kept = {
+                part: version.parts[part] for part in unreached[index]
+            }  # so that "restart" still sees them
+            if version.forms[-1] != self.form:
+                version.parts = {}
+            version.parts |= self.parts | kept
         elif stored and if_changed == "error":
             raise CodeChanged(name, serious[0])
         elif stored and if_changed == "reuse":

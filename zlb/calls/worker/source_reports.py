@@ -1,0 +1,89 @@
+"""Tells the submitter which of the user's files this worker has imported, so that a checkpoint can watch them.
+
+The program need not have imported them: a call may load a plug-in, or a class that a configuration file names.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from zlb.calls.worker.installed import is_installed
+from zlb.calls.worker.results import notices
+
+SOURCE_MARK = "@"
+"""A report's entry is `@module:path=digest`."""
+SOURCES_MAX = 10_000
+"""A volunteer could invent any number."""
+
+
+class ImportedFile(NamedTuple):
+    digest: str
+    """Of its bytes. Empty if it was edited after the import, so that it equals no file."""
+    path: str
+    """Empty unless the worker ran on the submitter's machine."""
+
+
+def digest_bytes(content: bytes) -> str:
+    from hashlib import sha256  # most scripts have no modules
+
+    return sha256(content).hexdigest()[:16]
+
+
+def find_own_file(name: str) -> str:
+    """Return the file of an imported module of the user's, and an empty text for any other name."""
+    if name.partition(".")[0] in ("zlb", "__mp_main__"):
+        return ""
+    try:  # an ordinary attribute access would load a lazy module
+        path = object.__getattribute__(sys.modules.get(name), "__dict__").get("__file__")
+    except AttributeError:
+        return ""
+    if type(path) is not str or is_installed(path):
+        return ""
+    return path
+
+
+def note_source(sources: dict[str, ImportedFile], entry: str, digest: str, where: str) -> None:
+    """In the submitter: add an entry of a report to `sources`. `where` is the peer that sent it, if any."""
+    module, _, escaped = entry.removeprefix(SOURCE_MARK).partition(":")
+    path = ""
+    if not where:
+        path = escaped.encode().decode("unicode_escape")
+    if len(sources) < SOURCES_MAX:
+        sources.setdefault(module, ImportedFile(digest, path))
+
+
+class SourceReporter:
+    """An entry of `sys.meta_path` that finds nothing. It only notes which imports begin."""
+
+    def __init__(self, send: Callable[[dict[str, str]], None]) -> None:
+        self._send = send
+        self._began_wall_ns: dict[str, int] = {}
+        """By module, for the imports of the running batch."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        if not self._began_wall_ns:
+            notices.before_next.append(self._report)
+        self._began_wall_ns.setdefault(name, time.time_ns())
+
+    def _report(self) -> None:
+        imports = self._began_wall_ns
+        self._began_wall_ns = {}
+        entries = {}
+        for module, began_wall_ns in imports.items():
+            if not (path := find_own_file(module)):
+                continue
+            try:
+                with open(path, "rb") as file:
+                    digest = digest_bytes(file.read())
+                    edited_wall_ns = os.fstat(file.fileno()).st_mtime_ns
+            except OSError:  # it is in a ZIP file, or was deleted
+                continue
+            if began_wall_ns < edited_wall_ns <= time.time_ns():
+                digest = ""
+            escaped = path.encode("unicode_escape").decode().replace(" ", r"\x20").replace("=", r"\x3d")
+            entries[f"{SOURCE_MARK}{module}:{escaped}"] = digest
+        self._send(entries)
