@@ -160,7 +160,10 @@ class RemoteKeeperCalls(KeeperCalls):
         from zlb.calls.client.call_queue import DEFAULT_OPTIONS
         from zlb.calls.client.single_call import SingleCall
 
-        return SingleCall(self._queue, DEFAULT_OPTIONS, function, arguments, {}).future
+        future = SingleCall(self._queue, DEFAULT_OPTIONS, function, arguments, {}).future
+        # Callers report the first failure and drop the calls behind it, which must not be logged as unread.
+        future.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        return future
 
     def close(self) -> None:
         self._queue.shutdown(wait=True, cancel_waiting=True, cancel_running=True)

@@ -11,6 +11,7 @@ from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.environment import NamedVariables
 from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.reports import digest_text
+from zlb.calls.worker.source_reports import SOURCE_MARK, ImportedFile, note_source
 
 VARIABLES_MAX = 1024
 """A volunteer could invent any number."""
@@ -31,12 +32,16 @@ class WorkerReports:
         """Is told the digest of a module's variable in a worker."""
         self.compares_modules = False
         """Local workers import what a fresh import on this machine does, so only others report their variables."""
+        self.sources: dict[str, ImportedFile] = {}
+        """The user's files that workers have imported, by module."""
         self.env = env
         report_receivers[self.address] = self
 
     def receive(self, digests: dict[str, str], where: str) -> None:
         for name, digest in digests.items():
-            if not name.startswith("$"):
+            if name.startswith(SOURCE_MARK):
+                note_source(self.sources, name, digest, where)
+            elif not name.startswith("$"):
                 self.on_variable(name, digest, where)
             elif (
                 name[1:] not in (*WORKER_VARIABLES, *self.env.names) and len(self.environment) < VARIABLES_MAX
@@ -86,6 +91,7 @@ class LateReports:
         self.environment: dict[str, str] = {}
         """As in `WorkerReports`."""
         self.differing: set[str] = set()
+        self.sources: dict[str, ImportedFile] = {}
 
     def listen(self) -> None:
         report_receivers[self._expected.address] = self
@@ -96,6 +102,8 @@ class LateReports:
             if variable and digest not in (variable.digest, variable.digest_with_env):
                 self.differing.add(variable.name)
                 warn_once(variable.name, explain_variable(variable.name, where))
+            elif entry.startswith(SOURCE_MARK):
+                note_source(self.sources, entry, digest, where)
             elif entry.startswith("$") and entry.isascii():
                 self._compare(entry[1:], digest, where)
 

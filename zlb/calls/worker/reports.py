@@ -2,7 +2,7 @@
 
 The comparison happens there because the submitter's values may be secrets, and even their digests stay at home. A
 report is a notice with the words `REPORT_MARK`, the grid's address, and `name=digest` for each value. An environment
-variable's name begins with `$`.
+variable's name begins with `$`, and an imported file's with `@`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_variables import read_variable
 from zlb.calls.worker.results import REPORT_MARK, notices
+from zlb.calls.worker.source_reports import SourceReporter
 from zlb.drivers.system.gpus import list_assigned_variables
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class ValueReporter:
             return
         self._address, self._environment = address, dict(os.environ)
         self._read.update(list_assigned_variables())
+        sys.meta_path.insert(0, SourceReporter(self.send))
         kind: Any = type(os.environ)
         get_item, iterate = kind.__getitem__, kind.__iter__
 
