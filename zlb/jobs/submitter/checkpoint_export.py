@@ -20,6 +20,7 @@ from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.calls.map.checkpoint.store import NewRow, ResultStore
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.calls.map.checkpoint.watched_inputs import DIFFERED, ENVIRONMENT, VARIABLE, describe_files
+from zlb.calls.map.checkpoint.watched_sources import describe_reported
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.program.digests import RowDigest
 from zlb.calls.worker.pickling import dump_by_value
@@ -107,6 +108,7 @@ def export_results(collected: Collected, path: str | os.PathLike[str], summary: 
         if reports := collected.reports:
             version.inputs |= {ENVIRONMENT + name: [digest] for name, digest in reports.environment.items()}
             version.inputs |= {VARIABLE + name: [DIFFERED] for name in reports.differing}
+            version.inputs |= describe_reported(reports.sources, version.inputs)
         store.write_version(version)
         store.commit()
     return exported
