@@ -57,7 +57,7 @@ class Commands(Work):
     source: str = choice(":::", "stdin", "::::", "table", "table of tabs", rate=0.25)
     tag: bool = flag(0.15)
     retries: bool = flag(0.15)
-    halt: str = choice("", "soon,fail=1", "now,fail=1", "soon,success=1", "soon,success=2", rate=0.2)
+    halt: str = choice("", "soon,fail=1", "now,fail=1", "soon,success=1", "soon,success=2", rate=0.3)
     slots: str = choice("-j1", "-j2", "-P1", "-j+0", "-j90%", rate=0.2)
     harmless: str = choice("", *HARMLESS, rate=0.06)
     mistake: str = choice("", "label", "input", rate=0.05)

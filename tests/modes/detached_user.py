@@ -1,18 +1,16 @@
 """A user who detaches the work, and collects it in the morning."""
 
-import json
 import os
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.modes.attached_user import KILLED, NEIGHBOUR, AttachedUser
-from tests.modes.machines import Server, Terminal
+from tests.modes.machines import Terminal
 from tests.modes.maps import Map
 from tests.modes.outcomes import Outcome
 from tests.modes.processes import Process, Stuck
 
-SEARCH = ["--tracker", "127.0.0.1:7101", "--algo", "sleep", "--range", ":1", "--all", "--detach"]
 STATE = ".local/state/zlb"
 
 
@@ -77,20 +75,20 @@ class DetachedUser(AttachedUser):
             self._submit(self.terminal)
             self._control("pause", *self._name_job(is_change=True))
         if self.lab.run(["zlb", "resume", self._job], self.later_terminal).code:
-            self._await_end(self._job)  # items that had started may have finished it
+            self.lab.await_end(self._job)  # items that had started may have finished it
 
     def _cancel(self) -> None:
         with self._holding_last_item():
             self._submit(self.terminal)
             self._await_last_item()
             self._control("cancel", *self._name_job(is_change=True))
-            self._await_end(self._job)
+            self.lab.await_end(self._job)
             self.lab.wait_until(self._is_nothing_held, "the end of the cancelled item")
         self._control("retry", self._job)
 
     def _run_attached(self) -> None:
         self._submit(self.terminal)
-        self._await_end(self._job)
+        self.lab.await_end(self._job)
         self.start_work(self.terminal)
 
     def _kill_submitter(self) -> None:
@@ -133,7 +131,7 @@ class DetachedUser(AttachedUser):
 
     def _full_disk(self) -> None:
         self._submit(self.terminal)
-        self._await_end(self._job)
+        self.lab.await_end(self._job)
         usage = os.statvfs(self.lab.disk)
         self.lab.note("# The user's disk is a tmpfs.")
         self.lab.shell(f"mount -o remount,nr_blocks={usage.f_blocks - usage.f_bfree} {self.lab.disk}")
@@ -172,13 +170,8 @@ class DetachedUser(AttachedUser):
     def _start_older_job(self) -> None:
         beside = self.morning.beside
         if beside == "search":
-            if not self.lab.has_namespaces:
-                return
-            tracker = Server(Terminal(self.lab.home, {}), self.lab.home, ["env"])
-            self.lab.start_server(tracker, ["zlb", "tracker", "--data", "tracker", "--bootstrap"], "leads")
-            self._control(
-                "cancel", self._read_id(self.lab.run(["zlb", "submit", *SEARCH], self.terminal), "search")
-            )
+            self.lab.start_tracker()
+            self._control("cancel", self._read_id(self.lab.submit_search(), "search"))
         elif beside:
             words, stdin = ["zlb", "run", "--detach", *NEIGHBOUR], ""
             if beside == "draft":
@@ -187,7 +180,7 @@ class DetachedUser(AttachedUser):
             if beside == "collected job":
                 self.lab.run(["zlb", "wait", self._older_job], self.terminal)
             else:
-                self._await_end(self._older_job)
+                self.lab.await_end(self._older_job)
 
     def _submit(self, terminal: Terminal, is_first: bool = True) -> None:
         is_previous = is_first and self.scenario.mode.by_previous_release
@@ -230,23 +223,6 @@ class DetachedUser(AttachedUser):
         process = self.lab.run(["zlb", *words], self.later_terminal)
         if process.code:
             raise Stuck(f"zlb {words[0]} has failed with exit code {process.code}: {process.stderr}")
-
-    def _await_end(self, job: str) -> None:
-        """Wait without collecting."""
-
-        def has_ended() -> bool:
-            with self.lab.unrecorded():
-                status = self.lab.run(["zlb", "status", job, "--json"], self.terminal)
-            return not status.code and json.loads(status.stdout)["status"] in (
-                "complete",
-                "failed",
-                "cancelled",
-            )
-
-        self.lab.note(
-            f"until terminal1 zlb status {job} | grep -E '^status +(complete|failed|cancelled)'; do sleep 1; done"
-        )
-        self.lab.wait_until(has_ended, f"the end of {job}", pause_s=0.4)
 
     def _await_last_item(self) -> None:
         key = self.work.make_key(self.work.count - 1)

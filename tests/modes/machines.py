@@ -15,7 +15,7 @@ import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -113,7 +113,7 @@ class Lab:
         self.peer_kind = peer_kind
         self.script = []
         self._variables = {}
-        self._kill_strays()
+        self.kill_strays()
         for folder in (self.project, self.disk / "elsewhere", self.control, self.root / "laptop/home-"):
             shutil.rmtree(folder, ignore_errors=True)
         if peer_kind and peer_kind not in self._peers:
@@ -143,17 +143,31 @@ class Lab:
         listing = self.run(["zlb", "jobs", "--json"], self.open_terminal())
         return [json.loads(line) for line in listing.stdout.splitlines()]
 
+    def await_end(self, job: str) -> None:
+        """Wait for a job without collecting it."""
+        ends = ("complete", "failed", "cancelled")
+
+        def has_ended() -> bool:
+            with self.unrecorded():
+                status = self.run(["zlb", "status", job, "--json"], self.open_terminal())
+            return status.code == 0 and json.loads(status.stdout)["status"] in ends
+
+        self.wait_until(has_ended, f"the end of {job}", pause_s=0.4)
+        self.note(f"sleep 5  # until {job} has ended")
+
     def _forget_jobs(self) -> bool:
         if self.peer.process.has_ended() or self.peer.is_supervised:
             return False
         detached = [job["job"] for job in self.list_jobs() if job.get("keeper")]
         return all(self.run(["zlb", "forget", job], self.open_terminal()).code == 0 for job in detached)
 
-    def _kill_strays(self) -> None:
+    def kill_strays(self, spared: Sequence[Process] = ()) -> None:
+        """End all processes but the peers and those given."""
+        spared = [*spared, *(peer.process for peer in self._peers.values())]
         launchers = [launcher.pid for launcher in (self._current, self._previous) if launcher]
-        kill_strays(launchers + [peer.process.pid for peer in self._peers.values()])
+        kill_strays(launchers + [process.pid for process in spared])
         for path in (self.root / "streams").iterdir():
-            if path.is_file() and path.stem not in {peer.process.name for peer in self._peers.values()}:
+            if path.is_file() and path.stem not in {process.name for process in spared}:
                 path.unlink()
 
     # Files
@@ -167,6 +181,7 @@ class Lab:
 
     def keep_in_variable(self, value: str, name: str) -> None:
         """Record that the last command has printed this value, which differs in each run."""
+        name += str(len(self._variables) + 1)
         self.script[-1] = f"{name}=$({self.script[-1]})"
         self._variables[value] = name
 
@@ -272,8 +287,8 @@ class Lab:
 
     # Grids
 
-    def start_server(self, server: Server, words: list[str], sign: str, **variables: str) -> None:
-        terminal = Terminal(server.terminal.directory, variables)
+    def _start_server(self, server: Server, words: list[str], sign: str, **variables: str) -> None:
+        terminal = Terminal(server.terminal.directory, {"PYTHONHASHSEED": "0", **variables})
         server.process = process = self.start([*server.prefix, *words], terminal, home=server.home)
         self.note("sleep 5")
         wait_until(
@@ -284,6 +299,30 @@ class Lab:
         if process.has_ended():
             raise Stuck(f"a server has not started: {process.stderr[-600:]}")
 
+    def start_tracker(self) -> Process:
+        """Start it at the default address, or again with its data."""
+        if not self.has_namespaces:
+            raise Unavailable("a tracker needs namespaces")
+        tracker = Server(Terminal(self.home, {}), self.home, ["env"])
+        self._start_server(tracker, ["zlb", "tracker", "--data", "tracker", "--bootstrap"], "leads")
+        return tracker.process
+
+    def submit_search(self) -> Process:
+        """No peer knows the tracker, so the search stays open."""
+        words = [
+            "zlb",
+            "submit",
+            "--tracker",
+            "127.0.0.1:7101",
+            "--algo",
+            "sleep",
+            "--range",
+            ":1",
+            "--all",
+            "--detach",
+        ]
+        return self.run(words, self.open_terminal())
+
     def stop_peer(self) -> None:
         self.note("# The peer's machine loses power.")
         self.peer.process.kill()
@@ -291,7 +330,7 @@ class Lab:
     def restart_peer(self, **variables: str) -> None:
         self.peer.process.kill()
         self.peer.is_supervised = False
-        self.start_server(self.peer, ["zlb", "peer", *self._list_peer_options()], "listening", **variables)
+        self._start_server(self.peer, ["zlb", "peer", *self._list_peer_options()], "listening", **variables)
 
     def _list_peer_options(self) -> list[str]:
         endpoint = f"tcp://{ADDRESS}:{PORTS[self.peer_kind]}"
@@ -308,7 +347,7 @@ class Lab:
             prefix = ["unshare", "-umpf", "--mount-proc", "sh", "-c", first_process, "sh"]
         self.make_folders(self.home / "tmp", home / "tmp")
         peer = self._peers[kind] = Server(Terminal(home, {}), home, prefix)
-        self.start_server(peer, ["zlb", "grid", "create", *self._list_peer_options()], "listening")
+        self._start_server(peer, ["zlb", "grid", "create", *self._list_peer_options()], "listening")
         if kind != "own":
             invite = self.run(["zlb", "grid", "invite", "--own", "--json"], peer.terminal, home=home)
             invitation = json.loads(invite.stdout)["invitation"]
@@ -321,6 +360,6 @@ class Lab:
     def _discard_grid(self) -> None:
         peer = self._peers.pop(self.peer_kind)
         peer.process.kill()
-        self._kill_strays()
+        self.kill_strays()
         for home in {peer.home, self.home}:
             shutil.rmtree(home)

@@ -127,12 +127,12 @@ class Map(Work):
     body_name: str = choice("pure", *BODIES, rate=1)
     feature_name: str = choice("", *list(FEATURES)[1:], rate=0.8)
     result: str = choice("tuple", "dataclass", "enum", rate=0.4)
-    effect: str = choice("", "appends", "truncates", rate=0.25)
+    effect: str = choice("", "appends", "truncates", rate=0.4)
     calls_need_report: bool = flag(0.5)
     """Whether the function uses the module with the effect. Otherwise it only has a local variable of that name."""
     imports_zlb_last: bool = flag(0.4)
     is_partial: bool = flag(0.15)
-    is_unread: bool = flag(0.12)
+    is_unread: bool = flag(0.3)
     """Whether the program ignores the results."""
     waits_first: bool = flag(0.4)
     """Whether `zlb wait` collects a detached map before the program asks for the results."""

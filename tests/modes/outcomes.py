@@ -30,11 +30,11 @@ class Outcome:
 @dataclass(frozen=True)
 class Difference:
     aspect: str
-    """`exit code`, `stdout`, `file`, `starts`, `rows`, `warning` or `progress`."""
+    """`exit code`, `stdout`, `file`, `starts`, `rows`, `warning`, `progress` or `result`."""
     expected: object
     actual: object
     name: str = ""
-    """Of the file."""
+    """Of the file or the example."""
     round: int = 1
     said: str = ""
     """The stderr of zlb up to this round."""

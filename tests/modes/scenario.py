@@ -11,6 +11,7 @@ from tests.modes.maps import Map
 from tests.modes.modes import MODES, Mode
 
 KINDS = {"commands": Commands, "map": Map}
+CANDIDATES = 8
 
 
 @dataclass(frozen=True)
@@ -21,7 +22,7 @@ class Morning:
     """A second round: the same line once more, `zlb retry`, or collecting the same job."""
     change: str = choice("", "edit input", "remove output", "add item", "edit code", "edit code", rate=0.55)
     """Before `repeat`."""
-    meanwhile: str = choice("", "collect early", "pause", "cancel", "run attached", rate=0.4)
+    meanwhile: str = choice("", "collect early", "pause", "cancel", "run attached", rate=0.3)
     """Between submitting and collecting. `cancel` is followed by `zlb retry`."""
     beside: str = choice("", "collected job", "uncollected job", "draft", "draft", "search", rate=0.35)
     """An older job. A `draft` writes the same files, and is collected just before the real job."""
@@ -37,8 +38,8 @@ class Fault:
     kind: str = choice(
         "",
         *("kill submitter", "kill runner", "kill keeper", "kill collector", "kill collector"),
-        *("full disk", "keeper off", "restored keeper"),
-        rate=0.45,
+        *("full disk", "keeper off", "keeper off", "restored keeper", "restored keeper", "kill keeper"),
+        rate=0.6,
     )
     write: int = choice(1, *range(2, 13), *range(2, 30), rate=0.97)
     """The victim of a kill dies just before this write, if it makes so many."""
@@ -159,18 +160,32 @@ class Scenario:
 
 
 def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = ()) -> Scenario:
-    """Begin with the simplest scenario, and apply each drawn change that leaves it valid.
+    """Leave out each choice whose JSON contains a text of `without`.
 
-    A change whose JSON contains a text of `without` is left out.
+    Most mornings and faults need a certain kind of work. So several pieces of work are drawn, and the first that allows
+    the most of them is taken.
     """
     rng = Random(seed)
+
+    def draw(part: str, kind: type) -> list[tuple[str, dict]]:
+        changes = draw_changes(kind, rng)
+        return [(part, one) for one in changes if not any(text in json.dumps(one) for text in without)]
+
     weights = [3 if name in ("detached", "far-keeper") else 1 for name in modes]
     (mode,) = rng.choices(modes, weights)
-    scenario = Scenario(mode, KINDS[rng.choice(kinds)]())
-    parts = {"work": type(scenario.work), "morning": Morning, "fault": Fault}
-    changes = [(part, change) for part, kind in parts.items() for change in draw_changes(kind, rng)]
-    for part, change in changes * 2:  # a change may need a later one
+    kind = KINDS[rng.choice(kinds)]
+    events = draw("morning", Morning) + draw("fault", Fault)
+    rng.shuffle(events)
+    candidates = [_apply(Scenario(mode, kind()), draw("work", kind) + events) for _ in range(CANDIDATES)]
+    return max(
+        candidates, key=lambda one: (one.is_valid(), len(list_changes(one.morning)) + bool(one.fault.kind))
+    )
+
+
+def _apply(scenario: Scenario, changes: list[tuple[str, dict]]) -> Scenario:
+    """Make each change that leaves the scenario valid."""
+    for part, change in changes * 3:  # a change may need a later one
         changed = scenario.change(part, **change)
-        if changed.is_valid() and not any(text in json.dumps(change) for text in without):
+        if changed.is_valid():
             scenario = changed
     return scenario
