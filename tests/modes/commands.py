@@ -85,6 +85,10 @@ class Commands(Work):
             return False
         return self.visits or self.failure != "busy"
 
+    def suits_previous_release(self) -> bool:
+        has_new_option = self.harmless or self.slots not in ("-j1", "-j2") or self.source == "table of tabs"
+        return not (has_new_option or self.mistake or self.body_name in ("scratch", "fallback"))
+
     def list_files(self, disk: Path) -> dict[str, str]:
         files = {}
         if self.body.reads_item:

@@ -73,7 +73,7 @@ def worker_imports_the_modules_that_it_needs(scenario: Scenario, difference: Dif
     work = scenario.work
     if not (isinstance(work, Map) and work.calls_need_report):
         return False
-    if difference.aspect == "file" and difference.name.endswith("effect.txt"):
+    if difference.aspect == "file" and difference.name.endswith("effect.lst"):
         return scenario.mode.peer != "far"
     return False
 

@@ -75,8 +75,8 @@ FEATURES = {
 }
 EFFECTS = {
     "": "",
-    "appends": "with open('effect.txt', 'a') as file:\n    file.write('imported\\n')",
-    "truncates": "open('effect.txt', 'w').close()",
+    "appends": "with open('effect.lst', 'a') as file:\n    file.write('imported\\n')",
+    "truncates": "open('effect.lst', 'w').close()",
 }
 """What `report.py` does when it is imported."""
 RESULTS = {
@@ -217,7 +217,7 @@ class Map(Work):
         own = [self.feature.script]
         if self.effect:
             own.append(
-                "import report\nwith open('effect.txt', 'a') as file:\n    file.write('started\\n')\ndel file"
+                "import report\nwith open('effect.lst', 'a') as file:\n    file.write('started\\n')\ndel file"
             )
         imports = [*own, import_zlb] if self.imports_zlb_last else [import_zlb, *own]
         result_class, make_result, check = RESULTS[self.result]

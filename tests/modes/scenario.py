@@ -95,7 +95,7 @@ class Scenario:
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
             if has_effects_here and (mode.is_detached or mode.by_previous_release):
                 return False  # the oracle has one program, which is there while the calls run
-        elif mode.by_previous_release and (work.harmless or work.slots not in ("-j1", "-j2") or work.mistake):
+        elif mode.by_previous_release and not work.suits_previous_release():
             return False
         elif mode.peer == "far" and mode.is_detached and work.body.reads_item and not work.declares_files:
             return False  # that keeper cannot run it
@@ -113,6 +113,8 @@ class Scenario:
             return False
         if morning.change and morning.again != "repeat":
             return False
+        if "success" in work.halt and morning.again in ("repeat", "retry"):
+            return False  # the manual does not say whether earlier successes count
         has_own_outputs = work.body.writes == "own" and not work.has_duplicates
         requirements = {
             "retry": work.failure,
@@ -122,7 +124,9 @@ class Scenario:
             "collect early": work.visits and not work.halt,
             "pause": work.visits and not work.halt,
             "cancel": work.visits and not work.halt and (work.count == 1 or self._runs_in_order()),
-            "run attached": work.checkpoint and not work.failure and not work.halt,
+            "run attached": work.checkpoint
+            and not (work.failure or work.halt)
+            and morning.calls_job == "by id",
             "draft": has_own_outputs
             and work.body_name in ("sort", "tee", "mode", "join")
             and not work.failure,

@@ -12,11 +12,14 @@ import sqlite3
 import sys
 
 CHANGES = {"os.rename", "os.remove", "os.utime", "os.mkdir", "os.truncate", "os.rmdir", "os.link", "os.chmod"}
+_installed_in = []
+"""Python reads the `.pth` files of a virtual environment twice."""
 
 
 def install():
-    if "TRIPWIRE" not in os.environ:
+    if "TRIPWIRE" not in os.environ or _installed_in == [os.getpid()]:
         return
+    _installed_in[:] = [os.getpid()]
     wire = json.loads(os.environ.pop("TRIPWIRE"))
     if wire["in_child"]:
         os.environ["TRIPWIRE"] = json.dumps(wire | {"in_child": False})
