@@ -13,7 +13,7 @@ BODIES = {
     "print": Body("cat {}"),
     "words": Body("echo {} {/.} {#}", reads_item=False),
     "fallback": Body("no-such-program {/} 2>/dev/null || echo none for {/}", reads_item=False),
-    "computed name": Body("cat $(printf 'r%s' ef) 2>/dev/null | wc -l", reads_item=False),
+    "computed name": Body("echo {#}; cat $(printf 'r%s' ef) 2>/dev/null | wc -l", reads_item=False),
     "scratch": Body("sort {} > sorted; uniq sorted | wc -l", writes="undeclared"),
     "sort": Body("sort {} > {}.out", ("{}.out",), "own"),
     "tee": Body("cat {} | tee {.}.out", ("{.}.out",), "own"),
@@ -60,7 +60,7 @@ class Commands(Work):
     halt: str = choice("", "soon,fail=1", "now,fail=1", "soon,success=1", "soon,success=2", rate=0.3)
     slots: str = choice("-j1", "-j2", "-P1", "-j+0", "-j90%", rate=0.2)
     harmless: str = choice("", *HARMLESS, rate=0.06)
-    mistake: str = choice("", "label", "input", rate=0.05)
+    mistake: str = choice("", "label", "input", rate=0.02)
     """What `--detach` must report before its user leaves."""
 
     @property

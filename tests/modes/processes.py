@@ -85,7 +85,10 @@ class Launcher:
             path.write_text(text)
             request[stream] = str(path)
         print(json.dumps(request), file=self._zygote.stdin, flush=True)
-        process = Process(int(self._zygote.stdout.readline()), streams)
+        reply = self._zygote.stdout.readline()
+        if not reply:
+            raise SystemExit("zlb cannot be imported: see the traceback above")
+        process = Process(int(reply), streams)
         wait_until(lambda: psutil.Process(process.pid).ppid() == os.getpid(), "the adoption", 60, 0.001)
         return process
 

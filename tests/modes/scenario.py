@@ -181,9 +181,13 @@ def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequen
     events = draw("morning", Morning) + draw("fault", Fault)
     rng.shuffle(events)
     candidates = [_apply(Scenario(mode, kind()), draw("work", kind) + events) for _ in range(CANDIDATES)]
-    return max(
-        candidates, key=lambda one: (one.is_valid(), len(list_changes(one.morning)) + bool(one.fault.kind))
-    )
+    return max(candidates, key=_rate)
+
+
+def _rate(scenario: Scenario) -> tuple:
+    """A mistake ends a scenario before its morning, so it would never win by its events."""
+    events = len(list_changes(scenario.morning)) + bool(scenario.fault.kind)
+    return scenario.is_valid(), bool(scenario.work.mistake), events
 
 
 def _apply(scenario: Scenario, changes: list[tuple[str, dict]]) -> Scenario:

@@ -1,0 +1,32 @@
+name: compare
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  fresh-seeds:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { subject: scenarios, seeds: 1000 }
+          - { subject: jobs, seeds: 50 }
+          - { subject: examples, seeds: 200 }
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init # the machines are namespaces
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # some scenarios begin with the previous release
+      - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends iproute2
+      - if: matrix.subject == 'examples'
+        run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet scipy sympy scikit-learn
+      - run: bin/compare ${{ matrix.subject }} --first $((GITHUB_RUN_NUMBER * 1000)) --seeds ${{ matrix.seeds }}
