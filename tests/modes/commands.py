@@ -71,6 +71,12 @@ class Commands(Work):
     def declares_files(self) -> bool:
         return self.files == "sent"
 
+    @property
+    def needs_directory(self) -> bool:
+        """Whether it names a path that it does not send, or asks for the submitter's directory."""
+        names_path = self.body.reads_item or self.folder not in ("here", "below")
+        return self.files == "workdir" or (names_path and not self.declares_files)
+
     def is_valid(self) -> bool:
         depends_on_order = (
             self.halt or self.has_duplicates or self.body.writes in ("log", "common", "undeclared")

@@ -65,8 +65,7 @@ def another_machine_has_its_own_environment(scenario: Scenario, difference: Diff
     if isinstance(work, Map):
         is_warned = work.feature_name.startswith("environment") and "STAGE" in difference.said
         return is_warned or work.feature_name == "path"
-    in_submitters_directory = work.files == "workdir" or (work.body.reads_item and not work.files)
-    return work.setting in ("unnamed", "path") and not in_submitters_directory
+    return work.setting in ("unnamed", "path") and not work.needs_directory
 
 
 def worker_imports_the_modules_that_it_needs(scenario: Scenario, difference: Difference) -> bool:

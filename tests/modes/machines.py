@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.modes.installation import Unavailable, install_checkout, install_previous_release
+from tests.modes.installation import PREVIOUS_RELEASE, Unavailable, install_checkout, install_previous_release
 from tests.modes.processes import Launcher, Process, Stuck, kill_strays, list_descendant_names, wait_until
 
 PORTS = {"own": 7411, "far": 7412, "shared": 7413}
@@ -81,13 +81,12 @@ class Lab:
         if has_namespaces:
             subprocess.run(["mount", "-t", "tmpfs", "disk", self.disk], check=True)
         self._current = Launcher(install_checkout(checkout, root / "current"), root / "streams")
+        self._program_scripts: dict[str, list[str]] = {}
         for name, text in PROGRAMS.items():
+            self.script = []
             self.write(root / name, f"#!/bin/sh\n{text.format(control=self.control)}\n")
             self.shell(f"chmod +x {root / name}")
-        self._setup_script = [
-            f"mkdir -p {root}/current; ln -s $PWD/.venv/bin {root}/current/bin",
-            *self.script,
-        ]
+            self._program_scripts[name] = self.script
 
     @property
     def home(self) -> Path:
@@ -133,11 +132,21 @@ class Lab:
         kill_strays([])
 
     def make_script(self) -> str:
-        lines = [*self._setup_script, *self.script]
-        text = "\n".join(["# As root in the checkout: unshare -nmpf --mount-proc bash SCRIPT", *lines])
-        if self.peer_kind:
-            text = text.replace("\n", f"\nip link set lo up; ip address add {ADDRESS}/32 dev lo\n", 1)
-        return text.replace(str(self.root), "/tmp/lab")
+        """Return what has been done in this scenario. Kills and power cuts appear as comments."""
+        lines = [
+            "# As root in the checkout: unshare -nmpf --mount-proc bash SCRIPT",
+            f"ip link set lo up; ip address add {ADDRESS}/32 dev lo",
+            f"mkdir -p {self.root}; mount -t tmpfs lab {self.root}; mkdir {self.root}/bin",
+            f"ln -s $PWD/.venv {self.root}/current",
+        ]
+        if any(f"{self.root}/previous" in line for line in self.script):
+            lines.append(
+                f"# Install commit {PREVIOUS_RELEASE} in the virtual environment {self.root}/previous."
+            )
+        for name, script in self._program_scripts.items():
+            if any(os.path.basename(name) in line for line in self.script):
+                lines += script
+        return "\n".join([*lines, *self.script]).replace(str(self.root), "/tmp/lab")
 
     def list_jobs(self) -> list[dict]:
         listing = self.run(["zlb", "jobs", "--json"], self.open_terminal())
@@ -196,7 +205,7 @@ class Lab:
         subprocess.run(line, shell=True, check=True)
 
     def make_folders(self, *folders: Path) -> None:
-        if missing := [str(folder) for folder in folders if not folder.is_dir()]:
+        if missing := [str(folder) for folder in dict.fromkeys(folders) if not folder.is_dir()]:
             self.note(shlex.join(["mkdir", "-p", *missing]))
             for folder in missing:
                 os.makedirs(folder, exist_ok=True)

@@ -97,8 +97,11 @@ class Scenario:
                 return False  # the oracle has one program, which is there while the calls run
         elif mode.by_previous_release and not work.suits_previous_release():
             return False
-        elif mode.peer == "far" and mode.is_detached and work.body.reads_item and not work.declares_files:
+        elif mode.peer == "far" and mode.is_detached and work.needs_directory:
             return False  # that keeper cannot run it
+        restarts = morning.again == "retry" or morning.meanwhile == "cancel"
+        if mode.by_previous_release and restarts and morning.from_elsewhere:
+            return False  # that release has not stored the environment
         if mode.is_detached:
             return True
         is_attached_morning = replace(morning, again="", change="") == Morning() and morning.again in (
@@ -123,7 +126,7 @@ class Scenario:
             "edit code": isinstance(work, Map) and work.feature.module and work.checkpoint,
             "collect early": work.visits and not work.halt,
             "pause": work.visits and not work.halt,
-            "cancel": work.visits and not work.halt and (work.count == 1 or self._runs_in_order()),
+            "cancel": work.visits and not work.halt and self._survives_cancel(),
             "run attached": work.checkpoint
             and not (work.failure or work.halt)
             and morning.calls_job == "by id",
@@ -136,8 +139,12 @@ class Scenario:
         steps = morning.again, morning.change, morning.meanwhile, morning.beside, morning.calls_job
         return all(requirements.get(step, True) for step in steps)
 
-    def _runs_in_order(self) -> bool:
-        return isinstance(self.work, Map) or self.work.slots in ("-j1", "-P1")
+    def _survives_cancel(self) -> bool:
+        """`zlb retry` repeats failed items too, and those whose results were still on their way."""
+        work = self.work
+        if not work.body.may_repeat and (work.failure == "bad input" or not work.declares_files):
+            return False
+        return isinstance(work, Map) or work.slots in ("-j1", "-P1")
 
     def _fits_fault(self) -> bool:
         work, mode, kind = self.work, self.mode, self.fault.kind

@@ -14,7 +14,7 @@ import tripwire
 
 
 def import_commands():
-    """Load what the commands would load. A module that another version lacks only makes this less effective."""
+    """Load what the commands would load. Modules are found by folder, so this suits any version."""
     from zlb.cli.main import zlb
 
     for name in ("run", "wait", "retry"):
@@ -25,7 +25,14 @@ def import_commands():
             prefix = os.path.relpath(folder, os.path.dirname(package)).replace("/", ".")
             for name in sorted(names):
                 if name.endswith(".py") and not name.startswith("_"):
-                    import_module(f"{prefix}.{name[:-3]}")
+                    preload(f"{prefix}.{name[:-3]}")
+
+
+def preload(name):
+    try:
+        import_module(name)
+    except (ImportError, SyntaxError) as error:  # a command that needs it will fail, and show a difference
+        print(f"cannot preload {name}: {error}", file=sys.stderr)
 
 
 def serve():
