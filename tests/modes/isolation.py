@@ -1,7 +1,9 @@
 """Moves this program into namespaces of its own, so that its servers, mounts and processes concern nobody else."""
 
+import ctypes
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,6 +13,7 @@ from tempfile import TemporaryDirectory
 
 from tests.modes.machines import ADDRESS, Lab
 
+PR_SET_PDEATHSIG = 1
 ROOT_VARIABLE = "COMPARE_ROOT"
 """Set for the copy of this program that runs inside the namespaces."""
 UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
@@ -24,13 +27,15 @@ def open_lab(checkout: Path, patience_s: float) -> Iterator[Lab]:
         with _closing_lab(Path(os.environ[ROOT_VARIABLE]), checkout, True, patience_s) as lab:
             yield lab
         return
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the directory and the processes go
     with TemporaryDirectory(prefix="zlb-") as root:
         environment = os.environ | {ROOT_VARIABLE: root, "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
         enter = [*UNSHARE, "sh", "-c", PREPARE, "sh"]
         if os.geteuid():
             enter.insert(1, "--map-root-user")
         if shutil.which("unshare") and _succeeds([*enter, "true"], environment):
-            sys.exit(subprocess.call([*enter, sys.executable, *sys.orig_argv[1:]], env=environment))
+            command = [*enter, sys.executable, *sys.orig_argv[1:]]
+            sys.exit(subprocess.call(command, env=environment, preexec_fn=_die_with_parent))
         with _closing_lab(Path(root), checkout, False, patience_s) as lab:
             yield lab
 
@@ -42,6 +47,10 @@ def _closing_lab(*arguments) -> Iterator[Lab]:
         yield lab
     finally:
         lab.close()
+
+
+def _die_with_parent() -> None:
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
 def _succeeds(command: list[str], environment: dict[str, str]) -> bool:

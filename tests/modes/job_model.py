@@ -18,7 +18,8 @@ from tests.modes.processes import Process, Stuck
 
 OPEN = ("running", "paused")
 FAILED, STILL_OPEN = 6, 4
-STEPS = 12
+SEQUENCES, STEPS = 6, 15
+"""For each seed. The first sequences of hypothesis are short."""
 CHANGES = {
     "pause": {"running": "paused", "paused": "paused"},
     "resume": {"running": "running", "paused": "running"},
@@ -245,7 +246,7 @@ def play_job_commands(lab: Lab, number: int, peer_kind: str, shrinks: bool) -> N
     """Raise what the first sequence of commands that contradicts the model raises, with its steps as notes."""
     phases = [Phase.generate, Phase.shrink] if shrinks else [Phase.generate]
     options = settings(
-        max_examples=3,
+        max_examples=SEQUENCES,
         stateful_step_count=STEPS,
         phases=phases,
         deadline=None,

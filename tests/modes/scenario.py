@@ -123,7 +123,7 @@ class Scenario:
             "retry": work.failure,
             "edit input": work.body.reads_item and work.failure != "bad input",
             "remove output": has_own_outputs and not (work.failure and work.failing_index == 0),
-            "edit code": isinstance(work, Map) and work.feature.module and work.checkpoint,
+            "edit code": isinstance(work, Map) and "EDITION" in work.feature.module and work.checkpoint,
             "collect early": work.visits and not work.halt,
             "pause": work.visits and not work.halt,
             "cancel": work.visits and not work.halt and self._survives_cancel(),
