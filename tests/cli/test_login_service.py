@@ -34,7 +34,7 @@ is-active | /Query) [ -e ~/loaded ] && echo "state = running" ;;
 esac
 """
 KINDS = {
-    "systemctl": SystemdUnit,
+    "systemctl": lambda: SystemdUnit(1000),
     "launchctl": lambda: LaunchAgent(501),
     "schtasks": lambda: ScheduledTask("S-1"),
 }

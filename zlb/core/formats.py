@@ -4,8 +4,9 @@ Each format declares a `StoredFormat` beside its reader, and checks the version 
 else. JSON carries the version in the top-level field `format`, JSON Lines in that field of the first line, and a
 directory in `format.json` (see `directory_versions`). Data without a version is version 1.
 
-Raise a version only if older readers would misread or lose data. Keep reading all earlier versions, and migrate with
-one `replace_file` or one transaction, so that a crash leaves either the old data or the new.
+Raise a version only if older readers would misread or lose data, or drop a field that restricts access. Keep reading
+all earlier versions, and migrate with one `replace_file` or one transaction, so that a crash leaves either the old data
+or the new.
 """
 
 from typing import NamedTuple
@@ -36,7 +37,7 @@ class StoredFormat(NamedTuple):
         if found > self.version:
             raise NewerFormat(
                 f"{source} was written by a newer zlb ({self.name} format {found}; this version of zlb reads up to "
-                f"{self.version}) and was left unchanged: upgrade zlb on this machine",
+                f"{self.version}) and was left unchanged: upgrade zlb on this machine, and restart its processes",
                 ExitCode.USAGE,
             )
 

@@ -94,8 +94,7 @@ def _catch_up(grid: GridMembership) -> None:
     from zlb.membership.catch_up import catch_up
 
     catch_up(grid)
-    # A list of release 0.3.0 lacks signing keys and invitations.
-    if grid.is_owner and grid.record.revocations:
+    if grid.is_owner:  # earlier releases may have left either of its files incomplete
         grid.unite_revocations()
 
 

@@ -1,4 +1,9 @@
-"""Files that describe the grid of a machine: `grid.json` of each member, and `members.json` of the owner."""
+"""Files that describe the grid of a machine: `grid.json` of each member, and `members.json` of the owner.
+
+A process that was started before an upgrade rewrites these files without the fields that it does not know. If such a
+field restricts access, that would let someone in. So a file that uses one has format 2, which the process refuses.
+Other files keep format 1, and older processes go on working with them.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +21,12 @@ from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.secret_files import MODE
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.locks import lock_folder
+from zlb.protocols.membership.certificate_authority import MembersRecord
 from zlb.wire.membership_messages import SignedByGrid
 
 GRID_FILE, MEMBERS_FILE, GRID_KEY_FILE = "grid.json", "members.json", "grid.pem"
-FORMAT = StoredFormat("grid file", 1)
+FORMAT = StoredFormat("grid file", 2)
+FIRST_FORMAT = FORMAT._replace(version=1)
 Content = TypeVar("Content", bound=Struct)
 
 
@@ -83,13 +90,22 @@ def read_record(path: Path, kind: type[Content]) -> Content | None:
         raise ZlbError(f"{path} is damaged ({error}): {remedy}", ExitCode.USAGE) from None
 
 
+def _choose_format(record: Struct) -> StoredFormat:
+    """Return the oldest format whose readers keep everything in `record` that restricts access."""
+    if isinstance(record, GridRecord):
+        is_restricted = bool(record.earlier_revocations)
+    else:
+        is_restricted = isinstance(record, MembersRecord) and bool(record.revocation_lists or record.is_open)
+    return FORMAT if is_restricted else FIRST_FORMAT
+
+
 def change_record(path: Path, kind: type[Content], change: Callable[[Content | None], Content]) -> Content:
     """Replace the content of a file by the result of `change`, one process at a time. Raise `ZlbError` (USAGE)."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with lock_folder(path.parent):
             changed = change(read_record(path, kind))
-            replace_file(path, FORMAT.encode_json(changed), MODE)
+            replace_file(path, _choose_format(changed).encode_json(changed), MODE)
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     return changed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -125,7 +126,7 @@ class GridMembership(Struct, frozen=True):
         try:
             lists = change_members(self.state_dir, lambda authority: authority.revoked.lists)
         except ZlbError as error:
-            log.warning("%s: members with zlb 0.3.0 or earlier may miss a revocation", error)
+            log.warning("%s: some revocations may not take effect", error)
             return
         if lists != self.record.revocations:
             self.change(lambda record: merge_revocation(record, *lists))
@@ -225,10 +226,27 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
     elif grid.is_revoked:
         raise ZlbError(REMOVED, ExitCode.FAILED)
     elif invitation.invitation.signature not in grid.record.invitations:
+        former = grid.read_membership()
         grid.change(_ask_to_join(grid, invitation), must_save=True)
+        _warn_of_lost_rights(former, grid)
     elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:
         raise ZlbError(f"this invitation was used before, and {EXPIRED}", ExitCode.FAILED)
     return grid
+
+
+def _warn_of_lost_rights(former: Membership | None, grid: GridMembership) -> None:
+    """Say what a member has lost by a new invitation, and what has not ended with it."""
+    member = grid.read_membership()
+    if former is None or member is None:
+        return
+    is_disowned = former.is_own and not member.is_own
+    if is_disowned:
+        log.warning(
+            "this machine is no longer one of the owner's own, so peers with --trust-owner do not run its code "
+            "unconfined; to undo that, join with an invitation from zlb grid invite --own"
+        )
+    if is_disowned or member.role < former.role:
+        log.warning("a copy of its former certificate stays valid: only zlb grid revoke ends that")
 
 
 def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[GridRecord], None]:
@@ -266,6 +284,10 @@ def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[
 
 def leave_grid(state_dir: Path) -> None:
     """Forget the grid. Its owner's key and list of members stay. Raise `ZlbError` if there is none."""
+    with suppress(ZlbError):  # leaving is also the way out of a damaged grid file
+        grid = find_grid(state_dir)
+        if grid is not None and grid.is_owner:
+            grid.unite_revocations()  # this also notes whether the grid is open
     path = state_dir / GRID_FILE
     try:
         path.unlink()

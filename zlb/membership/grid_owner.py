@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from contextlib import suppress
@@ -21,8 +22,8 @@ from zlb.drivers.random_names import draw_machine_name
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.addresses import list_all_endpoints
 from zlb.membership.catch_up import catch_up
-from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record
-from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE, GridRecord, change_record
+from zlb.membership.grid_membership import GridMembership, find_grid, merge_revocation
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key
@@ -30,8 +31,11 @@ from zlb.protocols.membership.admission import Admission, GridRole, read_payload
 from zlb.protocols.membership.certificate_authority import Member
 from zlb.protocols.membership.distance import make_probe
 from zlb.protocols.membership.invitation_text import InvitationText, read_invitation, write_invitation
+from zlb.version import __version__
 from zlb.wire.membership_messages import Credential, Invitation, Revoked
 from zlb.wire.messages import Welcome
+
+log = logging.getLogger(__name__)
 
 TELL_S = 3.0
 """How long peers have to confirm that they know who was removed."""
@@ -55,17 +59,41 @@ def require_usable_endpoint(listen: Endpoint) -> None:
 def create_grid(
     state_dir: Path, listen: Endpoint, advertise: Endpoint | None, name: str | None, is_open: bool
 ) -> GridMembership:
-    """Found a grid whose key is on this machine. Its peer will listen at `listen`. Raise `ZlbError` if it has one."""
+    """Found a grid whose key is on this machine, or return to the one that it has left. Its peer will use `listen`.
+
+    Raise `ZlbError` (USAGE) if the machine is in a grid, or if an open grid would be closed.
+    """
     if find_grid(state_dir) is not None:
         why = "this machine is in a grid already: use zlb grid invite to add machines, or zlb-peer to run its peer"
         raise ZlbError(why, ExitCode.USAGE)
+    if (state_dir / GRID_KEY_FILE).exists():
+        _check_openness(state_dir, is_open)
     key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
     name = name or draw_machine_name()
     owner = name, curve.public, signing.public, read_host_name()
     certificate = change_members(state_dir, lambda grid: grid.certify_owner(int(time.time()), *owner))
     record = GridRecord(key.public, name, is_open, certificate, listen=listen, advertise=advertise or "")
+    merge_revocation(record, *read_members(state_dir).revoked.lists)
     change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
     return GridMembership(state_dir, record, curve)
+
+
+def _check_openness(state_dir: Path, is_open: bool) -> None:
+    """Each member has stored whether the grid is open when it joined, so the owner cannot change that for it."""
+    former = read_members(state_dir).record
+    if not former.members or former.is_open == is_open:
+        return
+    how_to_close = (
+        f"delete {GRID_KEY_FILE} and {MEMBERS_FILE} in {state_dir} and create a new grid; "
+        "on each member, run zlb grid leave and join with a new invitation"
+    )
+    if former.is_open:
+        why = "this machine's grid is open, and its members would go on admitting guests"
+        raise ZlbError(f"{why}. Pass --open to keep it. To close it, {how_to_close}", ExitCode.USAGE)
+    if is_open:
+        log.warning("members of the closed grid admit no guests until they leave and use a new invitation")
+    else:
+        log.warning("if this grid was open, its members still admit guests. To close it, %s", how_to_close)
 
 
 def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int, is_own: bool = False) -> str:
@@ -126,6 +154,10 @@ def _spread_revocations(grid: GridMembership) -> int:
     public = endpoints.with_key(endpoints.with_host(grid.record.listen, "127.0.0.1"), grid.curve.public)
     peers = {peer if endpoints.parse(peer).key else public for peer in grid.peers}
     told = call_peers(grid.curve, peers, question, (Welcome,), TELL_S)
+    releases = {answer.software.release for answer in told.values() if isinstance(answer, Welcome)}
+    for release in sorted(releases - {__version__}):
+        text = "this machine's peer still runs zlb %s, and may refuse all new members until you restart it"
+        log.warning(text, release)
     # Without a peer here, one of another member has to spread it.
     return len(told or call_peers(grid.curve, list_all_endpoints(grid.record), question, (Welcome,), TELL_S))
 

@@ -25,8 +25,8 @@ from zlb.wire.membership_messages import Invitation, JoinReply, JoinRequest, Mem
 log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
-_listed: dict[Path, set[bytes]] = {}
-"""The CURVE keys that this process has last seen in each list of members, so that a greeting reads no file."""
+_listed: dict[Path, dict[bytes, int]] = {}
+"""When each CURVE key joined, as this process last saw it in each list of members, so that a greeting reads no file."""
 
 
 def admit(state_dir: Path, curve: bytes, request: JoinRequest) -> JoinReply | str:
@@ -75,7 +75,7 @@ def change_members(state_dir: Path, step: Callable[[CertificateAuthority], Resul
     def change(found: MembersRecord | None) -> MembersRecord:
         authority = _open_authority(state_dir, found)
         results.append(step(authority))
-        _listed[state_dir] = {member.curve for member in authority.members}
+        _listed[state_dir] = _index_members(authority)
         return authority.record
 
     change_record(state_dir / MEMBERS_FILE, MembersRecord, change)
@@ -83,13 +83,17 @@ def change_members(state_dir: Path, step: Callable[[CertificateAuthority], Resul
 
 
 def recall_member(state_dir: Path, certificate: Membership) -> bool:
-    """List a member that has connected, if a restored backup lacks it, so that it can be revoked. Return if so."""
+    """List a member that has connected, if a restored backup lacks it or its present role. Return whether it did."""
     if state_dir not in _listed:
-        _listed[state_dir] = {member.curve for member in read_members(state_dir).members}
-    if certificate.curve in _listed[state_dir]:
+        _listed[state_dir] = _index_members(read_members(state_dir))
+    if certificate.joined_s <= _listed[state_dir].get(certificate.curve, -1):
         return False
     change_members(state_dir, lambda authority: authority.recall(int(time.time()), certificate))
     return True
+
+
+def _index_members(authority: CertificateAuthority) -> dict[bytes, int]:
+    return {member.curve: member.joined_s for member in authority.members}
 
 
 def _open_authority(state_dir: Path, record: MembersRecord | None) -> CertificateAuthority:
@@ -98,4 +102,6 @@ def _open_authority(state_dir: Path, record: MembersRecord | None) -> Certificat
     authority = CertificateAuthority(key.public, key.sign, is_signed, record)
     grid = read_record(state_dir / GRID_FILE, GridRecord)
     authority.merge(int(time.time()), grid.revocations if grid else ())
+    if grid is not None and grid.grid == key.public:
+        authority.record.is_open = grid.is_open
     return authority

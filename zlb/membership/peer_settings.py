@@ -13,6 +13,8 @@ from zlb.membership.grid_membership import GridMembership
 from zlb.protocols.membership.permissions import GridRole, Operation, permits
 
 FUNCTIONS_FROM, ADVERTISE, PUBLISH = "--functions-from", "--advertise", "--publish"
+TRUST_OPTIONS = "functions_from", "trust_owner", "sandbox", "allow_read", "allow_network"
+"""The saved settings that decide whose code a peer runs, and with what rights."""
 
 
 class UselessOption(NamedTuple):
@@ -34,7 +36,12 @@ class PeerSettings(NamedTuple):
     @property
     def wants_visitors(self) -> bool:
         """Whether other machines will want to dial the peer."""
-        return bool(self.functions_from or self.sandbox or self.trust_owner or self.advertise)
+        return self.runs_others_code or bool(self.advertise)
+
+    @property
+    def runs_others_code(self) -> bool:
+        """Whether any of the `TRUST_OPTIONS` is given. Those that widen the sandbox need `sandbox`."""
+        return bool(self.functions_from or self.sandbox or self.trust_owner)
 
 
 def read_settings(grid: GridMembership) -> PeerSettings:
@@ -58,6 +65,16 @@ def remember_settings(grid: GridMembership, settings: PeerSettings, replace: boo
                 setattr(record, name, value)
         if settings.sandbox and not add:
             record.trust_owner = settings.trust_owner
+
+    grid.change(change, must_save=True)
+
+
+def replace_trust(grid: GridMembership, settings: PeerSettings) -> None:
+    """Store exactly the `TRUST_OPTIONS` of `settings`, and keep the other settings. Raise `ZlbError` if that fails."""
+
+    def change(record: GridRecord) -> None:
+        for name in TRUST_OPTIONS:
+            setattr(record, name, getattr(settings, name))
 
     grid.change(change, must_save=True)
 

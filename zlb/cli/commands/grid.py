@@ -49,7 +49,8 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         "--own",
         heading=INVITATION,
         is_flag=True,
-        help="Invite a machine of your own: your machines run each other's code with full rights.",
+        help="Invite a machine of your own: your machines run each other's code with full rights. "
+        "Add --role tracker if it also runs a tracker.",
     )
     volunteer = option(
         "--volunteer",
@@ -155,7 +156,7 @@ def invitations(**given: Any) -> None:
             }
             click.echo(shared.as_json(fields | {"used": used, "uses": one.uses, "expires_s": one.expires_s}))
         left = humanize.seconds(one.expires_s - now_s) if state == "open" else "-"
-        rows.append((one.id.hex(), "own" if one.is_own else role, f"{used}/{one.uses}", left, state))
+        rows.append((one.id.hex(), _name_kind(role, one.is_own), f"{used}/{one.uses}", left, state))
     if not given["json"]:
         click.echo("\n".join(humanize.table(("ID", "ROLE", "USED", "EXPIRES IN", "STATE"), rows)))
 
@@ -167,8 +168,11 @@ def withdraw(**given: Any) -> None:
     """End an invitation, given as its text or its ID in zlb grid invitations. Those who used it stay members."""
     from zlb.membership import grid_owner
 
-    identifier = grid_owner.withdraw(_find(given), given["invitation"])
+    found = _find(given)
+    identifier = grid_owner.withdraw(found, given["invitation"])
     click.echo(f"invitation {identifier.hex()} is withdrawn")
+    if found.record.is_open:
+        click.echo("the grid is open, so whoever has the invitation can still join as a guest")
 
 
 @grid.command("join")
@@ -232,7 +236,7 @@ def members(**given: Any) -> None:
             click.echo(shared.as_json(fields))
         names = one.name, humanize.text(one.host) or "-"
         joined = humanize.seconds(now_s - one.joined_s)
-        rows.append((*names, "own" if one.is_own else role, state, joined, fingerprint(one.signing)))
+        rows.append((*names, _name_kind(role, one.is_own), state, joined, fingerprint(one.signing)))
     if not given["json"]:
         click.echo(
             "\n".join(humanize.table(("NAME", "HOST", "ROLE", "STATE", "JOINED", "FINGERPRINT"), rows))
@@ -258,6 +262,10 @@ def revoke(**given: Any) -> None:
     click.echo("the invitations that it used are withdrawn")
     if "open" in states:
         click.echo("if it has seen others that are still open, withdraw those: see zlb grid invitations")
+    if found.record.is_open:
+        click.echo("the grid is open, so it can return as a guest with new keys")
+    if any(one.is_own for one in authority.members if one.name == name):
+        click.echo("as your own machine it could read the grid's key: if it was stolen, create a new grid")
     if not told:
         click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
 
@@ -305,6 +313,13 @@ def unban(**given: Any) -> None:
     click.echo(f"{humanize.text(lift_ban(given['state_dir'], given['name']).node)} is no longer banned")
 
 
+def _name_kind(role: str, is_own: bool) -> str:
+    """Return the ROLE column of a member or an invitation, as one word."""
+    if not is_own:
+        return role
+    return "own" if role == "submitter" else f"own-{role}"
+
+
 def _find(given: dict[str, Any]) -> GridMembership:
     """Return this machine's place in its grid; raise `ZlbError` if it has none."""
     from zlb.membership.grid_membership import NO_GRID, find_grid
@@ -318,6 +333,8 @@ def _find(given: dict[str, Any]) -> GridMembership:
 def _check_role(given: dict[str, Any]) -> bool:
     """Return whether --role was given. Raise `UsageError` if the options name several kinds of invitation."""
     has_role = click.get_current_context().get_parameter_source("role") is not ParameterSource.DEFAULT
-    if has_role + given["own"] + given["volunteer"] > 1:
-        raise click.UsageError("choose one of --own, --volunteer and --role")
+    if given["volunteer"] and (given["own"] or has_role):
+        raise click.UsageError("--volunteer cannot be combined with --own or --role")
+    if given["own"] and has_role and given["role"] == "worker":
+        raise click.UsageError("your own machine needs the role submitter or tracker")
     return has_role

@@ -40,6 +40,8 @@ log = logging.getLogger(__name__)
 
 FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
+PROBE_S = 1.0
+"""How long a peer of this machine may take to accept a connection."""
 WHERE, LENT, WHEN, OUTPUT = "Where", "Resources", "When", "Output"
 
 
@@ -206,11 +208,14 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
         serve(options, given["state_dir"], given)
 
 
-def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
-    """Validate the options, join the grid if they include an invitation, and save what is to be remembered."""
+def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool = False) -> PeerOptions:
+    """Validate the options, join the grid if they include an invitation, and save what is to be remembered.
+
+    `is_service`: they are those of `zlb service install`, which restarts the service's peer.
+    """
     from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import find_grid
-    from zlb.membership.peer_settings import remember_settings
+    from zlb.membership.peer_settings import read_settings, remember_settings, replace_trust
 
     state_dir, invitation = given["state_dir"], given["join"]
     if given["remember"] and given["save"]:
@@ -232,14 +237,26 @@ def make_options(ctx: click.Context, given: Mapping[str, Any]) -> PeerOptions:
             flag = f"--{name.replace('_', '-')}"
             raise click.UsageError(f"{flag} needs a grid: see zlb grid create, or use zlb service install")
     warn_of_unused_name(given["name"], grid)
+    if grid is not None and is_service and options.settings.runs_others_code and not given["save"]:
+        replace_trust(grid, options.settings)
     if grid is not None and (invitation or given["remember"] or given["save"]):
+        former = read_settings(grid)
         remember_settings(grid, options.settings, replace=given["remember"], add=given["save"])
+        if not is_service and read_settings(grid) != former:
+            _warn_of_running_peer(grid)
         options = replace(options, functions_from=(), allow_read=())  # the saved ones include them
     options = replace(options, grid=grid)
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
     listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
     return listen_at(options, listen)
+
+
+def _warn_of_running_peer(grid: GridMembership) -> None:
+    from zlb.membership.open_ports import find_listening
+
+    if grid.record.local and find_listening([Endpoint(grid.record.local)], PROBE_S):
+        log.warning("the options are saved, but the peer that is running keeps its own until you restart it")
 
 
 def _join(invitation: str, state_dir: Path, name: str | None) -> GridMembership:

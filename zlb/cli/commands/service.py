@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -17,6 +17,10 @@ from zlb.cli.options.invocation import spell_option, suggest
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.services import find_login_service
 from zlb.drivers.system.services.base import LoginService
+
+if TYPE_CHECKING:
+    from zlb.membership.grid_membership import GridMembership
+    from zlb.membership.peer_settings import PeerSettings
 
 EPILOG = """\b
 Examples:
@@ -41,21 +45,56 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     """Start a peer now and at each login. If it fails to start, nothing is changed.
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
+    On a grid member, --trust-owner, --functions-from and --sandbox replace all saved options of that kind. Without
+    them the saved ones stay, unless you pass --remember.
     """
+    from zlb.membership.grid_membership import find_grid
+    from zlb.membership.peer_settings import TRUST_OPTIONS, read_settings, remember_settings
     from zlb.peer.member_peer import apply_settings
 
-    arguments = _repeat_options(ctx)
-    if unusable := [word for word in arguments if not word.isprintable()]:
+    if unusable := [word for word in _repeat_options(ctx) if not word.isprintable()]:
         raise click.UsageError(f"{unusable[0]!a} cannot be stored in a service definition")
-    apply_settings(make_options(ctx, given))  # reports mistakes while somebody is looking, and joins
-    with _open_service() as login:
-        login.install(arguments)
+    member = find_grid(given["state_dir"])
+    former = None if member is None else read_settings(member)
+
+    def restore_settings() -> None:
+        if member is not None and former is not None:
+            remember_settings(member, former, replace=True)
+
+    options = make_options(
+        ctx, given, is_service=True
+    )  # reports mistakes while somebody is looking, and joins
+    settings = apply_settings(options).settings
+    # In the definition, they would outlast a later change of the saved ones.
+    arguments = _repeat_options(ctx, omitted=TRUST_OPTIONS if options.grid else ())
+    try:
+        with _open_service() as login:
+            login.install(arguments, undo=restore_settings)
+    except ZlbError:
+        restore_settings()  # it may have failed before it started anything
+        raise
     click.echo(f"installed and started the {login.kind} {login.path}")
     click.echo(f"at each login it runs: {suggest('peer', *arguments)}")
+    _print_trust(settings, options.grid, given)
     click.echo(f"log: {login.log}")
     click.echo(f"to remove it: {suggest('service', 'remove')}")
     if warning := login.find_warning():
         click.echo(f"warning: {warning}", err=True)
+
+
+def _print_trust(settings: PeerSettings, grid: GridMembership | None, given: Mapping[str, Any]) -> None:
+    """Say whose code the installed peer runs, and whether saved options that were not given decide that."""
+    from zlb.membership.peer_settings import TRUST_OPTIONS, describe_functions
+
+    click.echo(f"this peer runs {describe_functions(settings)}")
+    if grid is None or given["save"]:
+        return
+    saved = [name for name in TRUST_OPTIONS if getattr(grid.record, name) and not given[name]]
+    if grid.is_owner and "trust_owner" in saved:  # it is always on there
+        saved.remove("trust_owner")
+    if saved:
+        flags = ", ".join(f"--{name.replace('_', '-')}" for name in saved)
+        click.echo(f"saved options stay in force: {flags}; to end them, install with --remember")
 
 
 @service.command("status")
@@ -101,12 +140,14 @@ def _open_service() -> Iterator[LoginService]:
         raise ZlbError(f"{login.kind} {login.path}: {error.strerror}", ExitCode.FAILED) from None
 
 
-def _repeat_options(ctx: click.Context) -> list[str]:
+def _repeat_options(ctx: click.Context, omitted: Collection[str] = ()) -> list[str]:
     """Return the options as arguments that depend on neither our environment nor our working directory."""
     arguments = []
     for param in ctx.command.params:
         assert isinstance(param, click.Option)
         name = param.name or ""
+        if name in omitted:
+            continue
         value = ctx.params.get(name)
         if isinstance(value, Path):
             arguments += spell_option(param, value.absolute())

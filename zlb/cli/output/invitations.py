@@ -47,6 +47,8 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
     """Issue and print invitations as the options say. `has_role`: --role was given."""
     chosen = OWN if given["own"] else VOLUNTEER if given["volunteer"] else None
     plain = Way(GridRole[given["role"].upper()])
+    if given["own"] and has_role:
+        chosen = OWN._replace(role=plain.role)
     texts: dict[tuple[GridRole, bool], str] = {}
 
     def issue(way: Way) -> str:
@@ -64,6 +66,13 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
         click.echo(f"{way.heading}{machines}:", err=True)
         click.echo(make_command(way), err=err)
 
+    def offer_both(err: bool = False) -> None:
+        offer(VOLUNTEER, err)
+        if given["uses"] == 1:
+            offer(OWN, err)
+        else:  # whoever invites twenty volunteers does not mean to give twenty machines full rights
+            click.echo("for your own machines, run zlb grid invite --own", err=True)
+
     if given["json"]:
         way = chosen or plain
         fields = {"event": "invitation", "invitation": issue(way), "command": make_command(way)}
@@ -73,8 +82,7 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
     elif chosen:
         offer(chosen)
     elif sys.stdout.isatty() and not has_role:
-        offer(VOLUNTEER)
-        offer(OWN)
+        offer_both()
     else:
         offer(plain)
         _explain_role(grid, plain.role)
@@ -82,8 +90,7 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
             return
         if _is_output_merged():
             click.echo("or use one of these complete lines instead.", err=True)
-            offer(VOLUNTEER, err=True)
-            offer(OWN, err=True)
+            offer_both(err=True)
         else:
             click.echo("for a complete line, run zlb grid invite with --own or --volunteer", err=True)
 

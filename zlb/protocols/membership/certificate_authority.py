@@ -75,6 +75,8 @@ class MembersRecord(Struct):
     revocation_lists: tuple[SignedByGrid, ...] = ()
     invitations: list[Invitation] = field(default_factory=list)
     """Those that were issued since release 0.4.0. Earlier ones are valid too."""
+    is_open: bool | None = None
+    """Whether the grid admits guests, for when the owner has left it. None if no release since 0.5.0 has noted it."""
 
 
 class CertificateAuthority:
@@ -156,16 +158,27 @@ class CertificateAuthority:
         return self._certify(member)
 
     def recall(self, now_s: int, certificate: Membership) -> None:
-        """List the holder of a certificate again, if it joined after the backup that our record comes from."""
-        if any(member.curve == certificate.curve for member in self.members):
-            return
+        """List the holder of a certificate that was issued after the backup that our record comes from.
+
+        It may be listed with an earlier role, which its next renewal would bring back.
+        """
+        known = next((member for member in self.members if member.curve == certificate.curve), None)
         *former, invitation = certificate.invitations or (b"",)
+        if known is not None:
+            is_newer = certificate.joined_s > known.joined_s and invitation not in known.invitations
+            if known.is_revoked or not is_newer:
+                return
+            self.members.remove(known)
+            former += [used for used in known.invitations if used not in certificate.invitations]
         keys = certificate.curve, certificate.signing
         joined_s = certificate.joined_s or certificate.expires_s - MEMBERSHIP_S
         name = self._find_free_name(certificate.name)
         member = Member(name, certificate.role, *keys, joined_s, certificate.expires_s, invitation)
         member.former_invitations = tuple(former)
         member.is_own = certificate.is_own
+        if known is not None:
+            member.host = known.host
+            member.is_signing_proven = known.is_signing_proven and known.signing == member.signing
         self.members.append(member)
         self.merge(now_s, ())
 
@@ -184,6 +197,7 @@ class CertificateAuthority:
     ) -> SignedByGrid:
         """Return the certificate of the machine that has the grid's key."""
         member = Member(name, GridRole.OWNER, curve, signing, now_s, now_s + 100 * MEMBERSHIP_S, host=host)
+        self.members[:] = [other for other in self.members if other.curve != curve]  # it may have left before
         self.members.append(member)
         return self._certify(member).certificate
 

@@ -19,4 +19,4 @@ def find_login_service() -> LoginService:
         return LaunchAgent(os.getuid())
     from zlb.drivers.system.services.systemd import SystemdUnit
 
-    return SystemdUnit()
+    return SystemdUnit(os.getuid())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -33,8 +33,11 @@ class LoginService(ABC):
     """A file, or the command that shows the peer's output."""
     encoding = "utf-8"
 
-    def install(self, arguments: Sequence[str]) -> None:
-        """Start `zlb peer ARGUMENTS` now and at each login. After a failure the former definition is restored."""
+    def install(self, arguments: Sequence[str], undo: Callable[[], None] = lambda: None) -> None:
+        """Start `zlb peer ARGUMENTS` now and at each login.
+
+        If the peer fails, call `undo`, and then restore and start the former definition.
+        """
         former = self._read_own()
         self.path.parent.mkdir(parents=True, exist_ok=True)
         replace_file(self.path, self._define(arguments).encode(self.encoding), 0o644)
@@ -44,6 +47,7 @@ class LoginService(ABC):
         except ZlbError as error:
             why = "; ".join(filter(None, (str(error), self._advise())))
             with suppress(ZlbError):  # the first error is the one to report
+                undo()
                 if former is not None:
                     replace_file(self.path, former, 0o644)
                     self._start()

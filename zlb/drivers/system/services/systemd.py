@@ -1,6 +1,5 @@
 """A systemd user unit, on Linux."""
 
-import getpass
 import os
 import sys
 from collections.abc import Sequence
@@ -46,7 +45,8 @@ class SystemdUnit(LoginService):
     kind = "systemd user unit"
     log = f"journalctl --user -u {NAME}"
 
-    def __init__(self) -> None:
+    def __init__(self, uid: int) -> None:
+        self._uid = uid
         self.path = Path(
             os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", NAME
         )
@@ -56,7 +56,7 @@ class SystemdUnit(LoginService):
 
     def find_warning(self) -> str:
         with suppress(ZlbError):  # without loginctl there is no logind to stop the user's units
-            shown = run_manager("loginctl", "show-user", getpass.getuser(), "--property=Linger", check=False)
+            shown = run_manager("loginctl", "show-user", str(self._uid), "--property=Linger", check=False)
             if shown is not None and "Linger=no" in shown:
                 return "the peer stops at your last logout; to keep it running, run: loginctl enable-linger"
         return ""
