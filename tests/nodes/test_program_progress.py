@@ -10,6 +10,7 @@ from tests.support.programs import list_jobs, make_status
 from zlb.calls.client.tally import ProgramTallies
 from zlb.core.limits import PROGRESS_PEERS_MAX, SECOND, STATUS_PROGRAMS_MAX
 from zlb.nodes.dashboard import DashboardNode, ReportedNode
+from zlb.nodes.program_board import ProgramBoard
 from zlb.protocols.calls import submitter
 from zlb.protocols.calls.events import OrderReceived
 from zlb.protocols.calls.progress import ProgressStore
@@ -17,7 +18,7 @@ from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.web.totals import GridTotals
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.capabilities import Capability
-from zlb.wire.status_messages import NodeStatus
+from zlb.wire.status_messages import CallsStatus, NodeStatus
 
 
 class WatchedProgram:
@@ -171,3 +172,36 @@ def test_totals_survive_restarts_and_absences():
     for counts in (5, 1), (9, 3), None, (9, 3), (2, 0), (2, 1):
         totals.update({"p": ReportedNode(NodeStatus(call_totals=counts), 0, "p")} if counts else {})
     assert totals.grid == {"done": 11, "failed": 4, "searched": 0} and totals.by_peer["p"]["failed"] == 4
+
+
+@pytest.mark.parametrize(
+    ("asker", "role", "own_role", "is_shown"),
+    [
+        ("ann.a.u-1", GridRole.SUBMITTER, GridRole.OWNER, True),
+        ("bob.b.u-1", GridRole.SUBMITTER, GridRole.OWNER, False),
+        ("bob.b.u-1", GridRole.TRACKER, GridRole.SUBMITTER, False),
+        ("boss.o.u-1", GridRole.OWNER, GridRole.SUBMITTER, True),
+        ("lab.l.u-1", LocalRole.SELF, GridRole.SUBMITTER, False),
+        ("lab.l.u-1", LocalRole.SELF, GridRole.OWNER, True),
+        ("u-1", LocalRole.OTHER_ACCOUNT, LocalRole.SELF, True),
+    ],
+)
+def test_only_the_submitter_and_the_owner_see_what_a_program_has_raised(asker, role, own_role, is_shown):
+    peer = WatchedProgram(peers=1).node("p0")
+    peer.neighbours.role_of = lambda node: role
+    peer.neighbours.find_own_role = lambda: own_role
+    error = "KeyError: 'patient-4711'"
+    calls = CallsStatus("ann.a.g-1", 0, 1, 1, error)
+    status = NodeStatus(calls=(calls,), programs=(make_status("ann.a.g-1", last_error=error),))
+    shown = peer._hide_errors(status, asker, asker)
+    assert repr(shown).count(error) == 2 * is_shown and len(shown.programs) == len(shown.calls) == 1
+    if isinstance(own_role, GridRole):  # forwarded by the asker for another machine
+        assert error not in repr(peer._hide_errors(status, "eve.e.u-1", asker))
+
+
+@pytest.mark.parametrize("errors", [("", "KeyError"), ("KeyError", "")])
+def test_a_copy_without_the_traceback_does_not_hide_it(errors):
+    board = ProgramBoard()
+    for error in errors:
+        board.add(0, make_status("g-1", last_error=error))
+    assert [job.progress.last_error for job in board.list_jobs(0, ())] == ["KeyError"]

@@ -17,17 +17,18 @@ from msgspec.structs import replace
 from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import NeighbourUp
-from zlb.core.ids import Address, NodeId
+from zlb.core.ids import Address, NodeId, find_machine
 from zlb.core.limits import DASHBOARDS_MAX, SECOND, STATUS_ROWS_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
-from zlb.protocols.membership.permissions import Operation, permits
+from zlb.protocols.jobs.access import Access, find_access
+from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation, permits
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.scheduling.job_status import describe_job
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, Goodbye, JobAdvert, TaskReport, TaskRequest
-from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, NodeStatus, StatusRequest
+from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, NodeStatus, ProgramStatus, StatusRequest
 
 SILENCE_NS = 10 * SECOND
 """Dashboards and working browsers send something every second."""
@@ -139,13 +140,34 @@ class MonitoredNode(LinkedNode):
         self._dashboards[dashboard] = _Subscriber(via, request, now)
         if via == dashboard:  # a job must not wait for it to take work
             self._remove_worker(now, dashboard)
-        status = self._describe(now)
-        if not self.neighbours.permits(via, Operation.CALL_FUNCTIONS):  # they may hold private data
-            calls = tuple(replace(row, last_error="") for row in status.calls)
-            status = replace(status, calls=calls, programs=())
+        status = self._hide_errors(self._describe(now), dashboard, via)
         self._out.append(self._address(dashboard, status))
         for coordinator in list(self._list_coordinators())[:STATUS_ROWS_MAX]:
             self._out.append(self._address(dashboard, describe_job(coordinator, now)))
+
+    def _hide_errors(self, status: NodeStatus, dashboard: NodeId, via: NodeId) -> NodeStatus:
+        """Remove what a dashboard may not see. Exceptions and tracebacks quote a program's items and source code."""
+        calls = []
+        for row in status.calls:
+            is_shown = self._may_read_errors(dashboard, via, row.submitter)
+            calls.append(row if is_shown else replace(row, last_error=""))
+        programs = []
+        if self.neighbours.permits(via, Operation.CALL_FUNCTIONS):
+            for program in status.programs:
+                is_shown = self._may_read_errors(dashboard, via, program.submitter)
+                programs.append(program if is_shown else _drop_tracebacks(program))
+        return replace(status, calls=tuple(calls), programs=tuple(programs))
+
+    def _may_read_errors(self, dashboard: NodeId, via: NodeId, program: str) -> bool:
+        own_role = self.neighbours.find_own_role()
+        if not isinstance(own_role, GridRole):  # outside a grid, a peer does not tell accounts apart
+            return self.neighbours.permits(via, Operation.CALL_FUNCTIONS)
+        if find_machine(dashboard) != find_machine(via):  # only `via` has proved who it is
+            return False
+        role = self.neighbours.role_of(via)
+        if role is LocalRole.SELF:  # owning the peer gives no rights over the programs of others
+            role = own_role
+        return find_access(role, via, find_machine(program), is_on_grid=True) is Access.CONTROL
 
     def _remove_worker(self, now: int, node: NodeId) -> None:
         self._browsers.pop(node, None)
@@ -195,3 +217,8 @@ class MonitoredNode(LinkedNode):
         if via == dashboard and not browser:
             return Send(via, message)
         return Send(via, Forwarded(self.neighbours.me, dashboard, bytes(codec.encode(message)), browser))
+
+
+def _drop_tracebacks(program: ProgramStatus) -> ProgramStatus:
+    jobs = tuple(replace(job, last_error="") for job in program.report.jobs)
+    return replace(program, report=replace(program.report, jobs=jobs))

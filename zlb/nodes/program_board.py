@@ -62,7 +62,7 @@ class ProgramBoard:
 
     def add(self, now: int, status: ProgramStatus) -> None:
         known = self._programs.get(status.submitter)
-        if known is None or status.report.sequence > known.report.sequence:
+        if known is None or _rank(status.report) > _rank(known.report):
             self._programs.pop(status.submitter, None)
             self._programs[status.submitter] = _Program(status.report, now - status.age_ns)
         if len(self._programs) > PROGRAMS_SHOWN_MAX:
@@ -78,6 +78,11 @@ class ProgramBoard:
             for submitter, (report, reported_at) in self._programs.items()
             for progress in report.jobs
         ]
+
+
+def _rank(report: ProgramProgress) -> tuple[int, bool]:
+    """Later reports are better. A copy that another machine has forwarded lacks the tracebacks."""
+    return report.sequence, any(job.last_error for job in report.jobs)
 
 
 def _describe(
