@@ -5,6 +5,7 @@ from __future__ import annotations
 import platform
 import socket
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -39,6 +40,8 @@ from zlb.membership.peer_settings import (
 from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
+from zlb.membership.version_differences import list_differences
+from zlb.membership.watch_grid import watch_grid
 from zlb.protocols.membership.admission import GridRole
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
 from zlb.protocols.membership.link_quota import advise_on_full
@@ -206,6 +209,17 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
             yield Finding("peer", "none runs on this machine", "start one with zlb-peer")
         elif peer in grid.peers and endpoints.parse(peer).key not in reached:
             yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
+    if usable := tuple(peer for peer, seen in answering.items() if not seen.full_at):
+        yield from _compare_versions(usable, grid.state_dir)
+
+
+def _compare_versions(peers: tuple[Endpoint, ...], state_dir: Path) -> Iterator[Finding]:
+    """Look at these peers and all that they name, including those behind NAT. Mixed versions are no problem."""
+    with watch_grid(peers, state_dir) as watch:
+        watch.wait_for_peers(threading.Event())
+        differences = list_differences(watch.list_peers())
+    for difference in differences:
+        yield Finding("versions", *difference)
 
 
 def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:

@@ -14,6 +14,7 @@ from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
+from zlb.wire.capabilities import Software
 from zlb.wire.messages import JobAdvert, LoadUpdate
 
 FORGET_NS = 10 * SECOND
@@ -30,6 +31,8 @@ class PeerWatched:
     endpoint: str
     load: Load
     coordinates: tuple[str, ...] = ()
+    software: Software | None = None
+    """None for a browser."""
 
 
 class Observer(LinkedNode):
@@ -48,10 +51,13 @@ class Observer(LinkedNode):
 
     def list_peers(self, now: int) -> list[PeerWatched]:
         """Return the peers whose load is known, by name."""
+        links = self.neighbours
         return [
-            PeerWatched(node, self.neighbours.listen_of(node), load, self._list_jobs(now, node))
+            PeerWatched(
+                node, links.listen_of(node), load, self._list_jobs(now, node), links.software_of(node)
+            )
             for node, load in sorted(self._loads.items())
-            if self.neighbours.is_linked(node)
+            if links.is_linked(node)
         ]
 
     def _list_jobs(self, now: int, node: NodeId) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ docs/protocol.md, and ask before sending:
 
 from __future__ import annotations
 
+import sys
 from enum import StrEnum
 from typing import Annotated
 
@@ -48,9 +49,12 @@ class Software(Struct, array_like=True, frozen=True, gc=False):
     protocol_max: Count
     capabilities: Annotated[tuple[Key, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     """Strings, because a later release announces names that this one does not know."""
+    python: Annotated[str, Meta(max_length=8, pattern=r"^[0-9.]*\Z")] = ""
+    """Its minor version, such as 3.12, for display only. Releases before 0.5.0 announce none."""
 
 
-CURRENT = Software(__version__, 2, 2, tuple(map(str, Capability)))
+_PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+CURRENT = Software(__version__, 2, 2, tuple(map(str, Capability)), _PYTHON)
 UNANNOUNCED = Software("0.1.0", 2, 2)
 """Assumed for a node that announces nothing: release 6cafd2f."""
 FIRST_RELEASE = Software("0.1.0", 1, 1)

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from zlb.membership.watch_grid import GridWatch
     from zlb.nodes.dashboard import Observation
     from zlb.protocols.tracker.queries import JobLine
+    from zlb.wire.capabilities import Software
 
 KEYS_S, USAGE_S = 0.1, 1.5
 EVERY_S = 1.0
@@ -135,6 +136,7 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
                 peer_fields(peer)
                 | usage_fields(seen.find_usage(peer.node))
                 | host_fields(seen.find_status(peer.node))
+                | _version_fields(peer.software)
                 for peer in seen.peers
             ]
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
@@ -150,6 +152,12 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
         was_failing = isinstance(answer, ZlbError)
         if once or is_over.wait(EVERY_S):
             return
+
+
+def _version_fields(software: Software | None) -> dict[str, str | None]:
+    if software is None:
+        return {"version": None, "python": None}
+    return {"version": software.release, "python": software.python or None}
 
 
 def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:

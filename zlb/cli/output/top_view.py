@@ -11,6 +11,7 @@ from zlb.core.call_progress import CallProgress, summarize_traceback
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.endpoints import shown
 from zlb.core.errors import ZlbError
+from zlb.membership.version_differences import list_differences
 from zlb.protocols.tracker.commands import OPEN
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ def as_lines(seen: Observation, jobs: list[JobLine]) -> list[str]:
         *humanize.table(HEAD, rows),
         *_list_devices(seen),
         *_list_functions(seen),
+        *_list_versions(seen),
         *_name_hidden(seen.hidden),
     ]
     lines += tables.jobs_lines(jobs) if jobs else []
@@ -78,6 +80,7 @@ def draw(seen: Observation, jobs: Sequence[JobLine] | ZlbError, width: int, heig
         for line in (
             *_list_devices(seen)[: height // 4],
             *_list_functions(seen)[: height // 6],
+            *_list_versions(seen)[: height // 8],
             *_name_hidden(seen.hidden),
         )
     ]
@@ -142,6 +145,10 @@ def _list_functions(seen: Observation) -> list[str]:
     for functions, names in groups.items():
         lines.append(f"{humanize.list_some(names, HIDDEN_SHOWN_MAX)}: {humanize.text(functions)}")
     return lines
+
+
+def _list_versions(seen: Observation) -> list[str]:
+    return [difference.text for difference in list_differences(seen.peers)]
 
 
 def _name_peer(seen: Observation, node: NodeId) -> str:
