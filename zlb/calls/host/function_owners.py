@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.other_pythons import OtherPythons
+from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.drivers.link_guard import Rules
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_messages import JobGrant
 
-PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+PYTHON = CURRENT.python
 """Pickled functions run on the same minor version only."""
 
 
@@ -83,6 +84,8 @@ class FunctionOwners:
             return why
         if not is_signed(request.key, request.signature, signed):
             return "the signature is wrong"
+        if why := explain_replacement():
+            return why
         mismatch = _explain_mismatch(request.python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
 

@@ -24,6 +24,7 @@ at once. How groups share the machine is not decided here, but by the `Capacity`
 
 from __future__ import annotations
 
+import errno
 import logging
 import shutil
 import tempfile
@@ -40,6 +41,7 @@ from zlb.calls.pool.device_holders import DeviceHolders
 from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.calls.pool.freezer import Freezer
 from zlb.calls.pool.helper_processes import find_helpers
+from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
@@ -264,6 +266,8 @@ class WorkerPool:
                 if not (batch.gpus and find_helpers(worker.pid)):
                     return worker
                 self._retire(worker)  # what its last call has left running may use the device
+        if why := explain_replacement():
+            raise OSError(errno.ESTALE, why)
         if batch.gpus and not self._vacate_devices(group, batch):
             return None
         if not group.scratch:

@@ -1,0 +1,35 @@
+"""An upgrade under a running process is reported as such, and never as the exception of a function."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import zlb
+from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.calls.pool import replaced_files
+from zlb.calls.worker import start
+from zlb.membership.signing_key import own_key
+from zlb.wire.call_messages import RunOpen
+
+
+@pytest.mark.parametrize("changed", ["version.py", "worker/loop.py"])
+def test_a_peer_whose_files_were_replaced_refuses_new_runs(tmp_path, monkeypatch, caplog, changed):
+    shutil.copytree(Path(start.__file__).parent, tmp_path / "worker")
+    shutil.copy(zlb.version.__file__, tmp_path)
+    monkeypatch.setattr(start, "__file__", str(tmp_path / "worker/start.py"))
+    monkeypatch.setattr(zlb.version, "__file__", str(tmp_path / "version.py"))
+    replaced_files._warn.cache_clear()
+    key, owners = own_key(tmp_path), FunctionOwners([tmp_path])
+    request = RunOpen(bytes(16), key.public, PYTHON, key.sign(b"x"))
+    assert owners.check_opening(request, b"x") == ""
+    (tmp_path / changed).write_text("")
+    assert [owners.check_opening(request, b"x") for _ in range(2)] == [replaced_files.REPLACED] * 2
+    assert len(caplog.messages) == 1
+
+
+@pytest.mark.slow
+def test_a_call_that_needs_a_new_worker_is_not_run(monkeypatch):
+    monkeypatch.setattr(replaced_files, "_LOADED", -1)
+    with zlb.Grid(max_workers=1) as grid, pytest.raises(zlb.JobFailed, match=r"was not run: .*restart it"):
+        grid.submit(abs, -1).result()

@@ -1,0 +1,51 @@
+"""Notices that zlb was upgraded while this process has been running.
+
+Workers start from the files on disk, but their parent has the code that it loaded. The requests between the two are
+no stable format, and a worker that misread one would fail as if the user's function had. So a process that finds
+other files starts no further worker. A parent of an earlier release cannot know that, and the worker refuses it.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from functools import cache
+from pathlib import Path
+
+from zlb import version
+from zlb.calls.worker import start
+
+log = logging.getLogger(__name__)
+
+REPLACED = "zlb was upgraded or changed on disk after this process started: restart it"
+
+
+def _checksum_files() -> int:
+    """Cover the version and the workers' code, which changes between releases too. A packaged program has neither."""
+    paths = [Path(version.__file__), *sorted(Path(start.__file__).parent.glob("[!.]*.py"))]
+    checksum = 0
+    for path in paths:
+        try:
+            checksum = zlib.crc32(path.read_bytes(), checksum)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+    return checksum
+
+
+_LOADED = _checksum_files()
+
+
+def explain_replacement() -> str:
+    """Return why this process must not start a worker; empty if it may."""
+    try:
+        if _checksum_files() == _LOADED:
+            return ""
+    except OSError:  # for example too many open files, which starting the worker reports better
+        return ""
+    _warn()
+    return REPLACED
+
+
+@cache  # once per process
+def _warn() -> None:
+    log.warning("%s. Until then it starts no more functions, commands or named tasks", REPLACED)
