@@ -16,7 +16,8 @@ bootstrap() {
 
 # $PYTHON if it is set, else the first new enough; a name may exist and yet not run (pyenv), so each is tried.
 find_python() {
-    if [ -n "${PYTHON:-}" ]; then set -- "$PYTHON"; else set -- python3 python3.14 python3.13 python3.12 python3.11; fi
+    set -- python3 python3.15 python3.14 python3.13 python3.12 python3.11
+    if [ -n "${PYTHON:-}" ]; then set -- "$PYTHON"; fi
     for candidate; do
         if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
             printf '%s\n' "$candidate"
