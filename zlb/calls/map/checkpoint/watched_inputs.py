@@ -1,4 +1,4 @@
-"""What calls may depend on besides their code and arguments: libraries, files that are only named, the environment.
+"""What calls may depend on besides their code and arguments: libraries, other files, the environment.
 
 zlb cannot know whether a change to these matters, so it causes a warning and the results are still used.
 """
@@ -13,6 +13,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from zlb.calls.map.checkpoint.code_versions import NAMED_MAX
+from zlb.calls.map.checkpoint.watched_sources import (
+    SOURCE,
+    describe_reported,
+    describe_sources,
+    find_edited_source,
+    mark_mixed,
+)
 from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.own_modules import list_own_names
 from zlb.calls.packing.package_files import find_files
@@ -100,6 +107,9 @@ class WatchedInputs:
             name: _sign_file(path) for name, path in self._files.items() if name[len(FILE) :] in named
         }
         """Of the files that calls may write too, as long as they have not."""
+        self._edited: list[str] = []
+        """The records of source files that have changed. Results of this run make them mixed."""
+        self._module_count = 0
 
     def compare(self, records: Records, is_accepted: bool, checkpoint: str) -> None:
         """Warn about changes since `records` were made, and add what is new. Accepted changes are forgotten."""
@@ -107,10 +117,14 @@ class WatchedInputs:
         changed = [
             name for name, record in records.items() if record and self._differs(name, record, packages)
         ]
-        if changed and is_accepted:
-            for name in changed:
+        sources = (name for name in records if name.startswith(SOURCE))
+        edited = {name: path for name in sources if (path := find_edited_source(name, records[name]))}
+        if is_accepted:
+            for name in (*changed, *edited):
                 del records[name]
-        elif changed:
+        elif changed or edited:
+            self._edited = list(edited)
+            changed = list(dict.fromkeys([*(FILE + path for path in edited.values()), *changed]))
             text = "reusing %s, although its results were computed with another state of %s. %s"
             option = 'if_changed="reuse"' if self._reports else "--if-changed reuse"
             remedy = f"Pass {option} to accept that, or use another checkpoint."
@@ -122,6 +136,19 @@ class WatchedInputs:
             records.setdefault(PACKAGE + package, [version])
         for name in self._files.keys() - records.keys():
             records[name] = _describe_file(self._files[name])
+        if self._reports:
+            accepted = [name.removeprefix(SOURCE) for name in edited]
+            records |= describe_sources([*self._walk.sources, *accepted], records)
+            records |= self._describe_imported(self._reports, records)
+
+    def _describe_imported(self, reports: WorkerReports, records: Records) -> Records:
+        """Return records for the source files that the program or a worker has imported since the last call."""
+        news: Records = {}
+        if self._module_count != len(sys.modules):
+            modules = list(sys.modules)
+            self._module_count = len(modules)
+            news = describe_sources(modules, records)
+        return news | describe_reported(reports.sources, records | news)
 
     def _differs(self, name: str, record: Sequence[str], packages: dict[str, tuple[str, str]]) -> bool:
         if name == REQUIREMENTS:
@@ -132,6 +159,8 @@ class WatchedInputs:
             return name in self._files and _has_changed(self._files[name], record)
         if name.startswith(VARIABLE):
             return True
+        if not name.startswith(PACKAGE):
+            return False
         package = name.removeprefix(PACKAGE)
         version, metadata = packages.get(package, (record[0], ""))
         if version == record[0]:
@@ -158,7 +187,8 @@ class WatchedInputs:
         for variable, digest in list(reports.environment.items()):
             if ENVIRONMENT + variable not in records or digest != digest_text(os.environ.get(variable)):
                 news[ENVIRONMENT + variable] = [digest]
-        return news
+        news |= {name: mark_mixed(records[name]) for name in self._edited}
+        return news | self._describe_imported(reports, records)
 
 
 def _list_package_files(walk: ValueWalk) -> Iterator[tuple[str, str]]:

@@ -1,0 +1,158 @@
+"""A checkpoint refuses or warns after any edit to the code of a file that the program or a worker has imported."""
+
+import importlib
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import zlb
+from zlb.calls.worker.results import notices
+from zlb.calls.worker.source_reports import SourceReporter, note_source
+
+slow = pytest.mark.slow
+MODEL = "import sweep_extra\ndef f(n):\n    return n * 2\ndef plot():\n    return 'red'\n"
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    Path("sweep_extra.py").write_text("SEED = 1")
+    yield
+    forget_modules()
+
+
+def forget_modules():
+    for name in [name for name in sys.modules if name.startswith("sweep_")]:
+        del sys.modules[name]
+    importlib.invalidate_caches()
+
+
+def load(source):
+    Path("sweep_model.py").write_text(source)
+    forget_modules()
+    return importlib.import_module("sweep_model")
+
+
+@pytest.fixture
+def run(caplog):
+    """Returns the results and the warnings of a map."""
+
+    def run(function, items=(1,), **options):
+        caplog.clear()
+        with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine) as grid:
+            return list(grid.map(function, items, checkpoint="c.db", **options)), caplog.text
+
+    return run
+
+
+def through(model):
+    def call(n):
+        return model.f(n)
+
+    return call
+
+
+@pytest.mark.parametrize("select", [lambda model: model.f, through], ids=["from import", "import"])
+def test_a_reached_edit_is_refused_and_any_other_names_the_file(run, select):
+    assert run(select(load(MODEL))) == ([2], "")
+    assert run(select(load(f'"""Docs."""\n# comment\n{MODEL}'))) == ([2], "")
+    with pytest.raises(zlb.ZlbError, match="version="):
+        run(select(load(MODEL.replace("2", "3"))))
+    edited = MODEL.replace("red", "blue")
+    for _ in range(2):
+        assert "another state of the file sweep_model.py. " in run(select(load(edited)))[1]
+    assert run(select(load(MODEL))) == ([2], "")
+    assert run(select(load(edited)), if_changed="reuse") == ([2], "")
+    assert run(select(load(edited))) == ([2], "")
+    Path("sweep_extra.py").write_text("SEED = 2")
+    assert "another state of the file sweep_extra.py. " in run(select(load(edited)))[1]
+
+
+def test_results_of_two_states_match_neither(run):
+    run(load(MODEL).f)
+    run(load(MODEL.replace("red", "blue")).f, [2])
+    assert "sweep_model.py" in run(load(MODEL).f)[1]
+
+
+def test_restart_still_sees_an_edit_to_a_module_that_the_function_holds(run):
+    run(through(load(MODEL)))
+    edited = through(load(MODEL.replace("red", "blue")))
+    run(edited)
+    assert "starting afresh" in run(edited, if_changed="restart")[1]
+    assert run(through(load(MODEL))) == ([2], "")
+
+
+def test_a_module_that_the_function_imports_is_reached(run):
+    def late(n):
+        import sweep_extra
+
+        return n * sweep_extra.SEED
+
+    run(late)
+    forget_modules()
+    Path("sweep_extra.py").write_text("SEED = 22")
+    with pytest.raises(zlb.ZlbError, match="the module sweep_extra"):
+        run(late)
+
+
+def test_a_version_vouches_for_all_files(run):
+    run(load(MODEL).f, version="1")
+    assert run(load(MODEL.replace("2", "3")).f, version="1") == ([2], "")
+
+
+@pytest.mark.parametrize("decorator", ["functools.cache", "functools.singledispatchmethod"])
+def test_a_decorated_special_method_is_reached(run, decorator):
+    source = f"import functools\nclass Model:\n    @{decorator}\n    def __call__(self, n):\n        return n * 2\n"
+    for _ in range(2):
+        assert run(load(source).Model()) == ([2], "")
+    with pytest.raises(zlb.ZlbError, match=r"sweep_model\.Model\.__call__"):
+        run(load(source.replace("2", "3")).Model())
+
+
+def test_a_module_that_is_imported_during_the_map_is_watched(run):
+    def list_items():
+        yield importlib.import_module("sweep_extra") and 1
+
+    run(abs, list_items())
+    forget_modules()
+    Path("sweep_extra.py").write_text("SEED = 22")
+    assert "sweep_extra.py" in run(abs)[1]
+
+
+@slow
+@pytest.mark.parametrize("detach", [False, True])
+def test_a_file_that_only_a_worker_has_imported_is_watched(caplog, tmp_path, detach):
+    plugin = Path("my plug=ins", "sweep_plugin.py")
+    plugin.parent.mkdir()
+    code = (
+        f"__import__('sys').path.append({str(plugin.parent.absolute())!r}) or __import__('sweep_plugin').RATE"
+    )
+    for source, is_edited in (("RATE = 1", False), ("RATE = 1  # comment", False), ("RATE = 2", True)):
+        plugin.write_text(source)
+        with zlb.Grid(1, state_dir=tmp_path / "state") as grid:
+            results = grid.map(eval, [code], checkpoint="c.db", detach=detach and source == "RATE = 1")
+            assert list(results) == [1]
+        assert (f"another state of the file {plugin}. " in caplog.text) == is_edited
+
+
+def test_a_file_that_is_edited_while_the_call_runs_matches_nothing(monkeypatch):
+    monkeypatch.setattr(notices, "before_next", [])
+    entries, sources = {}, {}
+    reporter = SourceReporter(entries.update)
+    for name in ("json", "sweep_extra", "sweep_missing"):
+        reporter.find_spec(name)
+    importlib.import_module("sweep_extra")
+    now_ns = time.time_ns()
+    os.utime("sweep_extra.py", ns=(now_ns, now_ns))
+    (report,) = notices.before_next
+    report()
+    ((entry, digest),) = entries.items()
+    note_source(sources, entry, digest, where="peer")
+    assert sources == {"sweep_extra": ("", "")}
