@@ -12,7 +12,7 @@ import os
 import pickle
 import stat
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
@@ -147,6 +147,8 @@ class CallFiles(NamedTuple):
 
         The directories that outputs go to exist for the call if they do here.
         """
+        if len(self.inputs) > 1:
+            _locate_apart(self.inputs, {})
         entries: dict[str, FileEntry] = {}
         blobs: dict[Blob, int] = {}
         for snapshot in self.inputs:
@@ -163,6 +165,25 @@ class CallFiles(NamedTuple):
         inode = os.stat(directory).st_ino if self.outputs and os.path.isdir(directory) else 0
         rules = {"directory": directory, "keeps_failed": keeps_failed, "inode": inode}  # see `OutputRules`
         return intern(pickle.dumps((rows, self.outputs)) + pickle.dumps(rules)), *blobs
+
+
+class _Origin(NamedTuple):
+    path: str
+    status: os.stat_result
+
+
+def _locate_apart(snapshots: Iterable[FileSnapshot], others: Mapping[str, _Origin]) -> dict[str, _Origin]:
+    """Return where each name comes from. Raise `ValueError` if two different files, here or in `others`, share one."""
+    origins: dict[str, _Origin] = {}
+    for snapshot in snapshots:
+        for name, origin in snapshot.list_origins():
+            first = origins.setdefault(name, others.get(name, origin))
+            if first.path != origin.path and not os.path.samestat(first.status, origin.status):
+                raise ValueError(
+                    f"{first.path} and {origin.path} would both arrive as {name or os.curdir!r}: "
+                    "name them from the same working directory"
+                )
+    return origins
 
 
 class FileSnapshot:
@@ -224,6 +245,10 @@ class FileSnapshot:
         """Return the path of each regular file on this machine, with the status that it had."""
         return [(path, status) for path, _, status in self._found if stat.S_ISREG(status.st_mode)]
 
+    def list_origins(self) -> Iterator[tuple[str, _Origin]]:
+        """Yield the name of each file and directory in a call, and what it is on this machine."""
+        return ((name, _Origin(path, status)) for path, name, status in self._found)
+
     def sign_others(self, names: Collection[str]) -> list[tuple[str, object]]:
         """Return the signature without these files, and without directories, which change with their entries."""
         others = {name for _, name, status in self._found if stat.S_ISREG(status.st_mode)}.difference(names)
@@ -269,13 +294,19 @@ class CommonFiles:
         self.files = list(map(_open_common, paths))
         self._snapshots: list[FileSnapshot] = []
         self._blobs: tuple[Blob, ...] = ()
+        self._origins: dict[str, _Origin] = {}
 
     def pack(self) -> tuple[Blob, ...]:
         """Return equal blobs for as long as nothing changes."""
         snapshots = [file.snapshot().load() for file in self.files]
         if snapshots != self._snapshots:
+            self._origins = _locate_apart(snapshots, {})
             self._blobs, self._snapshots = CallFiles(tuple(snapshots)).pack(""), snapshots
         return self._blobs
+
+    def check_apart(self, files: CallFiles) -> None:
+        """Raise `ValueError` if a call's own file would take the place of a different one of these."""
+        _locate_apart(files.inputs, self._origins)
 
 
 def _open_common(path: str | os.PathLike[str]) -> File:

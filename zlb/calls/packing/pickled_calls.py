@@ -19,7 +19,7 @@ import operator
 import os
 import pickle
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import EnumType
@@ -27,14 +27,16 @@ from functools import cache, cached_property, lru_cache, partial
 from importlib import import_module
 from importlib.machinery import PathFinder
 from itertools import chain
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.manager_proxies import is_proxy, reduce_proxy
 from zlb.calls.packing.misleading_copies import CopyReview
 from zlb.calls.packing.own_modules import find_own_modules
 from zlb.calls.packing.process_state import list_reducers, reduce_singleton, refer_to_libraries
+from zlb.calls.packing.unsendable import explain_missing_name, explain_unsendable
 from zlb.calls.worker.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
 from zlb.calls.worker.module_variables import SHARED, Place
 from zlb.calls.worker.pickling import CallOnLoad, reduce_faithfully
@@ -46,8 +48,6 @@ from zlb.core.limits import BATCH_BUFFERS_MAX
 
 HEAD_STEP = 128 * 1024
 """A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
-DEPTH_MAX = 4
-"""Attributes and items of an argument are looked through to this depth for what cannot be pickled."""
 
 NO_FILE = ", where your files are not: pass them as zlb.File(path)"
 ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
@@ -155,6 +155,8 @@ def _reduce_first(pickler: Any, value: object) -> Any:
     """The part of `reducer_override` that both picklers have."""
     if type(value) in pickler.reducers:
         return pickler.reducers[type(value)](value)
+    if is_proxy(value):
+        return reduce_proxy(value)
     pickler.review.see(value)
     return reduce_faithfully(value, _may_import)
 
@@ -363,8 +365,9 @@ def pack_value(
     try:
         packed = pack(value, buffers, smallest, reducers, classes, places)
     except Exception as error:
-        what = _find_unpicklable(value) or str(error)
-        raise TypeError(f"cannot send {name_of(value)} to another process: {what}") from error
+        what = explain_unsendable(value, _can_travel) or str(error)
+        name = name_of(value.func if isinstance(value, partial) else value)
+        raise TypeError(f"cannot send {name} to another process: {what}") from error
     if _find_futures(buffers):
         raise TypeError(
             f"cannot send {name_of(value)} to another process: pass its futures as arguments of a call"
@@ -437,7 +440,7 @@ def pack_calls(
     except Exception as error:
         for row in rows:
             for key, value in [*enumerate(row, 1), *keywords.items()]:
-                if what := _find_unpicklable(value):
+                if what := explain_unsendable(value, _can_travel):
                     raise TypeError(
                         f"cannot send argument {key} of {name} to another process: {what}"
                     ) from error
@@ -607,6 +610,8 @@ def _revive(packed: bytes, trace: str, where: str) -> BaseException:
     except Exception:  # noqa: BLE001 - its class cannot be had here
         error = RuntimeError(trace.strip().rpartition("\n")[2])
     error.__cause__ = RemoteTraceback(trace)
+    if advice := explain_missing_name(trace):
+        error.add_note(advice)
     if where:
         error.add_note(f"raised on {where}{ADVICE.get(type(error), '')}")
     elif (
@@ -626,37 +631,9 @@ def _shorten(value: object) -> str:
     return text if len(text) <= 40 else f"{text[:37]}..."
 
 
-def _find_unpicklable(value: object, depth: int = DEPTH_MAX) -> str:
-    """Return the innermost part of a value that cannot be pickled, as `.lock of a Client, a _thread.lock`."""
-    if _can_travel(value):
-        return ""
-    kind = type(value).__name__
-    for name, part in _parts(value) if depth else ():
-        if found := _find_unpicklable(part, depth - 1):
-            return f"{name} of {'an' if kind[0] in 'AEIOUaeiou' else 'a'} {kind}, {found}"
-    return f"{'it' if depth == DEPTH_MAX else 'which'} is a {kind}"
-
-
 def _can_travel(value: object) -> bool:
     try:
         pack(value, [])
     except Exception:  # noqa: BLE001
         return False
     return True
-
-
-def _parts(value: object) -> Iterator[tuple[str, object]]:
-    if type(value).__module__.startswith("zlb."):
-        return
-    if isinstance(value, MethodType):
-        yield "variable self", value.__self__
-    if isinstance(value, Mapping):
-        yield from ((f"item {key!r}", part) for key, part in value.items())
-    elif isinstance(value, list | tuple | set | frozenset):
-        yield from ((f"item {index}", part) for index, part in enumerate(value))
-    names = getattr(getattr(value, "__code__", None), "co_freevars", ())
-    for name, cell in zip(names, getattr(value, "__closure__", None) or (), strict=False):
-        yield f"variable {name}", cell.cell_contents
-    used = getattr(getattr(value, "__code__", None), "co_names", ())
-    yield from ((f"variable {name}", value.__globals__[name]) for name in used if name in value.__globals__)  # type: ignore[attr-defined]
-    yield from ((f"attribute {key}", part) for key, part in getattr(value, "__dict__", {}).items())
