@@ -12,7 +12,7 @@ MODULES = {
     "statistics": "statistics fractions difflib _pydecimal collections json enum ipaddress typing pickletools",
     "numpy": "numpy numpy.ma numpy.linalg numpy.polynomial.polynomial numpy.strings numpy.lib.recfunctions",
     "scipy": "scipy.special scipy.linalg scipy.sparse scipy.optimize scipy.spatial scipy.signal scipy.ndimage",
-    "pandas": "pandas pandas.core.frame pandas.core.series pandas.core.generic pandas.core.indexes.multi",
+    "pandas": "pandas pandas pandas.arrays pandas.api.types pandas.tseries.offsets",
     "sympy": "sympy sympy.core.expr sympy.matrices sympy.geometry sympy.combinatorics",
     "sklearn": "sklearn.preprocessing sklearn.metrics sklearn.linear_model sklearn.feature_extraction.text",
 }

@@ -31,14 +31,16 @@ UNSUITABLE = re.compile(
 
 
 def list_docstrings(module):
-    found = doctest.DocTestFinder().find(module)
-    if not any(test.examples for test in found) or hasattr(module, "__path__"):
-        parser = doctest.DocTestParser()
-        names = getattr(module, "__all__", dir(module))
-        texts = {name: getattr(module, name, None).__doc__ for name in names}
-        found = [
-            parser.get_doctest(text, {}, name, "", 0) for name, text in texts.items() if isinstance(text, str)
-        ]
+    """`doctest.DocTestFinder` would miss what a package imports from its private modules."""
+    objects = {name: getattr(module, name, None) for name in getattr(module, "__all__", dir(module))}
+    for name, value in list(objects.items()):
+        if isinstance(value, type):
+            objects |= {f"{name}.{member}": getattr(value, member, None) for member in dir(value)}
+    names = {value.__doc__: name for name, value in sorted(objects.items()) if isinstance(value.__doc__, str)}
+    found = []
+    for text, name in names.items():
+        with contextlib.suppress(ValueError):  # not a well-formed doctest
+            found.append(doctest.DocTestParser().get_doctest(text, {}, name, "", 0))
     return [test for test in found if test.examples and is_suitable(test)]
 
 
