@@ -1,6 +1,8 @@
 """An upgrade under a running process is reported as such, and never as the exception of a function."""
 
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -33,3 +35,11 @@ def test_a_call_that_needs_a_new_worker_is_not_run(monkeypatch):
     monkeypatch.setattr(replaced_files, "_LOADED", -1)
     with zlb.Grid(max_workers=1) as grid, pytest.raises(zlb.JobFailed, match=r"was not run: .*restart it"):
         grid.submit(abs, -1).result()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", [["3", "4", "5"], ["0.0.1", "3", "4", "5"]])
+def test_a_worker_refuses_a_parent_of_another_release(arguments):
+    command = [sys.executable, "-P", start.__file__, *arguments]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert ended.returncode == 1 and "restart" in ended.stderr and "Traceback" not in ended.stderr

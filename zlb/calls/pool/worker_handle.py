@@ -37,6 +37,7 @@ from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.stray_processes import MARK_VARIABLE
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
+from zlb.version import __version__
 from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ class WorkerHandle(WorkerProcess):
         variables: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         # Without -u, C libraries buffer their output until exit.
-        command = [python or sys.executable, "-Pu", start.__file__]
+        command = [python or sys.executable, "-Pu", start.__file__, __version__]
         environment = make_worker_environment(slots, cores, setup.depth, python)
         if setup.fixes_hashes:
             environment[SEED_VARIABLE] = "0"

@@ -30,6 +30,7 @@ from zlb.drivers.system.peak_memory import PeakMeter
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.raw_files import COPIED_BYTES, write_reserved
 from zlb.drivers.system.workers.child import ParentLink
+from zlb.version import __version__
 
 if TYPE_CHECKING:
     from zlb.calls.worker.work_directory import WorkDirectory
@@ -304,9 +305,11 @@ def _reopen_stream(descriptor: int, name: str) -> None:
 
 
 def serve(arguments: Sequence[str]) -> None:
-    """Run batches until the parent closes the connection."""
+    """Run batches until the parent closes the connection. The first argument is the parent's version of zlb."""
+    if arguments[0] != __version__:  # see `pool/replaced_files.py`
+        sys.exit(f"zlb was upgraded to {__version__} under a running peer or program: restart that")
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    parent = ParentLink(arguments)
+    parent = ParentLink(arguments[1:])
     _reopen_stream(1, "stdout")
     _reopen_stream(2, "stderr")
     sys.modules["__main__"] = ModuleType("__main__")  # for the submitter's classes
