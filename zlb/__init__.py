@@ -11,6 +11,7 @@ TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
     from zlb.api.detached_job import DetachedJob
     from zlb.api.grid import Grid
+    from zlb.api.pool import Pool
     from zlb.calls.future import Future
     from zlb.calls.input_files import File
     from zlb.calls.map.checkpoint.reader import read_checkpoint
@@ -30,6 +31,7 @@ __all__ = [
     "Hit",
     "Job",
     "JobFailed",
+    "Pool",
     "Refused",
     "Shared",
     "Unreachable",
@@ -48,6 +50,7 @@ _HOMES = {
     "Hit": "zlb.core.work",
     "Job": "zlb.search.job",
     "JobFailed": "zlb.core.grid_errors",
+    "Pool": "zlb.api.pool",
     "Refused": "zlb.core.grid_errors",
     "Shared": "zlb.calls.shared",
     "Unreachable": "zlb.core.grid_errors",
