@@ -8,6 +8,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
+import psutil
 import pytest
 
 import zlb
@@ -15,7 +16,9 @@ from tests.support.commands import zlb_run
 from tests.support.waiting import wait_until
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.call_queue import DEFAULT_OPTIONS
-from zlb.drivers.system.gpus import CUDA
+from zlb.calls.pool.account_locks import DeviceLocks
+from zlb.core.devices import GPUS_TAKEN
+from zlb.drivers.system.gpus import CUDA, find_gpus
 from zlb.drivers.system.process_usage import measure_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="uses flock and /proc")]
@@ -32,6 +35,7 @@ def attempts(monkeypatch):
 @pytest.fixture
 def grid(monkeypatch, tmp_path):
     monkeypatch.setenv(CUDA, "4,5")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "account"))
     monkeypatch.chdir(tmp_path)
     with zlb.Grid(3) as grid:
         yield grid
@@ -83,6 +87,84 @@ def test_calls_with_and_without_gpus_do_not_hold_each_other_up(grid):
         assert late.result(60) in "45" and not plain[-1].done()
     finally:
         open("last", "w").close()
+
+
+def hold(name):
+    """Write the devices to a file, and keep them until that is removed."""
+    with open(f"{name}.new", "w") as file:
+        file.write(os.environ[CUDA])
+    os.rename(f"{name}.new", name)
+    while os.path.exists(name):
+        time.sleep(0.01)
+
+
+def test_runs_and_peers_of_one_account_get_different_devices_or_wait(
+    grid, peer, environment, tmp_path, caplog
+):
+    endpoint = peer(
+        "--slots", "2", more={name: os.environ[name] for name in (CUDA, "XDG_STATE_HOME")}
+    ).endpoint
+    files = first, second, third, fourth = [tmp_path / name for name in "1234"]
+    with zlb.Grid(endpoint, state_dir=environment["ZLB_STATE_DIR"]) as remote, zlb.Grid(1) as other:
+        try:
+            grid.options(gpus=0.5).submit(hold, str(first))
+            wait_until(first.exists)
+            remote.options(gpus=1).submit(hold, str(second))
+            wait_until(second.exists)
+            assert (first.read_text(), second.read_text()) == ("4", "5")
+            assert grid.options(gpus=0.5).submit(os.getenv, CUDA).result(60) == "4"
+            other.options(gpus=1).submit(hold, str(third))
+            wait_until(lambda: f"this machine: {GPUS_TAKEN}" in caplog.text)
+            assert not third.exists()
+            second.unlink()
+            wait_until(third.exists)
+            assert third.read_text() == "5"
+            remote.options(gpus=1).submit(hold, str(fourth))
+            wait_until(lambda: caplog.text.count(GPUS_TAKEN) == 2)
+            first.unlink()
+            wait_until(fourth.exists)
+            assert fourth.read_text() == "4"
+        finally:
+            for file in files:
+                file.unlink(missing_ok=True)
+            for one in remote, other, grid:
+                one.shutdown(cancel_futures=True)
+
+
+def test_a_run_that_loses_the_race_for_a_device_takes_another(grid, monkeypatch):
+    rival, is_available = DeviceLocks(find_gpus()), DeviceLocks.is_available
+
+    def lose_race(locks, device):
+        answer = is_available(locks, device)
+        rival.claim(["4"])
+        return answer
+
+    monkeypatch.setattr(DeviceLocks, "is_available", lose_race)
+    assert grid.options(gpus=1).submit(os.getenv, CUDA).result(60) == "5"
+    rival.keep_only(())
+
+
+def test_a_call_can_pass_its_device_to_a_grid_of_its_own(grid):
+    def nest():
+        with zlb.Grid(1) as inner:
+            return inner.options(gpus=1).submit(os.getenv, CUDA).result(60)
+
+    assert grid.options(gpus=1).submit(nest).result() == "4"
+
+
+def test_a_fork_does_not_keep_a_released_device(grid):
+    mine, theirs = DeviceLocks(find_gpus()), DeviceLocks(find_gpus())
+    assert mine.claim(["4"]) and not theirs.is_available("4")
+    inherited = [file.fd for file in psutil.Process().open_files() if file.path.endswith("gpu-4")]
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=inherited):
+        mine.keep_only(())
+        assert inherited and theirs.is_available("4")
+
+
+def test_gpu_calls_run_with_a_warning_where_nothing_can_be_locked(grid, tmp_path, caplog):
+    (tmp_path / "account").touch()
+    assert grid.options(gpus=1).submit(os.getenv, CUDA).result(60) == "4"
+    assert caplog.text.count("other runs may use the same GPUs") == 1
 
 
 def test_what_cannot_be_given_is_refused(grid):

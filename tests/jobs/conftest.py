@@ -1,4 +1,5 @@
 import json
+import os
 
 import psutil
 import pytest
@@ -36,7 +37,11 @@ def desk(environment, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path / "work")
     monkeypatch.setenv("ZLB_STATE_DIR", str(tmp_path / "state"))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    desk = Desk(environment | {"XDG_CACHE_HOME": str(tmp_path / "cache")}, tmp_path / "state")
+    monkeypatch.setenv(
+        "XDG_STATE_HOME", str(tmp_path / "account")
+    )  # other tests' jobs do not share its cores
+    own = {name: os.environ[name] for name in ("XDG_CACHE_HOME", "XDG_STATE_HOME")}
+    desk = Desk(environment | own, tmp_path / "state")
     yield desk
     for runner in desk.list_runners():
         runner.kill()

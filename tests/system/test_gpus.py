@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from zlb.drivers.system.gpus import CUDA, GPU_VARIABLES, HIP, ORDINAL, ROCR, Gpus, find_gpus
+from zlb.drivers.system.gpus import ASSIGNED_VARIABLE, CUDA, GPU_VARIABLES, HIP, ORDINAL, ROCR, find_gpus
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the stand-ins are shell scripts")
 NVIDIA = {
@@ -13,6 +13,7 @@ NVIDIA = {
   MIG 3g.20gb     Device  1: (UUID: MIG-GPU-aa11-0/2/0)
 GPU 1: Tesla T4 (UUID: GPU-bb22-0)"""
 }
+WHOLE = {"nvidia-smi": "GPU 0: Tesla T4 (UUID: GPU-aa11-0)\nGPU 1: Tesla T4 (UUID: GPU-bb22-0)"}
 AMD = {
     "rocminfo": "".join(
         f"Agent\n  Device Type:             {kind}   \n" for kind in ("CPU", "GPU", "DSP", "GPU")
@@ -53,7 +54,30 @@ def install(tmp_path, monkeypatch):
 )
 def test_devices_come_from_the_variables_or_else_the_tool(install, tools, variables, wanted, names, narrowed):
     install(tools, variables)
-    assert find_gpus(wanted) == Gpus(names, narrowed)
+    gpus = find_gpus(wanted)
+    assert (gpus.names, gpus.variables, gpus.needs_bus_order) == (names, narrowed, False)
+
+
+def test_whole_gpus_get_the_indices_of_nvidia_smi(install):
+    install(WHOLE, {})
+    assert find_gpus(["GPU-bb"]).names == ("1",)
+    expected = {CUDA: "1", ASSIGNED_VARIABLE: "1", "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    assert find_gpus().make_environment(["1"]) == expected
+
+
+@pytest.mark.parametrize(
+    ("tools", "variables", "identities"),
+    [
+        (WHOLE, {}, {"0": "GPU-aa11-0", "1": "GPU-bb22-0"}),
+        (WHOLE, {CUDA: "1,GPU-aa"}, {"1": "GPU-bb22-0", "GPU-aa": "GPU-aa11-0"}),
+        (WHOLE, {CUDA: "1", ASSIGNED_VARIABLE: "1"}, {}),
+        (AMD, {ROCR: "2,3", HIP: "1"}, {"1": "3"}),
+        (AMD, {ROCR: "3"}, {"3": "3"}),
+    ],
+)
+def test_a_device_has_one_identity_however_it_is_named(install, tools, variables, identities):
+    install(tools, variables)
+    assert find_gpus().identities == identities
 
 
 @pytest.mark.parametrize("word", ["2", "MIG-", ""])

@@ -6,6 +6,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import msgspec
@@ -167,6 +168,20 @@ def test_a_detached_run_shows_its_failures_and_is_retried(grid, visit, environme
     press(page, "Retry")
     expect(page.locator(".job .state")).to_have_text("complete")
     expect(page.locator("link[rel=icon]")).to_have_attribute("href", "static/icon.svg")
+
+
+def test_running_and_cancelled_items_show_their_output(server, visit, environment, tmp_path):
+    command = "seq -f 'epoch %g' 5; echo {} >&2; sleep 600"
+    words = sys.executable, "-m", "zlb", "run", "--detach", command, ":::", HOSTILE
+    job = subprocess.check_output(words, env=environment, cwd=tmp_path, text=True).strip()
+    server.wait_for("jobs", job=job)
+    page = visit(server.url)
+    page.goto(f"{server.url.partition('#')[0]}?job={job}#{server.url.partition('#')[2]}")
+    expect(page.locator(".item .errors pre")).to_have_text(HOSTILE)
+    expect(page.locator(".item .output pre")).to_be_visible()
+    server.request(f"/api/jobs/{job}/cancel", {}, server.token)
+    expect(page.locator(".item .verdict")).to_have_text("cancelled")
+    expect(page.locator(".item .output pre")).to_contain_text("epoch 5")
 
 
 def test_pause_resume_and_cancel(server, visit):

@@ -13,7 +13,7 @@ from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
-    from zlb.core.job_summary import Attempt, JobSummary
+    from zlb.core.job_summary import Attempt, JobSummary, RunningItem
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.queries import JobLine, PeerLine
@@ -118,22 +118,29 @@ def summary_fields(summary: JobSummary) -> dict[str, Any]:
         "keeper": summary.keeper or None,
         "repeated": summary.repeated,
         "lost_s": summary.lost_ns / SECOND,
-        "running": [
-            {
-                "number": item.number + first_number,
-                "item": item.item,
-                "started": format_time(item.started_wall_ns),
-            }
-            for item in summary.running
-        ],
+        "running": [running_fields(item, first_number) for item in summary.running],
         "failures": [asdict(group) for group in summary.failures],
+    }
+
+
+def running_fields(item: RunningItem, first_number: int) -> dict[str, Any]:
+    return {
+        "number": item.number + first_number,
+        "item": item.item,
+        "started": format_time(item.started_wall_ns),
+        "stdout": item.output,
+        "stderr": item.error,
     }
 
 
 def attempt_fields(attempt: Attempt, first_number: int, earlier: Sequence[Attempt] = ()) -> dict[str, Any]:
     """An item, by its latest attempt. Commands are numbered from 1, and calls from 0."""
+    from zlb.core.job_summary import CANCELLED
+
     item = {"event": "item", "number": attempt.number + first_number, "item": attempt.item}
     state = "succeeded" if not attempt.cause else "failed" if attempt.is_last else "retrying"
+    if attempt.outcome == CANCELLED:
+        state = CANCELLED
     return (
         item
         | {"status": state}

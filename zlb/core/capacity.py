@@ -128,7 +128,8 @@ class Capacity:
         return max(0, self.memory - sum(level.memory for level in self._levels.values()))
 
     def explain_misfit(self, needs: Needs) -> str:
-        return explain_misfit(needs, self.slots, self.memory, len(self.devices.used), self.labels)
+        why = explain_misfit(needs, self.slots, self.memory, len(self.devices.used), self.labels)
+        return why or self.devices.explain_misfit(needs.gpus)
 
     def acquire(self, owner: Hashable, needs: Needs, may_queue: bool = False) -> bool:
         """Take what `needs` names, or return False and wait for it.

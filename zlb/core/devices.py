@@ -6,12 +6,14 @@ An *amount* of GPUs is an integer, so that shares add up exactly. It is either p
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 
 from zlb.core.limits import DEVICES_MAX, LABELS_MAX
 
 WHOLE_DEVICE = 10_000
 SHARE_MIN = 0.01
+GPUS_TAKEN = "its GPUs are in use by another run or peer of the same account"
 LABEL = re.compile(r"[\w.:=+-]{1,64}", re.ASCII)
 
 
@@ -53,22 +55,49 @@ def find_share(amount: int) -> int:
     return min(amount, WHOLE_DEVICE)
 
 
+def _count_devices(amount: int) -> int:
+    return -(-amount // WHOLE_DEVICE)
+
+
 class DeviceAccount:
+    """How much of each device the calls of one peer or local grid have taken."""
+
     def __init__(self, names: Iterable[str] = ()) -> None:
         self.used = dict.fromkeys(names, 0)
+        self.is_available: Callable[[str], bool] = lambda name: True
+        """Set by the driver. False while another process of the user has the device."""
 
     def copy(self) -> DeviceAccount:
         account = DeviceAccount()
         account.used = self.used.copy()
+        account.is_available = self.is_available
         return account
 
     def choose(self, amount: int) -> tuple[str, ...]:
         """Return the devices for an amount; none if it does not fit now. Shares are packed, to keep devices whole."""
-        share = find_share(amount)
-        count = -(-amount // share)
-        fitting = [name for name, used in self.used.items() if used + share <= WHOLE_DEVICE]
-        fitting.sort(key=self.used.__getitem__, reverse=True)
-        return tuple(fitting[:count]) if len(fitting) >= count else ()
+        count = _count_devices(amount)
+        chosen = tuple(islice(filter(self.is_available, self._list_fitting(amount)), count))
+        return chosen if len(chosen) == count else ()
+
+    def is_taken_elsewhere(self, amount: int) -> bool:
+        """Return whether only other processes keep an amount from fitting."""
+        return len(self._list_fitting(amount)) >= _count_devices(amount) and not self.choose(amount)
+
+    def explain_misfit(self, amount: int) -> str:
+        """Return why an amount never fits, although there are that many devices."""
+        if len(self._list_suitable(amount)) >= _count_devices(amount):
+            return ""
+        return f"gpus={amount / WHOLE_DEVICE:g} needs whole GPUs, because a process can use only one MIG instance"
+
+    def _list_suitable(self, amount: int) -> list[str]:
+        return [name for name in self.used if amount <= WHOLE_DEVICE or not name.startswith("MIG-")]
+
+    def _list_fitting(self, amount: int) -> list[str]:
+        room_needed = find_share(amount)
+        fitting = [
+            name for name in self._list_suitable(amount) if self.used[name] + room_needed <= WHOLE_DEVICE
+        ]
+        return sorted(fitting, key=self.used.__getitem__, reverse=True)
 
     def add(self, devices: Sequence[str], amount: int, sign: int = 1) -> None:
         for name in devices:

@@ -25,6 +25,8 @@ JobKind = Literal["map", "commands"]
 RunAction = Literal["pause", "resume", "cancel"]
 JobAction = Literal[RunAction, "retry", "forget"]
 Tail = Annotated[str, Meta(max_length=JOURNAL_TEXT_BYTES_MAX)]
+CANCELLED = "cancelled"
+"""The outcome and the cause of an attempt that was running when its job was cancelled or halted."""
 
 
 class Attempt(Struct, array_like=True, frozen=True, gc=False):
@@ -34,9 +36,9 @@ class Attempt(Struct, array_like=True, frozen=True, gc=False):
     """The item's position in the input, from 0."""
     item: Text
     outcome: Text
-    """A value of `protocols.calls.attempts.Outcome`, or "not run"."""
+    """A value of `protocols.calls.attempts.Outcome`, "not run", or `CANCELLED`."""
     is_last: bool
-    """False if the item was tried again automatically."""
+    """False if the item has not ended with it: it was tried again automatically, or cancelled."""
     cause: Text = ""
     """What failures of one kind have in common, such as "exit code 3". It is empty if the attempt has succeeded."""
     peer: NodeOrNone = ""
@@ -75,6 +77,9 @@ class RunningItem(Struct, array_like=True, frozen=True, gc=False):
     number: Count
     item: Text
     started_wall_ns: Count
+    output: Tail = ""
+    error: Tail = ""
+    """The end of what it has printed so far, and of a command's stderr."""
 
 
 class FailureGroup(Struct, array_like=True, frozen=True, gc=False):

@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 
 from zlb.api.status_fields import attempt_fields, summary_fields
 from zlb.core import humanize
-from zlb.core.job_summary import Attempt, JobSummary, PageQuery
+from zlb.core.job_summary import CANCELLED, Attempt, JobSummary, PageQuery
 from zlb.core.limits import JOURNAL_SEARCH_SPAN, TEXT_BYTES_MAX
 from zlb.jobs.views.local_run import RunView
 from zlb.wire.job_messages import AttemptFilter
@@ -75,6 +75,6 @@ def _read_ended(
 def _describe(attempt: Attempt, summary: JobSummary, is_still_failed: bool) -> dict[str, Any]:
     fields = attempt_fields(attempt, int(summary.kind == "commands"))
     del fields["earlier"]  # each attempt has a row of its own
-    if attempt.cause and not is_still_failed:
+    if attempt.cause and not is_still_failed and attempt.outcome != CANCELLED:
         fields["status"] = "retried"
     return fields | {"position": attempt.position, "peer_name": humanize.shorten(attempt.peer) or None}

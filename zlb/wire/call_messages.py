@@ -137,6 +137,9 @@ class CallOutput(CallItem, frozen=True, tag=7):
     number: Count
     stream: Annotated[int, Meta(ge=1, le=2)]
     data: bytes
+    tail: Annotated[bytes, Meta(max_length=limits.JOURNAL_TEXT_BYTES_MAX)] = b""
+    """The end of what a running command has written to the stream, for the journal. It replaces the previous one, and
+    is not printed. `data` is empty then, so a submitter before 0.5.0 prints nothing either."""
 
 
 class Finished(CallItem, frozen=True, tag=8):

@@ -105,3 +105,13 @@ def test_a_silent_program_lends_no_slots_while_it_has_a_device():
     admission.suspend()
     admission.end(1, 0)
     assert capacity.devices.used == {"0": 0}
+
+
+def test_a_call_for_two_gpus_gets_no_mig_instances():
+    capacity = Capacity(4, gpus=["MIG-a", "MIG-b", "GPU-c"])
+    assert "only one MIG instance" in capacity.explain_misfit(Needs(gpus=2 * WHOLE_DEVICE))
+    assert not capacity.explain_misfit(Needs(gpus=WHOLE_DEVICE))
+    assert Capacity(4, gpus=["MIG-a", "GPU-b", "GPU-c"]).devices.choose(2 * WHOLE_DEVICE) == (
+        "GPU-b",
+        "GPU-c",
+    )

@@ -1,10 +1,15 @@
-"""Collects what a command prints, in a worker process: in memory while it is small, and then in a temporary file."""
+"""Collects what a command prints, in a worker process: in memory while it is small, and then in a temporary file.
+
+That output travels with the result. So that a journal can show a long command meanwhile, the end of each stream is
+also sent ahead from time to time.
+"""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import tempfile
+from collections.abc import Callable
 from typing import IO, NamedTuple
 
 from zlb.calls.worker import call_files
@@ -15,6 +20,11 @@ KEPT_BYTES = 1 << 16
 """What is returned of output that has passed the limit."""
 ATOMIC_BYTES = 4096
 """A write of this size reaches the reader of a pipe in one piece, so it cannot mix with the lines of other workers."""
+TAIL_BYTES = 1024
+"""A dozen lines. With its header it is below `ATOMIC_BYTES`, so an interrupt cannot leave half a reply in the pipe."""
+TAIL_PAUSE_S_MIN = 1.0
+"""A shorter command sends no tail."""
+TAIL_BYTES_PER_S = 400
 
 Output = bytes | str
 """A `str` names a file: see `call_files.spool`."""
@@ -43,9 +53,20 @@ class _Stream:
         self.file: IO[bytes] | None = None
         self._size = 0
         self._unfinished = b""
+        self._tail = self._sent_tail = b""
+
+    def send_tail(self, send: Callable[[int, bytes], None]) -> int:
+        """Send the end of the output if it has changed. Return the bytes sent."""
+        if self._tail == self._sent_tail:
+            return 0
+        self._sent_tail = self._tail
+        mark = "…".encode() if self._size > TAIL_BYTES else b""
+        send(self._number, mark + self._tail)
+        return len(self._tail)
 
     def add(self, data: bytes) -> None:
         self._size += len(data)
+        self._tail = (self._tail + data[-TAIL_BYTES:])[-TAIL_BYTES:]
         if 0 < self._bytes_max < self._size:
             raise OutputTooLarge(
                 f"killed for printing more than {self._bytes_max:,} bytes: raise --max-output"
@@ -96,6 +117,16 @@ class OutputCapture:
 
     def read(self, timeout_s: float | None) -> None:
         """Read until both pipes are closed. Raise `OutputTooLarge`."""
+        send = call_files.running.send_tail
+        if timeout_s is not None or send is None:
+            self._read_for(timeout_s)
+            return
+        self._read_for(TAIL_PAUSE_S_MIN)
+        while self._pipes.is_open:
+            sent_bytes = sum(stream.send_tail(send) for stream in self._streams)
+            self._read_for(max(TAIL_PAUSE_S_MIN, sent_bytes / TAIL_BYTES_PER_S))
+
+    def _read_for(self, timeout_s: float | None) -> None:
         for index, data in self._pipes.read(timeout_s):
             self._streams[index].add(data)
 

@@ -14,6 +14,7 @@ from zlb.calls.packing.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.packing.scratch import find_scratch_parent
+from zlb.calls.pool.account_locks import DeviceLocks
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import GATHER_NS, WorkerPool
 from zlb.core.effects import Effect
@@ -74,6 +75,8 @@ class HostedRuns:
         gpus: Gpus = NO_GPUS,
     ) -> None:
         self._gpus = gpus
+        self._device_locks = DeviceLocks(gpus)
+        peer.capacity.devices.is_available = self._device_locks.is_available
         self._find_confinement = owners.find_confinement
         peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
         self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
@@ -93,6 +96,7 @@ class HostedRuns:
                 partial(self._report, number),
                 is_direct=True,
                 gpus=self._gpus,
+                device_locks=self._device_locks,
             )
             group.confinement = self._find_confinement(self._peer.calls.find_key(number))
             if pool.collect_descriptor is not None:
@@ -160,12 +164,18 @@ class HostedRuns:
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
         batch.number, batch.cores, batch.files = sent.number, sent.cores, files
         batch.gpus = sent.gpus
-        batch.measures_memory = sent.measures_memory
+        if sent.measures_memory:
+            batch.measures_memory = True
+            batch.on_tail = partial(self._on_tail, number, run.group, sent.number)
         run.batches[sent.number] = batch
         return batch
 
     def _on_output(self, run: int, batch: Batch | None, stream: int, data: bytes) -> None:
         self._report(run, CallOutput(batch.number if batch else 0, stream, data))
+
+    def _on_tail(self, run: int, group: WorkerGroup, number: int, stream: int, tail: bytes) -> None:
+        if not group.is_muted:  # else the link is congested
+            self._report(run, CallOutput(number, stream, b"", tail))
 
     def _on_end(self, run: int, batches: dict[int, Batch], batch: Batch, end: BatchEnd) -> None:
         batches.pop(batch.number, None)

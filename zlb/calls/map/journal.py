@@ -23,12 +23,13 @@ from msgspec.structs import replace
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
+from zlb.calls.packing.call_batch import Batch
 from zlb.calls.worker.results import SCALARS
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import clip
 from zlb.core.job_phase import Cancelled, Complete, Failed, Halted, JobPhase, Paused, Running
-from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, RunningItem
+from zlb.core.job_summary import CANCELLED, Attempt, FailureGroup, JobSummary, RunningItem
 from zlb.core.limits import (
     FAILURE_GROUPS_MAX,
     JOB_WARNINGS_MAX,
@@ -41,6 +42,8 @@ from zlb.protocols.calls.attempts import RAISED, RETURNED, AttemptRecord
 NOT_RUN = "not run"
 OTHER_CAUSES = "other causes"
 NO_KEYS: Mapping[int, bytes] = MappingProxyType({})
+RUNNING_OUTPUT_BYTES_MAX = 16 * 1024
+"""The output of all running items in a summary, which other machines poll. Their streams have equal shares."""
 
 
 class ItemNote(NamedTuple):
@@ -66,6 +69,8 @@ class Ending(NamedTuple):
 
 SUCCESS = Ending()
 NoteItem = Callable[[int, Sequence[Any]], ItemNote]
+ListRunning = Callable[[], Iterable[tuple[int, Batch]]]
+"""Returns the batches that have started, each after the number of its first call."""
 ReadEnding = Callable[[Any, BaseException | None], Ending]
 
 
@@ -102,7 +107,7 @@ class Journal:
     ) -> None:
         self._summary, self._note_item, self._read_ending = summary, note_item, read_ending
         self._tally: CallTally | None = None
-        self._list_numbers: Callable[[], Iterable[int]] = tuple
+        self._list_batches: ListRunning = tuple
         self.phase: JobPhase = Running()
         self.halt: Halted | None = None
         """Set once `--halt` applies. The job ends in this phase, when its last commands have."""
@@ -122,9 +127,10 @@ class Journal:
     def job(self) -> str:
         return self._summary.job
 
-    def follow(self, tally: CallTally, list_running: Callable[[], Iterable[int]]) -> None:
+    def follow(self, tally: CallTally, list_running: ListRunning) -> None:
         """Called by the map, whose calls are numbered in the order of its input."""
-        self._tally, self._list_numbers = tally, list_running
+        self._tally = tally
+        self._list_batches = list_running
         tally.resume(self._summary.progress)
 
     def note_row(self, number: int, row: Sequence[Any]) -> None:
@@ -145,6 +151,27 @@ class Journal:
         with self._lock:
             repeated, lost_ns = self._summary.repeated + count, self._summary.lost_ns + attempt.duration_ns
             self._summary = replace(self._summary, repeated=repeated, lost_ns=lost_ns)
+
+    def add_cancelled(self) -> None:
+        """Record the running attempts, which are about to be interrupted. A journal does not wait for their ends."""
+        now = time.time_ns()
+        for number, batch in self._list_batches():
+            if note := self._notes.get(number):
+                since = self._running_since.get(number, now)
+                output, error = _read_output(batch)
+                attempt = Attempt(
+                    note.number,
+                    note.text,
+                    CANCELLED,
+                    is_last=False,
+                    cause=CANCELLED,
+                    started_wall_ns=since,
+                    duration_ns=max(0, now - since),
+                    output=_keep_tail(output),
+                    error=_keep_tail(error),
+                    devices=clip(",".join(batch.devices)),
+                )
+                self._pending.append(NewAttempt(attempt, b"", None))
 
     def add_delivery(
         self, first: int, delivery: MapDelivery, unpacked: Unpacked, keys: Mapping[int, bytes] = NO_KEYS
@@ -222,10 +249,17 @@ class Journal:
     def _list_running(self) -> tuple[RunningItem, ...]:
         """A call counts as running from when it was first seen so. The longest-running ones come first."""
         now, known = time.time_ns(), self._running_since
-        self._running_since = {number: known.get(number, now) for number in self._list_numbers()}
+        printed = {number: _read_output(batch) for number, batch in self._list_batches()}
+        self._running_since = {number: known.get(number, now) for number in printed}
         oldest = sorted(self._running_since.items(), key=lambda pair: pair[1])[:RUNNING_ITEMS_MAX]
-        notes = [(self._notes.get(number), since) for number, since in oldest]
-        return tuple(RunningItem(note.number, note.text, since) for note, since in notes if note)
+        streams = sum(bool(data) for number, _ in oldest for data in printed[number])
+        share = min(JOURNAL_TEXT_BYTES_MAX, RUNNING_OUTPUT_BYTES_MAX // max(streams, 1))
+        items = []
+        for number, since in oldest:
+            if note := self._notes.get(number):
+                output, error = (_keep_tail(data, share) for data in printed[number])
+                items.append(RunningItem(note.number, note.text, since, output, error))
+        return tuple(items)
 
     @property
     def has_news(self) -> bool:
@@ -280,11 +314,18 @@ def _encode(text: str) -> bytes:
     return text.encode(errors="backslashreplace")
 
 
-def _keep_tail(data: bytes) -> str:
+def _read_output(batch: Batch) -> tuple[bytes, bytes]:
+    """Return `Attempt.output` and `error` so far. With --line-buffer, a command's tails repeat what it has printed."""
+    if batch.stdout_tail or batch.stderr_tail:
+        return batch.stdout_tail, batch.stderr_tail
+    return batch.output, b""
+
+
+def _keep_tail(data: bytes, size: int = JOURNAL_TEXT_BYTES_MAX) -> str:
     if not data:
         return ""
-    text = data[-JOURNAL_TEXT_BYTES_MAX:].decode(errors="replace")
-    is_cut = len(data) > JOURNAL_TEXT_BYTES_MAX
+    text = data[-size:].decode(errors="replace")
+    is_cut = len(data) > size
     return f"…{text[1:]}" if is_cut else text
 
 

@@ -151,16 +151,24 @@ class MapCalls:
     def set_paused(self, is_paused: bool) -> None:
         """No calls start during a pause."""
         self._is_paused = self.mapping.tally.is_paused = is_paused
+        for call in list(self._calls):
+            if batch := call.batch:
+                batch.is_paused = is_paused
         if self.mapping.backlog or self._calls:  # else it may not have begun
             self._kick()
 
-    def _list_running(self) -> Iterator[int]:
-        return (call.first for call in list(self._calls) if call.is_running)
+    def _list_running(self) -> Iterator[tuple[int, Batch]]:
+        for call in list(self._calls):
+            batch = call.batch
+            if batch is not None and batch.started:
+                yield call.first, batch
 
     def finish_input(self, wait: bool) -> None:
         self.mapping.read_rest(wait)
 
     def cancel(self, running: bool) -> None:
+        if running and self.journal and not self._cancels_running:
+            self.journal.add_cancelled()
         self._cancels_running = running or self._cancels_running or False
         self.mapping.withdraw()
         for call in reversed(list(self._calls)):  # else cancelling one would start the next
@@ -293,9 +301,9 @@ class _MapCall(Call):
         return self._rows.first
 
     @property
-    def is_running(self) -> bool:
-        batch = self._batch
-        return batch is not None and batch.started
+    def batch(self) -> Batch | None:
+        """The attempt that a runner has."""
+        return self._batch
 
     def _note_attempt(self, batch: Batch, attempt: AttemptRecord, is_repeated: bool) -> None:
         if not self._owner.journal:

@@ -11,6 +11,7 @@ from msgspec.structs import astuple
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, flatten_function
 from zlb.core.capacity import Needs
+from zlb.core.limits import JOURNAL_TEXT_BYTES_MAX
 from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
 
 if TYPE_CHECKING:
@@ -72,6 +73,12 @@ class Batch:
     where = ""
     """The peer that ran it."""
     output = b""
+    stdout_tail = stderr_tail = b""
+    """The end of what its command has written so far. That is not in `output`, because it travels with the result."""
+    on_tail: Callable[[int, bytes], None] | None = None
+    """Told each new one of these, under the lock of the worker pool."""
+    is_paused = False
+    """Whether its job was paused after it had left the queue. It then takes no core that detached jobs share."""
     dropped_bytes = 0
     """The size of its results, if this process had no room to receive them."""
     disk_error: OSError | None = None
@@ -138,6 +145,16 @@ class Batch:
 
     def keep_output(self, data: bytes) -> None:
         self.output = (self.output + data)[-OUTPUT_KEPT:]
+
+    def keep_tail(self, stream: int, tail: bytes) -> None:
+        tail = tail[-JOURNAL_TEXT_BYTES_MAX:]  # a sandboxed worker may send anything
+        if stream == 1:
+            self.stdout_tail = tail
+        else:
+            stream = 2
+            self.stderr_tail = tail
+        if self.on_tail:
+            self.on_tail(stream, tail)
 
     def flatten(self) -> tuple[bytes, bytes, tuple[bytes, ...]]:
         """Return the pickled function, the pickled arguments and their buffers, for runners without blobs."""

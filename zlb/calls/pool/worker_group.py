@@ -10,11 +10,12 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 
 from zlb.calls.packing.call_batch import Batch, NextBatch
+from zlb.calls.pool.account_locks import CoreLocks, DeviceLocks
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.environments import RunEnvironment
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
-from zlb.core.devices import DeviceAccount, list_name_labels
+from zlb.core.devices import GPUS_TAKEN, DeviceAccount, list_name_labels
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.drivers.system.gpus import Gpus, find_gpus
@@ -22,6 +23,7 @@ from zlb.protocols.calls.admission import find_needs
 from zlb.protocols.calls.attempts import choose_slots_percent
 
 SLOW_START_NS = 5 * SECOND
+CORES_TAKEN = "its cores are in use by other detached jobs"
 _get_batches = attrgetter("batches")
 
 
@@ -53,6 +55,10 @@ class WorkerGroup:
     """The batches of a local grid that wait for GPUs, in order. Other batches overtake them."""
     gpus: Gpus | None = None
     """A local grid looks for them when a call first asks for one."""
+    device_locks: DeviceLocks | None = None
+    """Set together with `gpus`."""
+    core_locks: CoreLocks | None = None
+    """Set for a detached job on this machine's own cores. It has one core for each that its busy workers use."""
     awaits_exit_since: int = NEVER
     """Since when the next batch waits for earlier processes to leave its GPUs."""
     workers: list[WorkerHandle] = field(default_factory=list)
@@ -60,6 +66,8 @@ class WorkerGroup:
     environment: RunEnvironment | None = None
     wait_reason: str = ""
     _held: dict[WorkerHandle, Needs] = field(default_factory=dict)
+    _lacks_cores: bool = False
+    """Whether the last call of `take_cores` has found too few."""
     _finding_gpus: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -77,7 +85,9 @@ class WorkerGroup:
             with self._finding_gpus:
                 if self.gpus is None:
                     gpus = find_gpus()
+                    self.device_locks = DeviceLocks(gpus)
                     capacity.devices = DeviceAccount(gpus.names)
+                    capacity.devices.is_available = self.device_locks.is_available
                     self.gpus = gpus
         if needs.labels and not capacity.labels:
             capacity.labels = list_name_labels(socket.gethostname())
@@ -92,6 +102,24 @@ class WorkerGroup:
         batch.devices = self.capacity.devices.choose(batch.gpus)
         if batch.devices:
             self.queue.append(self.deferred.popleft())
+
+    def take_cores(self, batch: Batch) -> bool:
+        """Return whether a batch may start, as far as other detached jobs are concerned."""
+        if self.core_locks is None:
+            return True
+        if batch.is_paused:  # it has been waiting since before the pause
+            self._lacks_cores = False
+            return False
+        needed = self._count_busy_cores() + (batch.cores or 1)
+        self._lacks_cores = not self.core_locks.extend_to(needed, batch.program.setup.depth)
+        return not self._lacks_cores
+
+    def release_idle_cores(self) -> None:
+        if self.core_locks is not None:
+            self.core_locks.reduce_to(self._count_busy_cores())
+
+    def _count_busy_cores(self) -> int:
+        return sum(worker.batches[0].cores or 1 for worker in self.workers if worker.batches)
 
     def _release_idle(self, capacity: Capacity) -> None:
         for idle in [other for other in self._held if not other.batches]:
@@ -114,9 +142,20 @@ class WorkerGroup:
             self._held[worker] = needs
         return is_granted
 
+    def _is_locked_out(self) -> bool:
+        """Return whether it has no GPU, and its next batch waits for those that other processes have."""
+        if not self.deferred or any(worker.gpus and worker.batches for worker in self.workers):
+            return False
+        assert self.capacity is not None
+        return self.capacity.devices.is_taken_elsewhere(self.deferred[0].gpus)
+
     def explain_wait(self, now: int) -> str:
         if self.is_preparing:
             return "it is installing the requirements"
+        if self.queue and self._lacks_cores and not self.count_busy():
+            return CORES_TAKEN
+        if self._is_locked_out():
+            return GPUS_TAKEN
         if self.queue and now - self.awaits_exit_since > SLOW_START_NS:
             return "a process of an earlier call has not left its GPU yet"
         if not self.suspended_at and any(

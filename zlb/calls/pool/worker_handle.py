@@ -255,6 +255,10 @@ class WorkerHandle(WorkerProcess):
                     )
                 del received[:end]
                 continue
+            if flags == loop.TAIL:
+                self.batches[0].keep_tail(done, bytes(received[start:end]))
+                del received[:end]
+                continue
             if flags == loop.PEAK:
                 peak = 1024 * (done or failed)
                 self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak

@@ -37,6 +37,7 @@ from typing import Any
 
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
+from zlb.calls.pool.account_locks import RETRY_NS
 from zlb.calls.pool.device_holders import DeviceHolders
 from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.calls.pool.freezer import Freezer
@@ -201,6 +202,9 @@ class WorkerPool:
         for group in list(self._groups):
             if self._fill_slots(group) and (group.queue or not group.is_direct):
                 self._send_ahead(group)
+            group.release_idle_cores()
+            if group.deferred:  # other processes do not say when they leave a GPU
+                self._check_by(time.monotonic_ns() + RETRY_NS)
         for worker in self._workers:
             if worker.unsent:
                 worker.flush()
@@ -229,6 +233,12 @@ class WorkerPool:
             if batch.gpus:
                 group.deferred.append(batch)
                 return True
+        if not group.take_cores(batch):
+            group.queue.appendleft(batch)
+            self._check_by(time.monotonic_ns() + RETRY_NS)
+            return False
+        if batch.gpus and not self._lock_devices(group, batch):
+            return True
         try:
             worker = self._find_worker(group, batch)
         except InstallFailed as error:
@@ -250,6 +260,19 @@ class WorkerPool:
             self._check_by(0)
         self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND) if self._share == 1 else 0)
         return True
+
+    def _lock_devices(self, group: WorkerGroup, batch: Batch) -> bool:
+        """Return whether the batch has its GPUs. If another process was faster, it is given others."""
+        self._check_by(time.monotonic_ns() + SECOND)  # which unlocks them, unless a worker is on them by then
+        if group.device_locks is None or self._device_holders.claim(group.device_locks, batch):
+            return True
+        self._device_holders.release_unused(self._workers)
+        if group.capacity:
+            batch.devices = ()
+            group.deferred.appendleft(batch)
+        else:
+            self._end(batch, Recalled())  # its submitter places it again
+        return False
 
     def _steal(self, group: WorkerGroup) -> Batch | None:
         for worker in group.workers:
@@ -357,6 +380,7 @@ class WorkerPool:
             except BaseException:  # noqa: BLE001 - logged there
                 self._restart_workers()
                 time.sleep(RECOVERY_S)
+        self._device_holders.release_all()
         self._freezer.close()
         self._events.close()
 
@@ -474,6 +498,8 @@ class WorkerPool:
                 worker.since += unseen_ns
             self._check_by(min(self._check_worker(now, worker, group), now + SECOND))
             self._check_by(worker.enforce_memory(now))
+        if self._device_holders.release_unused(self._workers):
+            self._check_by(now + RETRY_NS)
         self._check_by(self._freezer.update(now, self._workers))
         if victim := self._freezer.choose_victim(now):
             self._retire(victim)
@@ -482,6 +508,7 @@ class WorkerPool:
         for group in list(self._groups):
             if group.is_closed and not group.workers:
                 del self._groups[group]
+                group.release_idle_cores()
                 group.queue += group.deferred
                 group.deferred.clear()
                 while group.queue:

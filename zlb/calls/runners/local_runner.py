@@ -7,21 +7,33 @@ from collections import deque
 
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
+from zlb.calls.pool.account_locks import CoreLocks
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.core.capacity import Capacity, Needs
+from zlb.drivers.system.cores import count_cores
 from zlb.drivers.system.memory import memory_here
 from zlb.wire.call_messages import NotRun, Recalled
 
 
 class LocalRunner:
-    """See `call_queue.Runner`."""
+    """See `call_queue.Runner`.
+
+    All runners with `shares_cores` together use at most the machine's cores, or the `slots` of one that has more.
+    It is meant for detached jobs, so it does not log why calls wait: their status has that from `explain_wait`.
+    """
 
     is_remote = False
 
-    def __init__(self, slots: int, feed: NextBatch, on_output: OnOutput) -> None:
+    def __init__(
+        self, slots: int, feed: NextBatch, on_output: OnOutput, *, shares_cores: bool = False
+    ) -> None:
         self.slots = slots
-        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), _report_wait)
+        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data))
+        if shares_cores:
+            self._group.core_locks = CoreLocks(max(slots, count_cores()))
+        else:
+            self._group.on_wait = _report_wait
         self._group.capacity = Capacity(slots, memory_here())
         self._pool = WorkerPool(slots)
         self._pool.submit(self._group, ())
@@ -35,6 +47,10 @@ class LocalRunner:
 
     def explain_misfit(self, needs: Needs) -> str:
         return self._group.explain_misfit(needs)
+
+    def explain_wait(self) -> str:
+        reason = self._group.wait_reason
+        return reason and f"this machine: {reason}"
 
     def kick(self) -> None:
         self._pool.wake()

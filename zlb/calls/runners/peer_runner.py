@@ -434,6 +434,9 @@ class PeerRunner:
                 self._batches[number].started = True
             case DataReceived(node, BlobPiece() as piece):
                 _store_piece(self._results.setdefault(node, {}), piece)
+            case DataReceived(_, CallOutput(number, stream, b"", tail)):
+                if printer := self._batches.get(number):
+                    printer.keep_tail(stream, tail)
             case DataReceived(_, CallOutput(number, stream, data)):
                 if printer := self._batches.get(number):
                     printer.keep_output(data)

@@ -58,6 +58,8 @@ class RunningCall:
         """By absolute path; None unless files are being followed."""
         self.meter: PeakMeter | None = None
         """Set if the memory of the batch is measured."""
+        self.send_tail: Callable[[int, bytes], None] | None = None
+        """Takes 1 or 2, and the end of what a command has written to that stream. Set if the batch has a journal."""
         self._has_hook = False
 
     def follow_opened(self) -> None:

@@ -52,6 +52,8 @@ LIMITED = READY | GROWN
 """Another such reply: the note of `memory_limit.py` follows in place of results."""
 PEAK = READY | INTERRUPTED
 """A third one. In place of the two counts it has the peak memory in KiB: that of a command, and that of the worker."""
+TAIL = READY | LOAD_FAILED
+"""A fourth one: the end of a running command's output follows. In place of the first count it has the stream."""
 HAS_OUTPUTS = 128
 """Output files follow the results."""
 MEMORY_CHECK_NS = 1_000_000_000
@@ -101,6 +103,7 @@ class WorkerLoop:
                 claimed = self._parent.claim_ticket()
             if claimed == ticket:
                 running.meter = PeakMeter() if measures_memory else None
+                running.send_tail = self._send_tail if measures_memory else None
                 self._answer(ticket, batch)
 
     def _receive(self) -> Any:
@@ -226,6 +229,9 @@ class WorkerLoop:
             return flags, values[0] if values and not errors else b"", int(not errors), errors
         results = pack_values(values, errors, large)  # which may add errors
         return flags, results, len(values) - len(errors) + (-1 in errors), errors
+
+    def _send_tail(self, stream: int, tail: bytes) -> None:
+        self._parent.write(REPLY.pack(TAIL, 0, len(tail), stream, 0, 0) + tail)
 
     def _send_limit_note(self, note: bytes) -> None:
         self._parent.write(REPLY.pack(LIMITED, 0, len(note), 0, 0, 0) + note)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeGuard
@@ -197,17 +197,27 @@ def logs(
 ) -> None:
     """Show each attempt of a map or zlb run: its item, peer, duration and outcome, and the end of its output.
 
-    JOB defaults to this machine's only open job, or its newest.
+    Items that are still running come last. JOB defaults to this machine's only open job, or its newest.
     """
-    from zlb.api.status_fields import attempt_fields
+    from zlb.api.status_fields import attempt_fields, running_fields
     from zlb.cli.output.run_status import list_attempt_lines
+    from zlb.cli.output.running_output import RunningOutput, list_running_lines
+
+    running = RunningOutput()
+
+    def show_running(latest: JobSummary) -> None:
+        for item, output, error in [] if failed else running.take_news(latest):
+            if json and (output or error):
+                click.echo(shared.as_json({"event": "running"} | running_fields(item, first_number)))
+            elif not json and (output or error or not follow):
+                click.echo("\n".join(list_running_lines(item, first_number, output, error)))
 
     with _open_run(_require_run(job, "which keep no journal: zlb result prints its hits")) as run:
         summary = run.read_summary()
         first_number = int(summary.kind == "commands")
         still_failed = set() if failed else {one.position for one in _list_attempts(run, "failed", False)}
         earlier: dict[str, list[Attempt]] = {}
-        for attempt in _list_attempts(run, "failed" if failed else "all", follow):
+        for attempt in _list_attempts(run, "failed" if failed else "all", follow, show_running):
             was_retried = (
                 not failed and attempt.position <= summary.attempts and attempt.position not in still_failed
             )
@@ -222,9 +232,16 @@ def logs(
                 )
         for *before, latest in earlier.values():  # their next attempts have not ended
             click.echo(shared.as_json(attempt_fields(latest, first_number, before)))
+        if not follow:
+            show_running(run.read_summary())
 
 
-def _list_attempts(run: RunView, only: AttemptFilter, follows: bool) -> Iterator[Attempt]:
+def _list_attempts(
+    run: RunView,
+    only: AttemptFilter,
+    follows: bool,
+    on_wait: Callable[[JobSummary], None] = lambda summary: None,
+) -> Iterator[Attempt]:
     after, detail = 0, ""
     while True:
         summary = run.read_summary() if follows else None
@@ -237,6 +254,7 @@ def _list_attempts(run: RunView, only: AttemptFilter, follows: bool) -> Iterator
             after = page[-1].position
         if is_last:
             return
+        on_wait(run.read_summary())
         time.sleep(POLL_S)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from zlb.api.status_fields import format_submitted
 from zlb.core import humanize
-from zlb.core.job_summary import Attempt, FailureGroup, JobSummary
+from zlb.core.job_summary import CANCELLED, Attempt, FailureGroup, JobSummary
 from zlb.core.limits import SECOND
 from zlb.nodes.program_board import ProgramJob
 
@@ -65,7 +65,7 @@ def _label_first(label: str, texts: Sequence[str]) -> list[tuple[str, str]]:
 def list_attempt_lines(attempt: Attempt, first_number: int, is_superseded: bool) -> list[str]:
     """Return a heading, and below it the end of the attempt's output."""
     verdict = attempt.message or attempt.cause or "ok"
-    if attempt.cause and attempt.outcome not in ("raised", "returned"):
+    if attempt.cause and attempt.outcome not in ("raised", "returned", CANCELLED):
         verdict = f"{attempt.outcome}: {verdict}"
     facts = [
         time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(min(attempt.started_wall_ns // SECOND, 1 << 34))),
@@ -73,7 +73,7 @@ def list_attempt_lines(attempt: Attempt, first_number: int, is_superseded: bool)
         attempt.peer and f"on {humanize.shorten(attempt.peer)}",
         attempt.devices and f"GPU {attempt.devices}",
         f"{attempt.peak_bytes / (1 << 20):,.0f} MiB" if attempt.peak_bytes else "",
-        "run again later" if is_superseded else "",
+        "run again later" if is_superseded and attempt.outcome != CANCELLED else "",
     ]
     heading = f"#{attempt.number + first_number} {attempt.item}: {verdict} ({', '.join(filter(None, facts))})"
     printed = [line for text in (attempt.output, attempt.error) for line in text.splitlines()]

@@ -29,6 +29,10 @@ class ChildPipes:
             for descriptor in self._open:
                 self._poll.register(descriptor, select.POLLIN)
 
+    @property
+    def is_open(self) -> bool:
+        return bool(self._open)
+
     def read(self, timeout_s: float | None) -> Iterator[tuple[int, bytes]]:
         """Yield 0 for stdout or 1 for stderr, and a piece of it, until both are closed or the time is over."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s

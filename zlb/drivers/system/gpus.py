@@ -1,8 +1,9 @@
 """Finds a machine's GPUs without loading a GPU library, and restricts a process to some of them.
 
 If a variable such as `CUDA_VISIBLE_DEVICES` is set, as under Slurm, its entries are the devices, and a call gets a
-subset of the same entries. Otherwise the vendor's tool lists them. NVIDIA's are then named by UUID, because CUDA need
-not number them as `nvidia-smi` does.
+subset of the same entries. Otherwise the vendor's tool lists them. They are named by index, because many programs apply
+`int()` to the variable, and `CUDA_DEVICE_ORDER` makes CUDA number them as `nvidia-smi` does. MIG instances have no
+index, and change those of the other devices, so a machine with any uses UUIDs.
 
 On AMD, `ROCR_VISIBLE_DEVICES` applies first, and the other variables count within what it leaves. Slurm sets both
 kinds. So only the inner kind is narrowed: narrowing both to device 1 would ask for the second of one device.
@@ -11,7 +12,8 @@ kinds. So only the inner kind is narrowed: narrowing both to device 1 would ask 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 CUDA, HIP, ORDINAL = "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"
@@ -19,19 +21,34 @@ ROCR = "ROCR_VISIBLE_DEVICES"
 ASSIGNED_VARIABLE = "ZLB_CALL_GPUS"
 """Set only in workers that have devices of their own."""
 GPU_VARIABLES = CUDA, HIP, ORDINAL, ROCR, ASSIGNED_VARIABLE
+ORDER_VARIABLE, BUS_ORDER = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
 DEVICE_PATTERN = r"[0-9]{1,4}|(?:GPU|MIG)-[0-9A-Za-z/-]{1,96}"
 TOOL_S = 60
 """`nvidia-smi` takes seconds for each device whose driver is not loaded yet."""
 
 
 class Gpus(NamedTuple):
-    """`names` are the values that `variables` take."""
+    """Some devices of this machine. `names` are the values that `variables` take."""
 
     names: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
+    identities: Mapping[str, str] = MappingProxyType({})
+    """By name, what processes with other variables call the same device. Empty within a call that has its own."""
+    needs_bus_order: bool = False
+    """Whether the names are the indices of `nvidia-smi`."""
 
     def make_environment(self, devices: Sequence[str]) -> dict[str, str]:
-        return dict.fromkeys((*self.variables, ASSIGNED_VARIABLE), ",".join(devices))
+        environment = dict.fromkeys((*self.variables, ASSIGNED_VARIABLE), ",".join(devices))
+        if self.needs_bus_order:
+            environment[ORDER_VARIABLE] = BUS_ORDER
+        return environment
+
+
+class _Device(NamedTuple):
+    name: str
+    number: str
+    """The index by which users know it. The instances of a partitioned GPU share one."""
+    identity: str
 
 
 NO_GPUS = Gpus()
@@ -41,18 +58,24 @@ def find_gpus(wanted: Sequence[str] | None = None) -> Gpus:
     """Return all GPUs, or those with the `wanted` indices or UUIDs. Raise `ValueError` if one of these is missing."""
     if wanted is not None and not wanted:
         return NO_GPUS
-    indices, variables = _list_devices()
-    if wanted is None:
-        return Gpus(tuple(indices), variables)
-    chosen = []
-    for word in wanted:
-        matches = [name for name, index in indices.items() if word == index]
-        by_uuid = [name for name in indices if not word.isdigit() and name.startswith(word)]
-        if not matches and len(by_uuid) != 1:
-            known = ", ".join(dict.fromkeys(indices.values()))
-            raise ValueError(f"{word} does not name a GPU of this machine, which has {known or 'none'}")
-        chosen += matches or by_uuid
-    return Gpus(tuple(dict.fromkeys(chosen)), variables)
+    devices, variables, needs_bus_order = _list_devices()
+    if wanted is not None:
+        devices = [device for word in wanted for device in _find_named(word, devices)]
+    identities = {device.name: device.identity for device in devices}
+    names = tuple(identities)
+    if ASSIGNED_VARIABLE in os.environ:  # the run of this call has locked them, and waits for it
+        identities = {}
+    return Gpus(names, variables, identities, needs_bus_order)
+
+
+def _find_named(word: str, devices: Sequence[_Device]) -> list[_Device]:
+    if matches := [device for device in devices if device.number == word]:
+        return matches
+    matches = [device for device in devices if device.identity.startswith(word)]
+    if word.isdigit() or len(matches) != 1:
+        known = ", ".join(dict.fromkeys(device.number for device in devices))
+        raise ValueError(f"{word} does not name a GPU of this machine, which has {known or 'none'}")
+    return matches
 
 
 def refuse_gpu_variables(names: Iterable[str]) -> None:
@@ -63,38 +86,77 @@ def refuse_gpu_variables(names: Iterable[str]) -> None:
 
 def list_assigned_variables() -> tuple[str, ...]:
     """Return the variables that differ from the submitter's on purpose in this worker."""
-    return GPU_VARIABLES if ASSIGNED_VARIABLE in os.environ else ()
+    if ASSIGNED_VARIABLE not in os.environ:
+        return ()
+    if os.environ.get(ORDER_VARIABLE) == BUS_ORDER:
+        return *GPU_VARIABLES, ORDER_VARIABLE
+    return GPU_VARIABLES
 
 
-def _list_devices() -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return the index by which users know each device, and the variables that select one."""
+def _list_devices() -> tuple[list[_Device], tuple[str, ...], bool]:
+    """Return the devices, the variables that select one, and `Gpus.needs_bus_order`."""
     import re  # workers import this module, but do not get here
     import shutil
-    from itertools import takewhile
 
     inner = (CUDA, *(name for name in (HIP, ORDINAL) if name in os.environ))
     for variable in (CUDA, HIP, ORDINAL, ROCR) if shutil.which("nvidia-smi") else (HIP, CUDA, ORDINAL, ROCR):
         if variable in os.environ:
-            entries = map(str.strip, os.environ[variable].split(","))
-            valid = takewhile(re.compile(DEVICE_PATTERN).fullmatch, entries)  # as CUDA does with -1
-            return {name: name for name in valid}, (ROCR,) if variable == ROCR else inner
+            return _list_visible(variable), (ROCR,) if variable == ROCR else inner, False
+    if devices := _list_nvidia("the GPUs that nvidia-smi lists are not used"):
+        if any(device.identity.startswith("MIG-") for device in devices):
+            return devices, (CUDA,), False
+        return [device._replace(name=device.number) for device in devices], (CUDA,), True
+    listing = _run_tool(["rocminfo"], "the GPUs that rocminfo lists are not used")
+    count = len(re.findall(r"^\s*Device Type:\s+GPU\s*$", listing, re.MULTILINE))
+    return [_Device(index, index, index) for index in map(str, range(count))], (ROCR,), False
+
+
+def _read_entries(variable: str) -> list[str]:
+    import re
+    from itertools import takewhile
+
+    entries = map(str.strip, os.environ.get(variable, "").split(","))
+    valid = takewhile(re.compile(DEVICE_PATTERN).fullmatch, entries)  # as CUDA does with -1
+    return list(dict.fromkeys(valid))
+
+
+def _list_visible(variable: str) -> list[_Device]:
+    """Return the devices that a variable names. An entry is an index, or the beginning of a UUID."""
+    entries = _read_entries(variable)
+    known: list[_Device] = []
+    if variable != ROCR and ROCR in os.environ:
+        known = [_Device(name, str(index), name) for index, name in enumerate(_read_entries(ROCR))]
+    elif entries and ASSIGNED_VARIABLE not in os.environ:
+        known = _list_nvidia("runs that name a GPU differently may both use it")
+    devices = []
+    for entry in entries:
+        same = [
+            one
+            for one in known
+            if one.number == entry or (not entry.isdigit() and one.name.startswith(entry))
+        ]
+        devices.append(_Device(entry, entry, same[0].identity if same else entry))
+    return devices
+
+
+def _list_nvidia(consequence: str) -> list[_Device]:
+    """Return the devices, named by UUID."""
+    import re
+
     indices: dict[str, str] = {}
     index = whole = ""
-    for line in _run_tool("nvidia-smi", "-L").splitlines():
+    for line in _run_tool(["nvidia-smi", "-L"], consequence).splitlines():
         if found := re.fullmatch(rf"(?:GPU (\d+):|\s+MIG) .*\(UUID: ({DEVICE_PATTERN})\)\s*", line):
             if found[1]:
                 index, whole = found.groups()
             else:
                 indices.pop(whole, None)  # a partitioned GPU can be used only through its MIG instances
             indices[found[2]] = index
-    if indices:
-        return indices, (CUDA,)
-    count = len(re.findall(r"^\s*Device Type:\s+GPU\s*$", _run_tool("rocminfo"), re.MULTILINE))
-    return {str(number): str(number) for number in range(count)}, (ROCR,)
+    return [_Device(uuid, index, uuid) for uuid, index in indices.items()]
 
 
-def _run_tool(*command: str) -> str:
-    """Return its output; nothing if it is not installed, or has failed."""
+def _run_tool(command: Sequence[str], consequence: str) -> str:
+    """Return its output; nothing if it is not installed. If it fails, a warning names the `consequence`."""
     import logging
     import shutil
     import subprocess
@@ -106,6 +168,6 @@ def _run_tool(*command: str) -> str:
             [program, *command[1:]], stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, timeout=TOOL_S
         )
     except (OSError, subprocess.SubprocessError) as error:
-        logging.getLogger("zlb").warning("the GPUs that %s lists are not used: %s", command[0], error)
+        logging.getLogger("zlb").warning("%s: %s", consequence, error)
         return ""
     return output.decode(errors="replace")

@@ -54,6 +54,13 @@ def claim_file(path: Path) -> IO[str] | None:
     return file
 
 
+def release_claimed(claimed: IO[str]) -> None:
+    """Unlock and close a claimed file. Closing alone would leave the lock with processes that were forked meanwhile."""
+    with claimed:
+        if sys.platform != "win32":
+            fcntl.flock(claimed, fcntl.LOCK_UN)
+
+
 def protect_from_cleaners(directory: str) -> None:
     """Lock a directory until this process ends: systemd-tmpfiles does not remove old files from a locked one."""
     if sys.platform == "linux":

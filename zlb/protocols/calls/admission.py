@@ -43,6 +43,14 @@ class RunAdmission:
     def running(self) -> int:
         return 0 if self.is_suspended else min(len(self._held), self._capacity.slots)
 
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether it has no GPU, and its next batch waits for those that other processes have."""
+        if self.devices or not self.ready:
+            return False
+        _, batch = next(iter(self.ready.values()))
+        return batch.gpus > 0 and self._capacity.devices.is_taken_elsewhere(batch.gpus)
+
     def estimate_left_ns(self) -> int:
         """Estimate the slot time of all batches."""
         return (self._sum_held().slots + len(self.ready)) * self._batch_ns

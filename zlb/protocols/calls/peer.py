@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from zlb.core import limits
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.capacity import Capacity
+from zlb.core.devices import GPUS_TAKEN
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
@@ -353,7 +354,7 @@ class CallHost(Core):
                 else:
                     self._on_ended(now, run, report, blob)
             elif isinstance(report, CallOutput):
-                run.channel.put(report, len(report.data))
+                run.channel.put(report, len(report.data) + len(report.tail))
             elif isinstance(report, BlobStored):
                 self._on_stored(now, run, report)
             elif isinstance(report, BlobWanted):
@@ -596,6 +597,8 @@ class CallHost(Core):
         for run in self._runs.values():
             self._admit(now, run)
             reason = run.wait_reason or (SLOTS_TAKEN if run.admission.is_stalled else "")
+            if run.admission.is_locked_out:  # `_check_stalls_at` makes it look again
+                reason = GPUS_TAKEN
             if reason != run.told_reason:
                 run.told_reason = reason
                 self._send_status(run)

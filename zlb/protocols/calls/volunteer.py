@@ -113,6 +113,8 @@ class VolunteerFilter:
 
     def _limit_output(self, output: CallOutput) -> CallOutput | None:
         attempt = self._attempts.get(output.number)
+        if attempt is not None and not output.data:  # a tail is neither printed nor accumulated
+            return output
         if attempt is None or attempt.printed_bytes > limits.VOLUNTEER_OUTPUT_BYTES_MAX:
             return None
         attempt.printed_bytes += len(output.data)

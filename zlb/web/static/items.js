@@ -10,7 +10,7 @@ import { find, findInput, resize, show, table } from "./widgets.js";
  * @typedef {import("./jobs.js").Job} Job
  * @typedef {{number: number, item: string, status: string, started: string, position?: number, error?: ?string,
  *   peer_name?: ?string, duration_s?: number, peak_bytes?: ?number, devices?: ?string, stdout?: string,
- *   stderr?: string}} Item a running one has only the first four
+ *   stderr?: string}} Item a running one has only the first four and the last two
  * @typedef {{items: Item[], next: ?number, failures: {cause: string, count: number, item: string}[]}} Page
  */
 
@@ -53,7 +53,7 @@ export async function drawJobPage(canChange) {
  * @param {boolean} canChange
  */
 function drawCard(latest, canChange) {
-  if (!job && latest.calls?.failed) findInput("#item-kind").value = "failed";
+  chooseKind(latest);
   job = latest;
   card ??= find("#one-job").appendChild(addCard(job, true));
   find("#one-job").hidden = false;
@@ -65,6 +65,20 @@ function drawCard(latest, canChange) {
   if (job.calls && state !== readAt && !isReading && !(readAt && findInput("#item-text").value)) {
     readAt = state;
     readItems();
+  }
+}
+
+/**
+ * Begins with the failures, or with the running items if none has ended. Leaves those when the job does.
+ * @param {Job} latest
+ */
+function chooseKind(latest) {
+  const kind = findInput("#item-kind");
+  const isRunning = latest.status === "running";
+  if (!job && latest.calls?.failed) kind.value = "failed";
+  else if (!job && isRunning && !Number(latest.done)) kind.value = "running";
+  else if (job?.status === "running" && !isRunning && latest.status !== "paused" && kind.value === "running") {
+    kind.value = "all";
   }
 }
 
@@ -102,7 +116,7 @@ function drawItems({ items, next, failures }, kind) {
   ]);
   const template = find(".item", /** @type {HTMLTemplateElement} */ (find("#item")).content);
   resize(find("#items"), items.length, template).forEach((element, index) => {
-    drawItem(/** @type {HTMLDetailsElement} */ (element), items[index], kind === "failed" && index < EXPANDED_MAX);
+    drawItem(/** @type {HTMLDetailsElement} */ (element), items[index], kind !== "all" && index < EXPANDED_MAX);
   });
   const isCut = kind === "running" && items.length === RUNNING_ITEMS_MAX;
   const note = isCut ? `These ${RUNNING_ITEMS_MAX} have been running the longest.` : "";
