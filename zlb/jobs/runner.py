@@ -188,7 +188,7 @@ class _Round:
 
         rules, state_dir = self._rules, self._folder.state_dir
         if rules.endpoints == ():
-            return LocalRunner(rules.workers_max or cores_here(), feed, _ignore_output)
+            return LocalRunner(rules.workers_max or cores_here(), feed, _ignore_output, shares_cores=True)
         banned = frozenset([*rules.banned, *read_bans(self._folder.path)])
         pauses = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
         while self._folder.read_control().wanted != "cancelled":
