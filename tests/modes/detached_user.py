@@ -53,7 +53,10 @@ class DetachedUser(AttachedUser):
         return self.conclude(self._collect(self.later_terminal))
 
     def retry(self) -> Outcome:
-        retried = self.type(["zlb", "retry", *self._name_job(is_change=True)], self.later_terminal)
+        job = self._name_job(is_change=True)
+        if self.morning.calls_job == "by checkpoint":  # zlb retry takes none
+            job = [self._job]
+        retried = self.type(["zlb", "retry", *job], self.later_terminal)
         return self.conclude(retried if retried.code else self._collect(self.later_terminal))
 
     def collect_again(self, first: Outcome) -> Outcome:
