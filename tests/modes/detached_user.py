@@ -53,10 +53,7 @@ class DetachedUser(AttachedUser):
         return self.conclude(self._collect(self.later_terminal))
 
     def retry(self) -> Outcome:
-        job = self._name_job(is_change=True)
-        if self.morning.calls_job == "by checkpoint":  # zlb retry takes none
-            job = [self._job]
-        retried = self.type(["zlb", "retry", *job], self.later_terminal)
+        retried = self.type(["zlb", "retry", *self._name_job(is_change=True)], self.later_terminal)
         return self.conclude(retried if retried.code else self._collect(self.later_terminal))
 
     def collect_again(self, first: Outcome) -> Outcome:
@@ -199,9 +196,9 @@ class DetachedUser(AttachedUser):
         return job
 
     def _name_job(self, is_change: bool = False) -> list[str]:
-        """A command that changes a job need not choose among several."""
+        """A command that changes a job takes no checkpoint, and need not choose among several."""
         if self.morning.calls_job == "by checkpoint":
-            return [str(self.lab.project / "c.db")]
+            return [self._job if is_change else str(self.lab.project / "c.db")]
         is_ambiguous = is_change and (self.morning.beside or self.fault.kind == "kill submitter")
         if self.morning.calls_job == "by id" or is_ambiguous:
             return [self._job]
