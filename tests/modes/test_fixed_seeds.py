@@ -12,7 +12,7 @@ SEEDS = {
     "own peer": ("scenarios", 10, 32),
     "far peer": ("scenarios", 27, 42, 69),
     "shared peer": ("scenarios", 77),
-    "previous release": ("scenarios", 2, 54),
+    "previous release": ("scenarios", 22, 54),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
