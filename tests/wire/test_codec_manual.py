@@ -71,7 +71,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
     [
         (LeaseReport, "[lease, ended, done, hits, busy_ns, error, samples, returned, subworkers]"),
         (JobSpec, "[kernel, params, hits_max, mining, depth]"),
-        (LeaseGrant, "[start, count, lease, patterns]"),
+        (LeaseGrant, "[start, count, lease, patterns, excluded]"),
         (WirePattern, "[mask, value]"),
         (WireInterval, "[start, count]"),
         (WireHit, "[n, digest]"),

@@ -183,6 +183,7 @@ class Peer(MonitoredNode):
         self.coordinators = AssignedJobs(
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
+        self.coordinators.is_trusted_hub = self._is_trusted_hub
         self.keeper = Keeper()
         self.parts = self._list_parts()
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
@@ -201,6 +202,7 @@ class Peer(MonitoredNode):
     def _connect_parts(self) -> None:
         self.neighbours.is_working = self.gossip.is_working
         self.worker.subleasing.is_permitted = self._may_sublease
+        self.worker.subleasing.is_trusted_hub = self._is_trusted_hub
         self.worker.subleasing.is_crowded = lambda: self.neighbours.is_crowded
 
     def _list_parts(self) -> tuple[TimedCore, ...]:

@@ -56,6 +56,7 @@ class Submitter(MonitoredNode):
         self.coordinator = Coordinator(
             me, incarnation, job, oracle, config.coordinator, rng, resumed=resumed, trust=trust
         )
+        self.coordinator.supervisor.is_trusted_hub = self._is_trusted_hub
         self.parts = (self.coordinator,)
         self._denied: set[str] = set()
         """Neighbours that take no jobs from this machine."""

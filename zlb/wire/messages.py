@@ -17,6 +17,7 @@ from zlb.wire.capabilities import UNANNOUNCED, Software
 
 FounderList = Annotated[tuple[tuple[Name, Where], ...], Meta(max_length=limits.REPLICAS_MAX)]
 Samples = Annotated[tuple[Count, ...], Meta(max_length=limits.SAMPLES_PER_PART_MAX)]
+Team = Annotated[tuple[Name, ...], Meta(max_length=limits.TEAM_NAMED_MAX)]
 PerSecond = Annotated[float, Meta(ge=0, le=limits.RATE_MAX)]
 
 
@@ -129,6 +130,8 @@ class TaskRequest(Message, frozen=True):
     epoch: Count = 0
     slots: Annotated[int, Meta(ge=1, le=limits.SLOTS_MAX)] = 1
     rtt_ns: Count = 0
+    team: Team = ()
+    """If the sender has subworkers: some of the peers that could search the leases, itself included."""
 
 
 class WireInterval(Struct, array_like=True, frozen=True, gc=False):
@@ -176,6 +179,8 @@ class LeaseGrant(WireInterval, frozen=True):
 
     lease: Count
     patterns: Annotated[tuple[WirePattern, ...], Meta(max_length=limits.PATTERNS_MAX)] = ()
+    excluded: Team = ()
+    """Peers of the receiver's `team` that must not search it: they are in its quorum, or have failed on it."""
 
 
 class JobSpec(Struct, array_like=True, frozen=True, gc=False):
@@ -232,6 +237,16 @@ class LeaseReport(Struct, array_like=True, frozen=True, gc=False):
         return [Hit(hit.n, hit.digest) for hit in self.hits]
 
 
+class SubworkerBan(Struct, array_like=True, frozen=True, gc=False):
+    """A subworker, at any depth, whose report cannot be true, and why."""
+
+    node: Name
+    why: Text
+
+
+SubworkerBans = Annotated[tuple[SubworkerBan, ...], Meta(max_length=limits.SUBWORKER_SPANS_MAX)]
+
+
 class TaskReport(Message, frozen=True):
     """News of the sender's leases. Repeated unchanged until acknowledged."""
 
@@ -240,6 +255,8 @@ class TaskReport(Message, frozen=True):
     sequence: Count
     parts: Annotated[tuple[LeaseReport, ...], Meta(max_length=limits.LEASES_PER_MESSAGE_MAX)]
     epoch: Count = 0
+    bans: SubworkerBans = ()
+    """Subworkers that the sender has caught."""
 
 
 class TaskAck(Message, frozen=True):
@@ -248,6 +265,8 @@ class TaskAck(Message, frozen=True):
     job: Key
     sequence: Count
     kept: bool = True
+    bans: SubworkerBans = ()
+    """Subworkers that the report names, and that are banned."""
 
 
 class TaskCancel(Message, frozen=True):

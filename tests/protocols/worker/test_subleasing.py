@@ -29,6 +29,7 @@ from zlb.core.timers import NEVER
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
+    JobClosed,
     LeaseGrant,
     LeaseReport,
     TaskCancel,
@@ -263,16 +264,34 @@ def test_of_a_late_report_counts_what_nobody_has_begun_again() -> None:
     assert spans(it.up()) == [(2, 1000, 1050)]
 
 
-def test_a_failing_child_fails_the_lease_with_its_error() -> None:
+def test_what_a_child_fails_on_is_left_to_others() -> None:
     it = bench()
     (grant,) = it.ask().leases
     it.tell(part(grant, count=10, error="no such kernel", ended=True))
-    report = it.up()
-    (told,) = [p for p in report.parts if p.lease == 2]
+    (told,) = [p for p in it.up().parts if p.lease == 2]
     assert [done.span for done in told.done] == [(1000, 1010)]
-    assert [span.span for span in told.returned] == [(1050, 2000)]
-    assert told.ended and told.error == "no such kernel"
+    assert not (told.ended or told.error or told.returned)
+    assert it.todo == [(200, 1000), (1010, 2000)]
+    assert it.ask().leases[0].start == 200
+    assert it.ask(L).leases[0].start == 1010
+
+
+def test_a_lease_fails_when_three_children_have_failed_on_it() -> None:
+    it = bench()
+    for child, (grant,) in [(child, it.ask(child).leases) for child in "xyz"]:
+        it.tell(part(grant, count=0, error="boom", ended=True), child=child)
+    (told,) = [p for p in it.up().parts if p.lease == 2]
+    assert told.ended and told.error == "boom"
     assert it.todo == [(200, 1000)]
+
+
+def test_a_child_that_fails_three_times_is_banned_here_and_fails_no_lease() -> None:
+    it = bench()
+    grants = it.ask(want=3).leases
+    sent = it.tell(*(part(grant, count=0, error="boom", ended=False) for grant in grants))
+    assert (K, JobClosed("j", "you failed 3 times in a row", banned=True)) in sent
+    assert it.todo == [(200, 1000), (1000, 2000)]
+    assert not it.up(SECOND).bans, "a failure is no lie"
 
 
 # -- receipts

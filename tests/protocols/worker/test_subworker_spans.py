@@ -5,7 +5,6 @@ import random
 import pytest
 
 from zlb.protocols.worker.subworker_spans import SubworkerSpans
-from zlb.wire.messages import LeaseReport, to_wire
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -18,6 +17,7 @@ def test_reports_name_the_subworker_that_searched_each_integer_last(seed):
             spans.add(node := rng.choice("ab"), (start, stop))
             naive |= dict.fromkeys(range(start, stop), node)
         else:
-            (part,) = spans.annotate([LeaseReport(1, False, to_wire([(start, stop)]), (), 0, "")])
-            named = [(n, interval.node) for interval in part.subworkers for n in range(*interval.span)]
+            named = [
+                (n, interval.node) for interval in spans.take(start, stop) for n in range(*interval.span)
+            ]
             assert named == [(n, naive.pop(n)) for n in range(start, stop) if n in naive]

@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -79,6 +79,8 @@ class AssignedJobs(Core):
     ) -> None:
         super().__init__()
         self.me, self.incarnation, self.tracker_client = me, incarnation, tracker_client
+        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
+        """See `LeaseServer.is_trusted_hub`."""
         self._checker, self._rng = checker, rng
         self._trust = {} if trust is None else trust
         """The evidence about workers from jobs here."""
@@ -289,6 +291,7 @@ class AssignedJobs(Core):
             self._sequence,
             self._trust,
         )
+        coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
         assigned.coordinator = coordinator
         self._emit(Notice(f"coordinates job {job}, epoch {assigned.epoch}"))
         self._absorb(now, job, assigned, coordinator.on_start(now))

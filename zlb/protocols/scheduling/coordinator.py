@@ -209,20 +209,22 @@ class Coordinator(Core):
         record = self.supervisor.find_worker(now, src, message.incarnation)
         if record is None:
             return self._end_step(now)
-        elapsed_ns = now - self._started_at
+        self.supervisor.accept_bans(record, message.bans)
         for part in message.parts:
             lease = self.ledger.find(LeaseId(part.lease))
-            done = IntervalSet([interval.span for interval in part.done])
             if part.lease == NO_LEASE:
-                accepted = self.supervisor.accept_orphans(record, message.sequence, part, done, elapsed_ns)
-            elif lease is None or lease.worker != src or not _is_about(lease, part, done):
+                if not record.add_orphan_report(message.sequence):
+                    continue
+            elif lease is None or lease.worker != src or not _is_about(lease, part):
                 self._send(src, ErrorReply(ErrorCode.NOT_YOURS, f"lease {part.lease} of job {self.job.id}"))
                 continue
             else:
                 lease.heard_at = now
-                accepted = self.supervisor.accept_report(record, lease, part, done, elapsed_ns)
-            self._apply(now, src, accepted)
-            if self.ended is not None or record.banned:
+            for accepted in self.supervisor.accept_part(record, lease, part, now - self._started_at):
+                self._apply(now, src, accepted)
+                if self.ended is not None or record.banned:
+                    return self._end_step(now)
+            if record.banned:  # by the spot check that this part has ended
                 return self._end_step(now)
             if lease is not None:
                 self.supervisor.update_lease(record, lease, part)
@@ -334,7 +336,7 @@ class Coordinator(Core):
         kept = self.checkpoints is None or not any(part.done for part in report.parts)
         if self.checkpoints is not None and not kept:
             self.checkpoints.wait(ReportId(src, report.incarnation, report.sequence))
-        self._send(src, TaskAck(self.job.id, report.sequence, kept))
+        self._send(src, TaskAck(self.job.id, report.sequence, kept, self.supervisor.list_bans(report)))
 
     def _add_hit(self, now: int, src: NodeId, n: int, digest: bytes) -> None:
         if self.job.rule is StopRule.LOWEST:
@@ -405,7 +407,9 @@ class Coordinator(Core):
         if self.ended is not None or not self.ledger.is_complete:
             self._checks_until = NEVER
             return
-        if len(self.supervisor.spot_checks) and len(self.supervisor.find_eligible()) > 1:
+        if len(self.supervisor.spot_checks) and self.supervisor.spot_checks.can_finish(
+            self.supervisor.find_eligible()
+        ):
             self._checks_until = min(self._checks_until, now + SPOT_NS)
             if now < self._checks_until:
                 return
@@ -499,10 +503,13 @@ class Coordinator(Core):
         )
 
 
-def _is_about(lease: Lease, part: LeaseReport, done: IntervalSet) -> bool:
+def _is_about(lease: Lease, part: LeaseReport) -> bool:
     """Return whether the part reports only integers of its lease, and only hits among integers that are `done`."""
     start, stop = lease.span
     for interval in part.done:
         if not start <= interval.start <= stop - interval.count:
             return False
-    return not part.hits or all(hit.n in done for hit in part.hits)
+    if not part.hits:
+        return True
+    done = IntervalSet([interval.span for interval in part.done])
+    return all(hit.n in done for hit in part.hits)

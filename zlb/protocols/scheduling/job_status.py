@@ -18,7 +18,8 @@ def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
     """`now` is ignored once the job has ended."""
     ledger, ended = coordinator.ledger, coordinator.ended
     progress = ended or coordinator.report_progress(now)
-    bans = {record.node: record.banned[:TEXT_BYTES_MAX] for record in coordinator.supervisor.workers}
+    authors = coordinator.supervisor.workers.list_authors()
+    bans = {record.node: record.banned[:TEXT_BYTES_MAX] for record in authors}
     workers = tuple(
         WorkerStatus(view.node, _saturate(view.credit), view.trust, bans.get(view.node, ""))
         for view in sorted(progress.workers, key=lambda view: -view.credit)[:STATUS_WORKERS_MAX]

@@ -8,13 +8,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.errors import ErrorCode
 from zlb.core.events import Notice
 from zlb.core.ids import JobId, LeaseId, NodeId
-from zlb.core.limits import TEXT_BYTES_MAX
+from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.scheduling.worker_records import WorkerRecord, WorkerRecords
@@ -40,6 +40,8 @@ class LeaseServer(Core):
         super().__init__()
         self.job_id, self.config = job_id, config
         self.workers = WorkerRecords(trust)
+        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
+        """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
         self._workers_max = workers_max
 
     def find_worker(self, now: int, src: NodeId, incarnation: int) -> WorkerRecord | None:
@@ -70,6 +72,9 @@ class LeaseServer(Core):
         is_new = message.sequence > record.request
         if is_new:
             record.request, record.slots, record.rtt_ns = message.sequence, message.slots, message.rtt_ns
+            record.team = ()
+            if message.team and self.is_trusted_hub(record.node):
+                record.team = tuple(map(NodeId, message.team))
             record.sizer.claim(message.rate)
             record.granted = tuple(self._grant(now, record, message.want) if may_lease else ())
         grants = tuple(grant for lease in record.granted if (grant := self._find_grant(lease)) is not None)
@@ -108,10 +113,19 @@ class LeaseServer(Core):
             self._send(src, ErrorReply(ErrorCode.FULL, f"job {self.job_id} has {self._workers_max} workers"))
             return None
         record = self.workers.add(src, incarnation, ChunkSizer(self.config))
-        if not record.trust.accepted:
-            record.accused, record.banned = True, "failed a check in an earlier job"
-            self._emit(Notice(f"{src} failed a check in an earlier job and is banned from job {self.job_id}"))
+        self._ban_if_distrusted(record)
         return record
+
+    def _ban_if_distrusted(self, record: WorkerRecord) -> None:
+        if not (record.trust.accepted or record.accused):
+            record.accused, record.banned = True, "failed a check in an earlier job"
+            self._emit(Notice(f"{record.node} {record.banned} and is banned from job {self.job_id}"))
+
+    def _list_excluded(self, worker: NodeId, excluded: Sequence[NodeId]) -> tuple[NodeId, ...]:
+        """Return the `excluded` of a grant. Only a hub has a choice."""
+        if excluded and self.workers[worker].team:
+            return tuple(excluded[:TEAM_NAMED_MAX])
+        return ()
 
     def _send_ban(self, record: WorkerRecord) -> None:
         why = f"you {record.banned}"[:TEXT_BYTES_MAX]

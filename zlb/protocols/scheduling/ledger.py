@@ -36,6 +36,8 @@ class Lease(Struct):
     sample_request: SampleRequest = NO_SAMPLES
     failed: tuple[NodeId, ...] = ()
     """Workers that have failed on these integers."""
+    excluded: tuple[NodeId, ...] = ()
+    """Under a quorum: the authors that have searched these integers."""
     twin: LeaseId | None = None
     """The other lease over what remains of this one: its backup, or the lease that it backs up."""
     recheck: bool = False
@@ -53,6 +55,8 @@ class Lease(Struct):
     """Integers that no worker has reported."""
     unreported: IntervalSet = field(default_factory=IntervalSet)
     """Integers that its own worker has not reported."""
+    subworkers: frozenset[NodeId] = frozenset()
+    """If its worker is a trusted hub: the other authors of what was accepted."""
 
     def __post_init__(self) -> None:
         self.granted_at = self.heard_at
@@ -106,8 +110,10 @@ class Ledger:
             self.unleased.remove(start, stop)
         self.suspects: list[SuspectIntervals] = []
         self.unverified: dict[NodeId, OrderedDict[LeaseId, UnverifiedWork]] = {}
-        """By worker and lease, oldest first. Beyond `UNVERIFIED_LEASES_MAX` leases the oldest count as verified."""
+        """By author and lease, oldest first. Beyond `UNVERIFIED_LEASES_MAX` leases the oldest count as verified."""
         self.leases: dict[LeaseId, Lease] = {}
+        self.teams: dict[NodeId, tuple[NodeId, ...]] = {}
+        """By worker: peers that could search its next leases. A worker without an entry searches them itself."""
         self.past: OrderedDict[LeaseId, Lease] = OrderedDict()
         """Ended leases, oldest first: a late report can still be told from a stranger's."""
         self.tested = 0
@@ -268,6 +274,14 @@ class Ledger:
             for low, high in lease.remaining.remove(start, stop):
                 self._put_back(lease, low, high)
 
+    def discard(self, lease: Lease, spans: Sequence[Span]) -> None:
+        """Have `spans` of a lease searched again: a banned subworker has searched them, and the lease goes on."""
+        if lease.id in self.leases and lease.twin is None and not lease.recheck:
+            lost = [piece for span in spans for piece in lease.remaining.overlap(*span)]
+            self.recomputed += count_integers(lost)
+            self.range_map.add_redone(IntervalSet(lost))
+            self.give_back(lease, lost)
+
     def suspect(self, lease: Lease) -> tuple[NodeId, ...]:
         """End a live lease whose worker has failed on what remains. Return all workers that have failed on that."""
         workers = (*lease.failed, lease.worker)
@@ -303,8 +317,10 @@ class Ledger:
 
     # -- results
 
-    def report(self, lease: Lease, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
-        """Note that the worker of `lease` has searched `spans` of it and found `hits`, ascending."""
+    def report(
+        self, lease: Lease, spans: Iterable[Span], hits: Sequence[int] = (), author: NodeId | None = None
+    ) -> LedgerUpdate:
+        """Note that `author`, or else the worker of `lease`, has searched `spans` of it and found `hits`, ascending."""
         spans = list(spans)
         for start, stop in spans:
             new = count_integers(lease.unreported.remove(start, stop))
@@ -313,7 +329,7 @@ class Ledger:
         if lease.recheck:
             return LedgerUpdate([], [], [], [], [])
         new_spans = self._finish(spans, lease)
-        found = self._add_unverified(lease.worker, lease.id, new_spans, hits)
+        found = self._add_unverified(author or lease.worker, lease.id, new_spans, hits)
         return LedgerUpdate(new_spans, new_spans, found, [], [])
 
     def adopt(self, worker: NodeId, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
@@ -346,6 +362,7 @@ class Ledger:
     def forget(self, worker: NodeId) -> None:
         """Count the work of `worker` as verified: it is gone, and will not be checked any more."""
         self._abandoned_by.pop(worker, None)
+        self.teams.pop(worker, None)
         for work in self.unverified.pop(worker, {}).values():
             self._unverified_hits.difference_update(work.hits)
 

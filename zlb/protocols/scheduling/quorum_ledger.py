@@ -2,6 +2,9 @@
 
 One hash proves a hit, so there is no vote: if two workers have searched an integer and only one of them reports it as a
 hit, the other has withheld it.
+
+The members of a quorum are authors, so each peer below a trusted hub counts, and answers for itself. Such a hub gets
+the same integers again as long as its team has a peer that has not searched them.
 """
 
 from __future__ import annotations
@@ -26,10 +29,6 @@ class PendingQuorum(NamedTuple):
     hits: tuple[int, ...]
     failed: tuple[NodeId, ...] = ()
 
-    def may_search(self, worker: NodeId) -> bool:
-        """Return whether `worker` may be the next to search it."""
-        return worker not in self.workers and worker not in self.failed
-
 
 class QuorumLedger(Ledger):
     """An integer is done when `copies` workers have searched it. Until then it is `pending`."""
@@ -51,7 +50,7 @@ class QuorumLedger(Ledger):
         """See `Ledger.explain_wait`."""
         if self.unleased or self.leases or not self.pending:
             return ""
-        if any(quorum.may_search(worker) for quorum in self.pending for worker in workers):
+        if any(self._may_join(worker, quorum) for quorum in self.pending for worker in workers):
             return ""
         return (
             f"every peer has searched the range, but the quorum needs {self.copies} peers: waiting for more"
@@ -71,17 +70,18 @@ class QuorumLedger(Ledger):
     def find_stuck(self, workers: Collection[NodeId]) -> Span | None:
         """See `Ledger.find_stuck`. Workers that have searched them already are no help."""
         for quorum in self.pending:
-            if quorum.failed and not any(map(quorum.may_search, workers)):
+            if quorum.failed and not any(self._may_join(worker, quorum) for worker in workers):
                 return quorum.start, quorum.stop
         return super().find_stuck(workers)
 
     def lease(self, worker: NodeId, count: int, now: int) -> Lease | None:
         """See `Ledger.lease`. Pending integers come first."""
         for number, quorum in enumerate(self.pending):
-            if quorum.may_search(worker):
+            if self._may_join(worker, quorum):
                 stop = min(quorum.stop, quorum.start + count)
                 self.pending[number : number + 1] = _cut(quorum, stop, quorum.stop)
                 lease = self._add_lease(worker, (quorum.start, stop), now, quorum.failed)
+                lease.excluded = quorum.workers
                 self._leased[lease.id] = quorum
                 self.recomputed += lease.size
                 return lease
@@ -104,10 +104,13 @@ class QuorumLedger(Ledger):
     def may_search(self, node: NodeId, lease: Lease) -> bool:
         """See `Ledger.may_search`. A worker does not search the same integers twice."""
         earlier = self._leased.get(lease.id)
-        return super().may_search(node, lease) and (earlier is None or node not in earlier.workers)
+        return super().may_search(node, lease) and (earlier is None or self._may_join(node, earlier))
 
-    def report(self, lease: Lease, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
+    def report(
+        self, lease: Lease, spans: Iterable[Span], hits: Sequence[int] = (), author: NodeId | None = None
+    ) -> LedgerUpdate:
         """See `Ledger.report`."""
+        author = author or lease.worker
         update = LedgerUpdate([], [], [], [], [])
         earlier = self._leased.get(lease.id)
         for start, stop in spans:
@@ -119,8 +122,11 @@ class QuorumLedger(Ledger):
             if lease.id not in self.leases and earlier is None:
                 pieces = self.unleased.remove(start, stop)
             for a, b in pieces:
+                if earlier is not None and author in earlier.workers:  # nobody confirms its own result
+                    self._put_back(lease, a, b)
+                    continue
                 found = tuple(n for n in hits if a <= n < b)
-                self._compare(earlier, PendingQuorum(a, b, (lease.worker,), found, lease.failed), update)
+                self._compare(earlier, PendingQuorum(a, b, (author,), found, lease.failed), update)
         return update
 
     def adopt(self, worker: NodeId, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
@@ -175,6 +181,12 @@ class QuorumLedger(Ledger):
         """See `Ledger.truncate`."""
         self.pending = [part for quorum in self.pending for part in _cut(quorum, quorum.start, stop)]
         return super().truncate(stop)
+
+    def _may_join(self, worker: NodeId, quorum: PendingQuorum) -> bool:
+        """Return whether `worker`, or a peer below it, may be the next to search these integers."""
+        if worker in quorum.failed:
+            return False
+        return any(node not in quorum.workers for node in self.teams.get(worker, (worker,)))
 
     def _compare(self, earlier: PendingQuorum | None, piece: PendingQuorum, update: LedgerUpdate) -> None:
         """Take in `piece`, which one more worker has searched; `earlier` is what those before it have reported."""

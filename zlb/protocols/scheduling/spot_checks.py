@@ -7,6 +7,9 @@
 
 A report commits its sender: the block is drawn only when the lease is over. The checked worker need not be there any
 more. A sample or hit that only one worker reported was skipped by the other if it is true, else it was made up.
+
+A trusted hub may get a block of its own lease if subworkers had a part in that, because it probably passes the block to
+another one. An author that searches its own integers again earns no trust by it.
 """
 
 from __future__ import annotations
@@ -36,6 +39,8 @@ class SpotCheckResult(NamedTuple):
     accused: NodeId | None
     why: str
     earns_trust: bool = True
+    subworkers: tuple[NodeId, ...] = ()
+    """The other authors of the block that have passed."""
 
 
 class _Reported(Struct):
@@ -44,6 +49,7 @@ class _Reported(Struct):
     spans: IntervalSet = field(default_factory=IntervalSet)
     samples: list[int] = field(default_factory=list)
     hits: list[int] = field(default_factory=list)
+    authors: dict[NodeId, IntervalSet] = field(default_factory=dict)
 
 
 class _SpotCheck(Struct):
@@ -55,10 +61,14 @@ class _SpotCheck(Struct):
     samples: set[int]
     hits: set[int]
     earns_trust: bool
+    authors: dict[NodeId, IntervalSet]
+    """Who has searched which integers of the block."""
+    is_subleased: bool
     again: LeaseId | None = None
     """The lease under which the block is searched again."""
     samples_again: set[int] = field(default_factory=set)
     hits_again: set[int] = field(default_factory=set)
+    authors_again: dict[NodeId, IntervalSet] = field(default_factory=dict)
 
 
 class SpotChecks:
@@ -73,19 +83,31 @@ class SpotChecks:
     def __len__(self) -> int:
         return len(self._checks)
 
+    def can_finish(self, workers: Sequence[NodeId]) -> bool:
+        """Return whether there are checks that it is worth waiting for, with these workers."""
+        if len(workers) == 1:
+            return any(check.is_subleased for check in self._checks.values())
+        return bool(workers and self._checks)
+
     def count_open(self, worker: NodeId) -> int:
         """Count the integers that `worker` could search again."""
         return sum(check.span[1] - check.span[0] for _, check in self._find_open(worker))
 
     def add_report(
-        self, lease: Lease, spans: Sequence[Span], samples: Sequence[int], hits: Iterable[int]
+        self,
+        lease: Lease,
+        spans: Sequence[Span],
+        samples: Sequence[int],
+        hits: Iterable[int],
+        author: NodeId | None = None,
     ) -> None:
-        """Remember what a worker reported of `lease`, until `end_lease`."""
+        """Remember what `author`, or else its worker, has searched of `lease`, until `end_lease`."""
         reported = self._reported.setdefault(lease.id, _Reported())
         for span in spans:
             reported.spans.add(*span)
         reported.samples += samples
         reported.hits += hits
+        _add_spans(reported.authors, author or lease.worker, spans)
 
     def end_lease(self, lease: Lease, probability: float) -> bool:
         """Check a block of what was reported of `lease` with that probability. Return whether one was drawn."""
@@ -107,6 +129,12 @@ class SpotChecks:
         """Note that the block is searched again under the lease `again`."""
         self._checks[number].again = again.id
 
+    def add_author_again(self, again: Lease, author: NodeId, spans: Sequence[Span]) -> None:
+        """Note who has searched these integers of a block again. By default, that is the worker of `again`."""
+        number = self._find_assigned(again)
+        if number is not None:
+            _add_spans(self._checks[number].authors_again, author, spans)
+
     def on_report_again(
         self, again: Lease, samples: Iterable[int], hits: Iterable[int], ended: bool
     ) -> SpotCheckResult | None:
@@ -127,7 +155,13 @@ class SpotChecks:
             return None
         del self._checks[number]
         accused, why = self._compare(check, again.worker, done)
-        return SpotCheckResult(check.worker, accused, why, check.earns_trust)
+        confirmed = [
+            author
+            for author, spans in check.authors.items()
+            if author not in check.authors_again and any(done.overlap(*span) for span in spans)
+        ]
+        subworkers = tuple(author for author in confirmed if author != check.worker)
+        return SpotCheckResult(check.worker, accused, why, check.earns_trust and bool(confirmed), subworkers)
 
     def on_lease_lost(self, again: Lease) -> None:
         """Offer the block to another worker: the one that searched it again has stopped."""
@@ -135,11 +169,15 @@ class SpotChecks:
         if number is not None:
             check = self._checks[number]
             check.again, check.samples_again, check.hits_again = None, set(), set()
+            check.authors_again = {}
 
     def _start(self, lease: Lease, reported: _Reported) -> None:
         pattern = lease.sample_request.dense
         assert pattern is not None, "only leases with dense samples are remembered"
         start, stop = self._draw_block(reported.spans)
+        authors: dict[NodeId, IntervalSet] = {}
+        for author, spans in reported.authors.items():
+            _add_spans(authors, author, spans.overlap(start, stop))
         self._next_number += 1
         self._checks[self._next_number] = _SpotCheck(
             lease.worker,
@@ -148,6 +186,8 @@ class SpotChecks:
             {n for n in reported.samples if start <= n < stop},
             {n for n in reported.hits if start <= n < stop},
             earns_trust=reported.spans.measure == lease.size,
+            authors=authors,
+            is_subleased=bool(lease.subworkers),
         )
 
     def _draw_block(self, spans: IntervalSet) -> Span:
@@ -164,7 +204,7 @@ class SpotChecks:
         return [
             (number, check)
             for number, check in self._checks.items()
-            if check.again is None and check.worker != worker
+            if check.again is None and (check.worker != worker or check.is_subleased)
         ]
 
     def _find_assigned(self, again: Lease) -> int | None:
@@ -175,9 +215,24 @@ class SpotChecks:
         for n in sorted(check.samples ^ check.samples_again):
             if n in done:
                 is_true = self._sample_checker.is_sample(check.pattern, n)
-                accused = second if is_true == (n in check.samples) else check.worker
+                accused = _find_culprit(check, second, n, is_first_right=is_true == (n in check.samples))
                 return accused, f"{'skipped' if is_true else 'made up'} the sample {n}"
         for n in sorted(check.hits ^ check.hits_again):  # each of them is true: it was verified when it came
             if n in done:
-                return second if n in check.hits else check.worker, f"did not report the hit {n}"
+                accused = _find_culprit(check, second, n, is_first_right=n in check.hits)
+                return accused, f"did not report the hit {n}"
         return None, ""
+
+
+def _add_spans(authors: dict[NodeId, IntervalSet], author: NodeId, spans: Iterable[Span]) -> None:
+    for start, stop in spans:
+        authors.setdefault(author, IntervalSet()).add(start, stop)
+
+
+def _find_culprit(check: _SpotCheck, second: NodeId, n: int, is_first_right: bool) -> NodeId:
+    """Return the author of the wrong one of the two reports about `n`."""
+    if is_first_right:
+        authors, worker = check.authors_again, second
+    else:
+        authors, worker = check.authors, check.worker
+    return next((author for author, spans in authors.items() if n in spans), worker)

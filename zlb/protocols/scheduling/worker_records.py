@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from zlb.core.events import WorkerView
 from zlb.core.ids import LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import INTEGERS_MAX, MS, SECOND, SLICE_NS, SUBWORKERS_CREDITED_MAX
+from zlb.core.limits import INTEGERS_MAX, MS, SECOND, SLICE_NS, SUBWORKERS_CREDITED_MAX, WORKERS_PER_JOB_MAX
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.verification.credit import OTHERS, split
 from zlb.protocols.verification.samples import CountTest
@@ -26,7 +26,7 @@ ORPHAN_REPORTS_MAX = 64
 
 
 class WorkerRecord(Struct):
-    """One worker."""
+    """One worker, or one subworker of a trusted hub. A subworker holds no leases: its hub does."""
 
     node: NodeId
     incarnation: int
@@ -34,6 +34,8 @@ class WorkerRecord(Struct):
     trust: Trust = STRANGER
     slots: int = 1
     rtt_ns: int = 0
+    team: tuple[NodeId, ...] = ()
+    """If it is a trusted hub: some of the peers that could search its next leases."""
     is_lost: bool = False
     """Its link was lost in this incarnation. An older process of the same name may take its place."""
     heard_at: int = 0
@@ -44,11 +46,14 @@ class WorkerRecord(Struct):
     """The leases that answered its last request."""
     tested: int = 0
     """Integers it has reported."""
+    passed_on: int = 0
+    """Those of them that are in the records of its subworkers too."""
     credit: int = 0
     """Integers it was the first to search, less those that were rejected."""
     own_work: int = 0
     subworkers: dict[NodeId, int] = field(default_factory=dict)
-    """Who searched the integers that were ever credited to it. `credit` is shared in proportion to these two fields."""
+    """Who, by the word of an untrusted hub, searched the integers that were ever credited to it. `credit` is shared in
+    proportion to these two fields."""
     banned: str = ""
     """Why it gets no more leases of this job."""
     accused: bool = False
@@ -74,6 +79,10 @@ class WorkerRecord(Struct):
         """
         return int(self.power * (until_ns + SLICE_NS) / 2 / SECOND) if self.sizer.rate else INTEGERS_MAX
 
+    def list_team(self) -> tuple[NodeId, ...]:
+        """List peers that could search its next leases."""
+        return self.team or (self.node,)
+
     def add_orphan_report(self, sequence: int) -> bool:
         """Remember a report of orphaned results. Return whether it is new."""
         if sequence in self.orphan_reports:
@@ -92,11 +101,17 @@ class WorkerRecord(Struct):
 
 
 class WorkerRecords:
-    """The records by node. `trust` is what earlier jobs have shown of the workers."""
+    """The records by node. `trust` is what earlier jobs have shown of the workers.
+
+    As a collection it holds the workers that ask for leases themselves. `find_author` and `list_authors` also see the
+    subworkers of trusted hubs. A node that is both has one record.
+    """
 
     def __init__(self, trust: Mapping[NodeId, Trust]) -> None:
         self._trust = trust
         self._records: dict[NodeId, WorkerRecord] = {}
+        self._below_hubs: dict[NodeId, WorkerRecord] = {}
+        """Authors that have never asked for a lease here, oldest first."""
         self._subworker_count = 0
         self._power = 0.0
         self._power_until = -1
@@ -119,9 +134,38 @@ class WorkerRecords:
         return self._records.get(node)
 
     def add(self, node: NodeId, incarnation: int, sizer: ChunkSizer) -> WorkerRecord:
-        """Add a new worker."""
-        record = self._records[node] = WorkerRecord(node, incarnation, sizer, self._trust.get(node, STRANGER))
+        """Add a new worker. It keeps the record that it had below a hub."""
+        record = self._below_hubs.pop(node, None)
+        if record is None:
+            record = WorkerRecord(node, incarnation, sizer, self._trust.get(node, STRANGER))
+        record.incarnation = incarnation
+        self._records[node] = record
         return record
+
+    def find_author(self, node: NodeId) -> WorkerRecord | None:
+        """Return the record of a worker or of a trusted hub's subworker, if there is one."""
+        return self._records.get(node) or self._below_hubs.get(node)
+
+    def list_authors(self) -> list[WorkerRecord]:
+        """List the records of workers and of trusted hubs' subworkers."""
+        return [*self._records.values(), *self._below_hubs.values()]
+
+    def add_subworker(self, node: NodeId, sizer: ChunkSizer) -> WorkerRecord:
+        """Add a subworker that a trusted hub has named."""
+        record = WorkerRecord(node, 0, sizer, self._trust.get(node, STRANGER))
+        self._below_hubs[node] = record
+        return record
+
+    def make_room_for_subworker(self) -> NodeId | None:
+        """If there is no room, forget the oldest subworker, a banned one last; return its name. Its counts stay."""
+        if len(self._below_hubs) < WORKERS_PER_JOB_MAX:
+            return None
+        records = self._below_hubs.values()
+        oldest = next((record for record in records if not record.banned), next(iter(records)))
+        del self._below_hubs[oldest.node]
+        self._forgotten_tested += oldest.tested
+        self._forgotten_credit += oldest.credit
+        return oldest.node
 
     def add_credit(
         self, record: WorkerRecord, spans: list[Span], subworkers: Sequence[SubworkerInterval]
@@ -146,7 +190,7 @@ class WorkerRecords:
     def share_credit(self, unconfirmed: Mapping[NodeId, int]) -> Counter[NodeId]:
         """Return the credit of workers and their subworkers, without each worker's `unconfirmed` integers."""
         shares: Counter[NodeId] = Counter()
-        for record in self:
+        for record in self.list_authors():
             credit = record.credit - unconfirmed.get(record.node, 0)
             if record.subworkers:
                 shares.update(split({record.node: record.own_work, **record.subworkers}, credit))
@@ -161,7 +205,7 @@ class WorkerRecords:
                 record.leases or record.banned or record.orphan_reports or record.subworkers
             ):
                 del self._records[record.node]
-                self._forgotten_tested += record.tested
+                self._forgotten_tested += record.tested - record.passed_on
                 self._forgotten_credit += record.credit
                 return record.node
         return None
@@ -171,7 +215,7 @@ class WorkerRecords:
         before = self._trust
         return [
             (record.node, record.trust)
-            for record in self
+            for record in self.list_authors()
             if record.trust != before.get(record.node, STRANGER)
         ]
 
@@ -185,8 +229,10 @@ class WorkerRecords:
     def list_views(self) -> tuple[WorkerView, ...]:
         """List what users see of each worker and subworker; the last one sums up those that were forgotten."""
         credit = self.share_credit({})
-        tested = Counter({record.node: record.tested - sum(record.subworkers.values()) for record in self})
-        for record in self:
+        authors = self.list_authors()
+        tested: Counter[NodeId] = Counter()
+        for record in authors:
+            tested[record.node] += record.tested - record.passed_on - sum(record.subworkers.values())
             tested.update(record.subworkers)
         views = [
             WorkerView(
@@ -197,9 +243,10 @@ class WorkerRecords:
                 credit[record.node],
                 record.trust.correct.lower,
             )
-            for record in self
+            for record in authors
         ]
-        views += [WorkerView(node, tested[node], 0.0, 0, credit[node]) for node in tested if node not in self]
+        only_credited = [node for node in tested if self.find_author(node) is None]
+        views += [WorkerView(node, tested[node], 0.0, 0, credit[node]) for node in only_credited]
         if self._forgotten_tested:
             views.append(WorkerView(OTHERS, self._forgotten_tested, 0.0, 0, self._forgotten_credit))
         return tuple(views)

@@ -7,12 +7,16 @@
 
 A lease that its worker fails on goes to another worker, alone. If that one fails too, the integers are at fault, else
 the worker. What an accused worker alone has searched is searched again.
+
+Leases, speed and timeouts belong to the worker that asks. Checks, credit and bans belong to the author of each integer,
+which below a trusted hub is a subworker (`verification.authors`). The hub keeps its leases, and learns of the ban from
+the acknowledgement of any report that names that subworker.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from zlb.core.config import CoordinatorConfig, Method
@@ -20,19 +24,21 @@ from zlb.core.effects import Effect
 from zlb.core.events import Notice, WorkerAccused
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet, count_integers
-from zlb.core.limits import INTEGERS_MAX, WORKERS_PER_JOB_MAX
+from zlb.core.limits import INTEGERS_MAX, SUBWORKER_SPANS_MAX, TEXT_BYTES_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob
 from zlb.protocols.scheduling.checkpoints import CheckpointBuffer
+from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.scheduling.lease_scheduler import LeaseScheduler
 from zlb.protocols.scheduling.lease_server import LeaseServer
 from zlb.protocols.scheduling.ledger import Lease, Ledger, LedgerUpdate
 from zlb.protocols.scheduling.spot_checks import SpotCheckResult, SpotChecks
 from zlb.protocols.scheduling.voting_ledger import VotingLedger
 from zlb.protocols.scheduling.worker_records import WorkerRecord
+from zlb.protocols.verification.authors import split_by_author
 from zlb.protocols.verification.coverage_rows import CoverageRows, make_thinner
 from zlb.protocols.verification.samples import SampleChecker, share_word, verify_hits
 from zlb.protocols.verification.trust import PROBATION, Trust
-from zlb.wire.messages import LeaseGrant, LeaseReport, TaskCancel, patterns_to_wire
+from zlb.wire.messages import LeaseGrant, LeaseReport, SubworkerBan, TaskCancel, TaskReport, patterns_to_wire
 
 FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
@@ -121,6 +127,7 @@ class WorkerSupervisor(LeaseServer):
                 self._expire(now, self._find_leases(self.workers[node]))
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
+        self.ledger.teams[record.node] = record.list_team()
         return [lease.id for lease in self.scheduler.grant(now, record, want)]
 
     def _renew(self, now: int, lease_id: LeaseId) -> None:
@@ -131,7 +138,9 @@ class WorkerSupervisor(LeaseServer):
         if lease is None:
             return None
         patterns = patterns_to_wire(lease.sample_request.patterns)
-        return LeaseGrant(lease.span[0], lease.size, lease.id, patterns)
+        return LeaseGrant(
+            lease.span[0], lease.size, lease.id, patterns, self._list_excluded(lease.worker, lease.excluded)
+        )
 
     def _forget_absent(self) -> bool:
         gone = self.workers.forget_absent(self.neighbours)
@@ -145,7 +154,7 @@ class WorkerSupervisor(LeaseServer):
 
     def is_banned(self, node: NodeId) -> bool:
         """Return whether it gets no more leases of the job."""
-        record = self.workers.get(node)
+        record = self.workers.find_author(node)
         return record is not None and bool(record.banned)
 
     # -- leases that end without a report
@@ -217,62 +226,127 @@ class WorkerSupervisor(LeaseServer):
 
     # -- reports
 
-    def accept_report(
-        self, record: WorkerRecord, lease: Lease, part: LeaseReport, done: IntervalSet, elapsed_ns: int
-    ) -> AcceptedReport:
-        """Verify one part of a report and apply it to the ledger. Accuse the worker if the part is provably false.
+    def accept_part(
+        self, record: WorkerRecord, lease: Lease | None, part: LeaseReport, elapsed_ns: int
+    ) -> Iterator[AcceptedReport]:
+        """Verify one part of a report and apply it to the ledger; without a `lease` it has orphaned results.
 
-        Integers that the worker has reported or given back before are ignored.
+        Yield the changes author by author. The caller must apply each at once, because the next may undo it.
         """
-        new = [piece for span in done for piece in lease.unreported.overlap(*span)]
-        record.reported_at = record.heard_at if new else record.reported_at
-        found = self._verify_hits(record, part, done) if new else []
-        if found is None:
+        if lease is not None:
+            new = count_integers(_find_unreported(lease, _read_done(part)))
+            record.reported_at = record.heard_at if new else record.reported_at
+            record.sizer.add_run(new, part.busy_ns)
+        by_author = {record.node: part}
+        if part.subworkers and self.is_trusted_hub(record.node):
+            by_author = split_by_author(record.node, part)
+        for node, own in by_author.items():
+            author = self._find_or_add_author(node)
+            if lease is None:
+                yield self._accept_orphans(record, author, own, elapsed_ns)
+            else:
+                yield self._accept_leased(record, author, lease, own, elapsed_ns)
+        if lease is not None and lease.recheck:
+            self._finish_check(self.spot_checks.on_report_again(lease, (), (), part.ended))
+
+    def _accept_leased(
+        self, record: WorkerRecord, author: WorkerRecord, lease: Lease, part: LeaseReport, elapsed_ns: int
+    ) -> AcceptedReport:
+        """Accept what one author has searched of a lease. Accuse it if that is provably false.
+
+        Integers that were reported or given back before are ignored.
+        """
+        done = _read_done(part)
+        new = _find_unreported(lease, done)
+        if not new:
             return NOTHING
-        fault = self.sample_checker.find_fault(lease.sample_request, record.count_test, new, part.samples)
-        if fault:
-            self._accuse(record, fault)
+        found = self._check_leased(author, lease, part, done, new)
+        if found is None:
+            self.ledger.discard(lease, new)
             return NOTHING
         hits = [hit.n for hit in found]
         # a worker that searched them first and withheld a hit has reported nothing: these are new
         if hits and not lease.recheck:
-            self._accuse_withholders(self.ledger.find_withheld(record.node, hits))
+            self._accuse_withholders(self.ledger.find_withheld(author.node, hits))
         if isinstance(self.ledger, VotingLedger):
-            self.ledger.add_votes(record.node, found)
-        update = self.ledger.report(lease, new, hits)
-        count = count_integers(new)
-        record.tested += count
-        record.sizer.add_run(count, part.busy_ns)
+            self.ledger.add_votes(author.node, found)
+        update = self.ledger.report(lease, new, hits, author.node)
+        _count_tested(record, author, count_integers(new))
+        if author is not record:
+            lease.subworkers |= {author.node}
         if lease.recheck:
-            samples = part.samples[0] if part.samples else ()
-            self._finish_check(self.spot_checks.on_report_again(lease, samples, hits, part.ended))
+            self.spot_checks.add_author_again(lease, author.node, new)
+            self._finish_check(self.spot_checks.on_report_again(lease, part.samples[0], hits, ended=False))
         else:
-            self._add_credit(record, update, lease, part, elapsed_ns)
-            if lease.sample_request.dense and new:
-                self.spot_checks.add_report(lease, new, part.samples[-1], hits)
+            self._add_credit(record, author, update, lease, part, elapsed_ns)
+            if lease.sample_request.dense:
+                self.spot_checks.add_report(lease, new, part.samples[-1], hits, author.node)
         self._accuse_withholders(update.withheld)
         return self._select_new(update, found)
 
-    def accept_orphans(
-        self, record: WorkerRecord, sequence: int, part: LeaseReport, done: IntervalSet, elapsed_ns: int
+    def _check_leased(
+        self, author: WorkerRecord, lease: Lease, part: LeaseReport, done: IntervalSet, new: list[Span]
+    ) -> list[Hit] | None:
+        """Return the hits of a part; None if its author is accused, by now or before."""
+        if author.accused:
+            return None
+        found = self._verify_hits(author, part, done)
+        if found is None:
+            return None
+        fault = self.sample_checker.find_fault(lease.sample_request, author.count_test, new, part.samples)
+        if fault:
+            self._accuse(author, fault)
+            return None
+        return found
+
+    def _accept_orphans(
+        self, record: WorkerRecord, author: WorkerRecord, part: LeaseReport, elapsed_ns: int
     ) -> AcceptedReport:
-        """Accept what a worker has searched for a coordinator or parent that is gone. Ignore a repeated report.
+        """Accept what one author has searched for a coordinator or parent that is gone.
 
         In the first epoch only integers count that another worker vanished with: nobody else had work to pass on.
         No samples were planted in it, so `reject_unproven_orphans` has the last word.
         """
-        if record.orphans_rejected or not record.add_orphan_report(sequence):
+        if author.orphans_rejected or author.accused:
             return NOTHING
-        found = self._verify_hits(record, part, done)
+        done = _read_done(part)
+        found = self._verify_hits(author, part, done)
         if found is None:
             return NOTHING
-        record.tested += done.measure
+        _count_tested(record, author, done.measure)
         spans = list(done)
         if self.epoch <= 1:
             spans = self.ledger.find_lost_by_others(record.node, spans)
-        update = self.ledger.adopt(record.node, spans, [hit.n for hit in found])
-        self._add_credit(record, update, None, part, elapsed_ns)
+            spans = self.ledger.find_lost_by_others(author.node, spans)
+        update = self.ledger.adopt(author.node, spans, [hit.n for hit in found])
+        self._add_credit(record, author, update, None, part, elapsed_ns)
         return self._select_new(update, found)
+
+    def _find_or_add_author(self, node: NodeId) -> WorkerRecord:
+        author = self.workers.find_author(node)
+        if author is None:
+            gone = self.workers.make_room_for_subworker()
+            if gone is not None:
+                self.ledger.forget(gone)
+            author = self.workers.add_subworker(node, ChunkSizer(self.config))
+            self._ban_if_distrusted(author)
+        return author
+
+    def accept_bans(self, record: WorkerRecord, bans: Sequence[SubworkerBan]) -> None:
+        """Accuse the subworkers that a trusted hub has caught itself: it has passed their earlier work on."""
+        if bans and self.is_trusted_hub(record.node):
+            for ban in bans:
+                self._accuse(self._find_or_add_author(NodeId(ban.node)), ban.why)
+
+    def list_bans(self, report: TaskReport) -> tuple[SubworkerBan, ...]:
+        """List the accused subworkers that a report names, so that its sender gives them no more."""
+        named = dict.fromkeys(interval.node for part in report.parts for interval in part.subworkers)
+        authors = [self.workers.find_author(NodeId(node)) for node in named]
+        accused = [author for author in authors if author is not None and author.accused]
+        return tuple(
+            SubworkerBan(author.node, author.banned[:TEXT_BYTES_MAX])
+            for author in accused[:SUBWORKER_SPANS_MAX]
+        )
 
     def update_lease(self, record: WorkerRecord, lease: Lease, part: LeaseReport) -> None:
         """Apply what a part says of its lease as a whole: integers are given back, or the lease has ended."""
@@ -289,14 +363,25 @@ class WorkerSupervisor(LeaseServer):
                 record.sizer.allow_double(lease.size)
                 record.failures = 0
                 if not self._draw_check(record, lease):
-                    record.trust = record.trust.add_success()
+                    self._add_success((record.node, *lease.subworkers))
             self._end_lease(lease, silent=False)
 
     def _draw_check(self, record: WorkerRecord, lease: Lease) -> bool:
         """Draw whether another worker searches a part of a lease again. Return whether it does."""
         if not lease.sample_request.is_last_dense:
             return False
-        return self.spot_checks.end_lease(lease, 0.0 if record.accused else record.trust.check_probability)
+        if record.accused:
+            return self.spot_checks.end_lease(lease, 0.0)
+        authors = self._find_unaccused((record.node, *lease.subworkers))
+        return self.spot_checks.end_lease(lease, max(author.trust.check_probability for author in authors))
+
+    def _find_unaccused(self, nodes: Iterable[NodeId]) -> list[WorkerRecord]:
+        authors = map(self.workers.find_author, nodes)
+        return [author for author in authors if author is not None and not author.accused]
+
+    def _add_success(self, nodes: Iterable[NodeId]) -> None:
+        for author in self._find_unaccused(nodes):
+            author.trust = author.trust.add_success()
 
     def _select_new(self, update: LedgerUpdate, found: list[Hit]) -> AcceptedReport:
         """Leave out hits that were announced before their integers had to be searched again."""
@@ -316,18 +401,23 @@ class WorkerSupervisor(LeaseServer):
     def _add_credit(
         self,
         record: WorkerRecord,
+        author: WorkerRecord,
         update: LedgerUpdate,
         lease: Lease | None,
         part: LeaseReport,
         elapsed_ns: int,
     ) -> None:
-        """Credit integers to the worker that searched them first, and take them from a worker that lied about them."""
+        """Credit integers to the author that searched them first, and take them from one that lied about them.
+
+        The rows of a certificate name the worker that reported them, so that those of a hub can be merged.
+        """
         for node, span in update.discredited:
-            if node in self.workers:
-                self.workers[node].credit -= span[1] - span[0]
+            liar = self.workers.find_author(node)
+            if liar is not None:
+                liar.credit -= span[1] - span[0]
             if self.coverage is not None:
                 self.coverage.remove([span])
-        self.workers.add_credit(record, update.first, part.subworkers)
+        self.workers.add_credit(author, update.first, part.subworkers)
         if self.coverage is not None:
             share = None if lease is None else lease.sample_request.share
             shares = part.samples[0] if share is not None and part.samples else ()
@@ -375,7 +465,7 @@ class WorkerSupervisor(LeaseServer):
             return False
         unproven = [
             record
-            for record in self.workers
+            for record in self.workers.list_authors()
             if (adopted := self.ledger.count_adopted(record.node))
             and (record.trust.in_a_row < PROBATION or 2 * adopted > record.credit)
         ]
@@ -390,11 +480,10 @@ class WorkerSupervisor(LeaseServer):
         if result is None:
             return
         if result.accused is not None:
-            if result.accused in self.workers:
-                self._accuse(self.workers[result.accused], result.why)
-        elif result.worker in self.workers and result.earns_trust:
-            record = self.workers[result.worker]
-            record.trust = record.trust.add_success()
+            for author in self._find_unaccused([result.accused]):
+                self._accuse(author, result.why)
+        elif result.earns_trust:
+            self._add_success((result.worker, *result.subworkers))
 
     def _accuse(self, record: WorkerRecord, why: str) -> None:
         """Ban a worker whose report cannot be true. What it alone has searched does not count any more."""
@@ -408,9 +497,9 @@ class WorkerSupervisor(LeaseServer):
     def _accuse_withholders(self, withheld: Iterable[tuple[NodeId, int]]) -> None:
         """Accuse workers that claim to have searched these integers, and did not report that they are hits."""
         for node, n in withheld:
-            if node in self.workers:
+            for author in self._find_unaccused([node]):
                 why = f"disagreed with other peers on the result of call {n}" if self._oracle.by_vote else ""
-                self._accuse(self.workers[node], why or f"did not report the hit {n}")
+                self._accuse(author, why or f"did not report the hit {n}")
 
     def _reject_work(self, record: WorkerRecord, lease: LeaseId | None = None) -> int:
         """Have searched again what the worker alone has searched, under `lease` or any. Return how many integers."""
@@ -430,8 +519,24 @@ class WorkerSupervisor(LeaseServer):
             self._emit(Notice(f"{record.node} is banned from job {self.job.id}: {why}"))
         for lease in self._find_leases(record):
             self._end_lease(lease, silent=True)
-        self._send_ban(record)
+        if record.node in self.workers:  # else its hub tells it
+            self._send_ban(record)
         if record.accused:
             self.last_ban = f"{record.node} {why}"
         elif not self.find_eligible():
             self.job_failure = self.job_failure or f"all peers are banned: {record.node} {why}"
+
+
+def _read_done(part: LeaseReport) -> IntervalSet:
+    return IntervalSet([interval.span for interval in part.done])
+
+
+def _find_unreported(lease: Lease, done: IntervalSet) -> list[Span]:
+    return [piece for span in done for piece in lease.unreported.overlap(*span)]
+
+
+def _count_tested(sender: WorkerRecord, author: WorkerRecord, count: int) -> None:
+    sender.tested += count
+    if author is not sender:
+        sender.passed_on += count
+        author.tested += count

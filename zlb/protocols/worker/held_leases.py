@@ -26,6 +26,8 @@ from zlb.wire.messages import (
     JobSpec,
     LeaseGrant,
     LeaseReport,
+    SubworkerBan,
+    SubworkerInterval,
     TaskReport,
     TaskRequest,
     WireHit,
@@ -62,6 +64,8 @@ class Piece(Struct):
     """By pattern of the lease, ascending."""
     receipt: ForwardedReport | None = None
     """The report of a subworker that brought it."""
+    subworker: NodeId | None = None
+    """Its author, unless that is us."""
     room: int = 0
     """The room it takes in a report, in hits (`HITS_PER_REPORT_MAX`)."""
 
@@ -77,6 +81,10 @@ class HeldLease(Struct):
     id: LeaseId
     span: Span
     patterns: tuple[Pattern, ...] = ()
+    excluded: tuple[NodeId, ...] = ()
+    """Peers that must not search it: they are in its quorum already, or have failed on it. We may be one."""
+    failures: dict[NodeId, str] = field(default_factory=dict)
+    """The errors of subworkers on it."""
     todo: IntervalSet = field(default_factory=IntervalSet)
     """Integers that no run has started."""
     running: int = 0
@@ -110,6 +118,10 @@ class HeldLease(Struct):
         """Expected samples of the pattern with most of them."""
         count = self.span[1] - self.span[0]
         return max([count >> pattern.mask.bit_count() for pattern in self.patterns]) if self.patterns else 0
+
+    def admits(self, team: Iterable[NodeId]) -> bool:
+        """Return whether one of these peers may search it."""
+        return any(node not in self.excluded for node in team)
 
     def give_back(self, start: int) -> None:
         """Give back what no run has started, from `start` on."""
@@ -151,6 +163,8 @@ class HeldJob(Struct):
     """When the next report has to name every lease, so that none expires."""
     unleased: bool = False
     """Whether the coordinator probably has more to lease."""
+    is_open_above: bool = False
+    """Whether the last advert had integers to lease, although we may have got none."""
     closer_until: int = 0
     """Until then a node closer to the job's owner offers it, too, and we ask for nothing more here."""
     declined: bool = False
@@ -176,6 +190,9 @@ class HeldJob(Struct):
     """Integers that were searched for an earlier coordinator and not kept. The next report to the new one has them."""
     orphan_hits: dict[int, bytes] = field(default_factory=dict)
     subworker_spans: SubworkerSpans = field(default_factory=SubworkerSpans)
+    """The authors of `orphans`."""
+    bans: dict[str, SubworkerBan] = field(default_factory=dict)
+    """Subworkers that were caught below us. Every report names them until one has arrived."""
     receipts: dict[ReportId, ForwardedReport] = field(default_factory=dict)
     """Reports of subworkers that are not kept yet."""
     waiting: dict[ReportId, None] = field(default_factory=dict)
@@ -210,6 +227,7 @@ class HeldJob(Struct):
         before = self.unleased, self.silent, self.priority
         self.heard_at, self.silent, self.priority = now, False, advert.priority
         self.unleased = advert.unleased > 0 and now >= self.closer_until
+        self.is_open_above = self.unleased
         self.ancestors = tuple(map(NodeId, advert.ancestors))
         return self.unleased and before != (True, False, advert.priority)
 
@@ -238,7 +256,7 @@ class HeldJob(Struct):
                     self.subworker_spans.add(interval.node, interval.span)
         for lease in self.leases.values():
             for piece in lease.pieces:
-                self.add_orphans([piece.span], piece.hits)
+                self.add_orphans([piece.span], piece.hits, piece.subworker)
             lease.todo.clear()
             lease.orphaned = True
         self.leases.clear()
@@ -251,10 +269,14 @@ class HeldJob(Struct):
         self.coordinator, self.epoch, self.ancestors = coordinator, epoch, ancestors
         self.silent, self.unleased, self.closer_until, self.answer_ns = False, False, 0, 0
 
-    def add_orphans(self, spans: Iterable[Span], hits: Iterable[Hit]) -> None:
-        """Add results that were found for a coordinator that is gone."""
+    def add_orphans(
+        self, spans: Iterable[Span], hits: Iterable[Hit], subworker: NodeId | None = None
+    ) -> None:
+        """Add results that we, or `subworker`, found for a coordinator that is gone."""
         for start, stop in spans:
             self.orphans.add(start, stop)
+            if subworker is not None:
+                self.subworker_spans.add(subworker, (start, stop))
         self.orphan_hits.update(hits)
 
     # -- leases and reports
@@ -262,7 +284,12 @@ class HeldJob(Struct):
     def add_leases(self, grants: tuple[LeaseGrant, ...]) -> list[HeldLease]:
         """Hold the leases of a transfer, and return those that are new."""
         leases = [
-            HeldLease(LeaseId(grant.lease), grant.span, read_patterns(grant.patterns))
+            HeldLease(
+                LeaseId(grant.lease),
+                grant.span,
+                read_patterns(grant.patterns),
+                tuple(map(NodeId, grant.excluded)),
+            )
             for grant in {grant.lease: grant for grant in grants}.values()  # an id stands for one lease
             if grant.lease not in self.leases
         ]
@@ -284,15 +311,19 @@ class HeldJob(Struct):
         parts: list[LeaseReport] = []
         receipts: list[ForwardedReport] = []
         room = limits.HITS_PER_REPORT_MAX
+        names = limits.SUBWORKER_SPANS_MAX  # a piece that went without its author would count as ours
         if self.orphans:
             parts.append(self._take_orphans(room))
             room -= sum(count_room(hit.digest) for hit in parts[0].hits)
+            names -= len(parts[0].subworkers)
         for lease in self._choose_named():
             if not (everything or lease.pieces or lease.returned or lease.finished):
                 continue  # as most are, if leases are short
-            pieces = self._take_pieces(lease, room) if room > 0 else []
+            pieces = self._take_pieces(lease, room, names) if room > 0 else []
             for piece in pieces:
                 room -= piece.room
+                if piece.subworker is not None:
+                    names -= 1
                 if piece.receipt is not None:
                     receipts.append(piece.receipt)
             returned = lease.returned[: limits.SPANS_PER_PART_MAX]
@@ -306,10 +337,12 @@ class HeldJob(Struct):
                 parts.append(_describe(lease, pieces, returned, ended, self.width))
             if room <= 0 and not everything:
                 break
-        return self.subworker_spans.annotate(parts), receipts
+        return tuple(parts), receipts
 
     def acknowledge(self, report: TaskReport) -> bool:
         """Note that a report has arrived. Return whether a lease may now be reported as ended that could not before."""
+        for ban in report.bans:
+            self.bans.pop(ban.node, None)
         may_end = False
         for part in report.parts:
             lease = self.leases.get(LeaseId(part.lease))
@@ -367,20 +400,35 @@ class HeldJob(Struct):
         hits = sorted(self.orphan_hits)
         count = count_fitting(((n, self.orphan_hits[n]) for n in hits), room)
         stop = hits[count] if len(hits) > count else self.orphans.stop  # the first hit that is left for later
+        stop = min(stop, self.subworker_spans.find_stop(limits.SUBWORKER_SPANS_MAX))
         spans = self.orphans.overlap(0, stop)[: limits.SPANS_PER_PART_MAX]
         if spans == [(0, limits.INTEGERS_MAX)]:  # its count would not fit the wire
             spans = [(0, limits.INTEGERS_MAX - 1)]
+        subworkers: list[SubworkerInterval] = []
         for span in spans:
             self.orphans.remove(*span)
+            subworkers += self.subworker_spans.take(*span)
         taken = tuple(WireHit(n, self.orphan_hits.pop(n)) for n in hits if n < spans[-1][1])
-        return LeaseReport(NO_LEASE, ended=False, done=to_wire(spans), hits=taken, busy_ns=0, error="")
+        return LeaseReport(
+            NO_LEASE,
+            ended=False,
+            done=to_wire(spans),
+            hits=taken,
+            busy_ns=0,
+            error="",
+            subworkers=tuple(subworkers),
+        )
 
-    def _take_pieces(self, lease: HeldLease, room: int) -> list[Piece]:
-        """Take out the oldest pieces that fit into `room` (`Piece.room`), at least one."""
+    def _take_pieces(self, lease: HeldLease, room: int, names: int) -> list[Piece]:
+        """Take out the oldest pieces that fit into `room` (`Piece.room`), and at most `names` pieces of subworkers."""
         taken: list[Piece] = []
         while lease.pieces and len(taken) < limits.SPANS_PER_PART_MAX:
             if taken and lease.pieces[0].room > room:
                 break
+            if lease.pieces[0].subworker is not None:
+                if not names:
+                    break
+                names -= 1
             taken.append(lease.pieces.popleft())
             room -= taken[-1].room
         self.unreported -= len(taken)
@@ -427,4 +475,15 @@ def _describe(
         error=lease.error if ended else "",
         samples=samples,
         returned=to_wire(returned) if returned else (),
+        subworkers=_name_subworkers(pieces),
+    )
+
+
+def _name_subworkers(pieces: list[Piece]) -> tuple[SubworkerInterval, ...]:
+    spans: dict[NodeId, IntervalSet] = {}
+    for piece in pieces:
+        if piece.subworker is not None:
+            spans.setdefault(piece.subworker, IntervalSet()).add(*piece.span)
+    return tuple(
+        SubworkerInterval(start, stop - start, node) for node in spans for start, stop in spans[node]
     )

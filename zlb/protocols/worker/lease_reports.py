@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 from zlb.core import limits
 from zlb.core.limits import SECOND
@@ -47,7 +48,8 @@ class LeaseReporter(Subcore):
             return False
         self._out += job.claims
         number = next(self._sequence)
-        report = TaskReport(job.id, self.incarnation, number, parts, job.epoch)
+        bans = tuple(islice(job.bans.values(), limits.SUBWORKER_SPANS_MAX))
+        report = TaskReport(job.id, self.incarnation, number, parts, job.epoch, bans)
         job.reports[number] = waiting = self._requester.send_until_answered(now, job, report)
         waiting.receipts = receipts
         if job.leases or job.orphans:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from zlb.core.config import WorkerConfig
-from zlb.core.ids import JobId
+from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import LEASES_AHEAD_MAX, LEASES_PER_MESSAGE_MAX, MS, SECOND, SLOTS_MAX
 from zlb.core.node import Core
 from zlb.protocols.worker.held_leases import HeldJob, M, PendingMessage
@@ -89,13 +89,22 @@ class LeaseRequester(Core):
         """Return how many leases should share a request and a report: a peer that subleases may serve many others."""
         return max(1, self.config.slots // 2) if job.ancestors else 1
 
-    def ask(self, now: int, job: HeldJob, want: int) -> None:
-        """Ask for `want` leases of a job."""
+    def ask(self, now: int, job: HeldJob, want: int, team: tuple[NodeId, ...] = ()) -> None:
+        """Ask for `want` leases of a job, which `team` could search."""
         job.width = self._find_width(job)
         slots = min(-(-self.config.slots // job.width) + self._present_slots_below(job), SLOTS_MAX)
         rate, knows = self.find_rate(job), job.spec is not None
         request = TaskRequest(
-            job.id, self.incarnation, next(self._sequence), want, rate, knows, job.epoch, slots, job.rtt_ns
+            job.id,
+            self.incarnation,
+            next(self._sequence),
+            want,
+            rate,
+            knows,
+            job.epoch,
+            slots,
+            job.rtt_ns,
+            team,
         )
         job.request = self.send_until_answered(now, job, request)
 

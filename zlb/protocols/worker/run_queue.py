@@ -15,7 +15,7 @@ from itertools import chain
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import WorkerConfig
 from zlb.core.events import Notice
-from zlb.core.ids import JobId, RunId, Span
+from zlb.core.ids import JobId, NodeId, RunId, Span
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PIECES_UNREPORTED_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.node import Core
 from zlb.core.work import Failed, Outcome, Searched, SearchRange, is_named_task
@@ -32,7 +32,12 @@ class RunQueue(Core):
     """Keeps the slots that it gets of `capacity` busy. `rates` are integers a second and slot, by kernel."""
 
     def __init__(
-        self, config: WorkerConfig, run_ids: Iterator[int], rates: dict[str, float], capacity: Capacity
+        self,
+        config: WorkerConfig,
+        run_ids: Iterator[int],
+        rates: dict[str, float],
+        capacity: Capacity,
+        me: NodeId,
     ) -> None:
         super().__init__()
         self.config, self.rates = config, rates
@@ -42,7 +47,7 @@ class RunQueue(Core):
         self.tested = 0
         self.halted = False
         """Whether nothing is started, nor kept for later."""
-        self._run_ids, self._capacity = run_ids, capacity
+        self._run_ids, self._capacity, self._me = run_ids, capacity, me
         self._needs: dict[RunId, Needs] = {}
         self._awaited_levels: set[int] = set()
 
@@ -155,7 +160,7 @@ class RunQueue(Core):
         by_job: dict[JobId, list[tuple[HeldJob, HeldLease]]] = {}
         complete = None  # a peer that subleases has hundreds of leases of one job
         for job, lease in self.queue:
-            if job is complete:
+            if job is complete or self._me in lease.excluded:
                 continue
             leases = by_job.setdefault(job.id, [])
             if job.unreported < PIECES_UNREPORTED_MAX and len(leases) < self.config.slots:
@@ -187,7 +192,7 @@ class RunQueue(Core):
             untouched = size == lease.span[1] - lease.span[0]
             follows = other is job and untouched and lease.span[0] == parts[-1].span[1]
             alike = lease.patterns == first.patterns
-            if count < size or not follows or not alike or lease.alone or first.alone:
+            if count < size or not follows or not alike or lease.alone or first.alone or lease.excluded:
                 return
             count -= size
             parts.append(self._take(job, lease, size))

@@ -1,7 +1,10 @@
-"""Leases parts of a job to the peers below, the *subworkers*, and is responsible for their results.
+"""Leases parts of a job to the peers below, the *subworkers*, and passes their results on.
 
 To the rest of the peer a sublease is one more run of a lease, searched elsewhere. We tell a subworker that its report
 is kept only when its results are kept above us.
+
+We check hits and shares, but only the coordinator knows the planted samples. So bans travel both ways: ours go up in
+reports, and the coordinator's come down in acknowledgements. Each result names its author (`verification.authors`).
 
 One peer may serve a thousand subworkers, so no message may cause a pass over them, and there must not be too many
 messages: totals are kept up to date, and subleases last longer the more slots there are.
@@ -20,12 +23,22 @@ from zlb.core.config import CoordinatorConfig, Method, WorkerConfig
 from zlb.core.events import Notice
 from zlb.core.ids import LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet, count_integers
-from zlb.core.limits import CHILDREN_MAX, MS, ORPHANS_MAX, SECOND, SUBLEASES_REMEMBERED_MAX
+from zlb.core.limits import (
+    CHILDREN_MAX,
+    MS,
+    ORPHANS_MAX,
+    SECOND,
+    SUBLEASES_REMEMBERED_MAX,
+    SUBWORKER_SPANS_MAX,
+    WORKERS_PER_JOB_MAX,
+)
 from zlb.core.work import Checker, Hit, Oracle
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.scheduling.checkpoints import ReportId
 from zlb.protocols.scheduling.lease_server import LeaseServer
 from zlb.protocols.scheduling.worker_records import WorkerRecord
+from zlb.protocols.scheduling.worker_supervisor import FAILURES_MAX
+from zlb.protocols.verification.authors import split_by_author
 from zlb.protocols.verification.samples import CountTest, SampleChecker, SampleRequest, verify_hits
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, HeldLease, Piece
 from zlb.protocols.worker.run_queue import RunQueue
@@ -33,6 +46,7 @@ from zlb.wire.messages import (
     JobClosed,
     LeaseGrant,
     LeaseReport,
+    SubworkerBan,
     TaskAck,
     TaskCancel,
     TaskReport,
@@ -54,6 +68,8 @@ COUNTED_LEASES_MAX = 16
 """With more leases, what is left of them is counted at each transfer and tick, not for each request."""
 SLOTS_COUNTED_MAX = 2_500
 """More slots than this make subleases no longer: subworkers only claim them, and the job's end waits for the last."""
+TOO_MANY_ORPHANS = "reported too many pieces for others"
+"""The one reason for a ban that proves no lie, and so is not reported upwards."""
 
 
 class Sublease(Struct):
@@ -85,6 +101,8 @@ class SubleaseServer(LeaseServer):
         self.job = job
         self._slots, self._queue, self._rng, self._lease_ids = config.slots, queue, rng, lease_ids
         self._checker = checker
+        self._bans: dict[str, SubworkerBan] = {}
+        """Banned subworkers at any depth, oldest first."""
         self._oracle: Oracle | str = ""
         """Checks results; or why they cannot be checked."""
         self._subleases: dict[LeaseId, Sublease] = {}
@@ -110,6 +128,14 @@ class SubleaseServer(LeaseServer):
     @property
     def has_underserved(self) -> bool:
         return bool(self._underserved)
+
+    def list_ready(self, now: int) -> Iterator[NodeId]:
+        """Yield the peers below us that search or wait for work. One that rests has stopped asking."""
+        for node in self._counted:
+            record = self.workers[node]
+            has_asked = node in self._underserved or now - record.heard_at < self._renewals.silence_ns
+            if record.leases or has_asked:
+                yield from record.list_team()
 
     def on_leases(self) -> list[NodeId]:
         """Note that we have got more leases. Return the subworkers that got too little longest ago."""
@@ -160,16 +186,20 @@ class SubleaseServer(LeaseServer):
             return
         if record is not None and message.incarnation < record.incarnation:
             return
+        if message.bans and self.is_trusted_hub(src):
+            for ban in message.bans:
+                self._accuse(ban)
         report = ReportId(src, message.incarnation, message.sequence)
         receipt = self.job.open_receipt(report)
         if receipt is not None and (fault := self._accept_report(now, src, message, receipt)):
             del self.job.receipts[report]
-            self._ban(src, fault, message.incarnation)
+            self._on_fault(src, fault, message.incarnation)
             return
         for settled in self.job.settle_receipts([] if receipt is None else [receipt]):
             if settled != report:
                 self._send(settled.worker, TaskAck(self.job_id, settled.sequence))
-        self._send(src, TaskAck(self.job_id, message.sequence, report not in self.job.receipts))
+        is_kept = report not in self.job.receipts
+        self._send(src, TaskAck(self.job_id, message.sequence, is_kept, self._list_bans(message)))
 
     def on_kept(self, receipts: list[ForwardedReport]) -> None:
         """Tell subworkers that results of theirs are kept above us: they need not keep them any longer."""
@@ -226,9 +256,11 @@ class SubleaseServer(LeaseServer):
             self._left = self.job.left
         held = iter(leases) if self._slots_below > 2 * self._slots else reversed(leases)
         lease: HeldLease | None = None
+        team = record.list_team()
+        candidates = (lease for lease in held if lease.todo and not lease.alone and lease.admits(team))
         for _ in range(want):
             if lease is None or not lease.todo:
-                lease = next((lease for lease in held if lease.todo and not lease.alone), None)
+                lease = next(candidates, None)
             if lease is None:
                 self._underserved[record.node] = None
                 return granted
@@ -278,7 +310,13 @@ class SubleaseServer(LeaseServer):
             return None
         start, stop = sublease.span
         patterns = patterns_to_wire(sublease.lease.patterns)
-        return LeaseGrant(start, stop - start, lease_id, patterns)
+        return LeaseGrant(
+            start,
+            stop - start,
+            lease_id,
+            patterns,
+            self._list_excluded(sublease.worker, sublease.lease.excluded),
+        )
 
     def _forget_absent(self) -> bool:
         return self.workers.forget_absent(self._counted) is not None
@@ -330,66 +368,92 @@ class SubleaseServer(LeaseServer):
         if not all(sublease.span[0] <= start and stop <= sublease.span[1] for start, stop in spans):
             return "reported integers outside of its lease"
         missing = sublease.unreported if is_live else lease.todo
-        new = [piece for span in spans for piece in missing.overlap(*span)]
         record = self.workers.get(sublease.worker)
-        if new and (fault := self._find_fault(lease, record, part, new)):
-            return fault
+        size = count_integers(spans)
+        for author, own in self._split(sublease.worker, part).items():
+            new = [
+                piece
+                for span in IntervalSet(done.span for done in own.done)
+                for piece in missing.overlap(*span)
+            ]
+            # A trusted hub counts the shares of its subworkers itself.
+            test = record.count_test if record is not None and author == record.node else CountTest()
+            if new and (fault := self._find_fault(lease, test, own, new)):
+                return fault
+            for start, stop in new:
+                missing.remove(start, stop)
+                hits = tuple(Hit(hit.n, hit.digest) for hit in own.hits if start <= hit.n < stop)
+                samples = tuple(tuple(sorted(n for n in some if start <= n < stop)) for some in own.samples)
+                busy_ns = part.busy_ns * (stop - start) // size
+                self._add_piece(lease, Piece((start, stop), hits, busy_ns, samples, receipt, author), receipt)
         if is_live:
             self._renewals.hear(now, sublease.id)
-        if lease.orphaned or self.job.leases.get(lease.id) is lease:
-            self.job.subworker_spans.add_report(sublease.worker, part, new)
-        size = count_integers(spans)
-        for start, stop in new:
-            missing.remove(start, stop)
-            hits = tuple(Hit(hit.n, hit.digest) for hit in part.hits if start <= hit.n < stop)
-            if self.job.leases.get(lease.id) is lease:
-                samples = tuple(tuple(sorted(n for n in some if start <= n < stop)) for some in part.samples)
-                busy_ns = part.busy_ns * (stop - start) // size
-                self.job.add_piece(lease, Piece((start, stop), hits, busy_ns, samples, receipt))
-                receipt.pieces += 1
-            elif lease.orphaned:
-                self.job.add_orphans([(start, stop)], hits)
-                receipt.orphans = True
         if record is not None and is_live:
             record.tested += size
             record.sizer.add_run(size, part.busy_ns)
             self._recount(record)
             if part.ended and not sublease.unreported:
                 record.sizer.allow_double(size)
+                record.failures = 0
         self._update_sublease(sublease, part, is_live)
         return ""
+
+    def _split(self, src: NodeId, part: LeaseReport) -> dict[NodeId, LeaseReport]:
+        """Return a part by author."""
+        if part.subworkers and self.is_trusted_hub(src):
+            return split_by_author(src, part)
+        return {src: part}
+
+    def _add_piece(self, lease: HeldLease, piece: Piece, receipt: ForwardedReport) -> None:
+        if self.job.leases.get(lease.id) is lease:
+            self.job.add_piece(lease, piece)
+            receipt.pieces += 1
+        elif lease.orphaned:
+            self.job.add_orphans([piece.span], piece.hits, piece.subworker)
+            receipt.orphans = True
 
     def _update_sublease(self, sublease: Sublease, part: LeaseReport, is_live: bool) -> None:
         """Apply what a part says of its sublease as a whole: it has ended, or it cannot be searched."""
         lease = sublease.lease
         if part.error and is_live:
-            lease.error = lease.error or part.error
-            lease.give_back(0)
+            self._note_failure(sublease, part.error)
         if not lease.todo and (part.error or not is_live):  # else this part has not touched `todo`
             self._queue.remove(lease)
-        if is_live and (part.ended or not sublease.unreported):
+        if is_live and (part.ended or part.error or not sublease.unreported):
             self._end(sublease)
         self._queue.end_if_enough(self.job, lease)
+        record = self.workers.get(sublease.worker)
+        if part.error and record is not None and record.failures >= FAILURES_MAX:
+            self.ban(SubworkerBan(record.node, f"failed {record.failures} times in a row"))
+
+    def _note_failure(self, sublease: Sublease, why: str) -> None:
+        """Leave the lease to others, who will show whose fault it was. It fails once several have failed on it."""
+        lease = sublease.lease
+        self._emit(Notice(f"{sublease.worker} failed on its part of job {self.job_id}: {why}"))
+        record = self.workers[sublease.worker]
+        record.failures += 1
+        lease.failures[record.node] = why
+        lease.excluded = tuple(dict.fromkeys((*lease.excluded, *record.list_team())))
+        if len(lease.failures) >= FAILURES_MAX:
+            lease.error = lease.error or why
+            lease.give_back(0)
 
     def _accept_orphans(self, src: NodeId, part: LeaseReport, receipt: ForwardedReport) -> str:
         """Take in orphaned results of a subworker. Return why they cannot be true."""
         spans = IntervalSet(done.span for done in part.done)
-        hits = self._verify_hits(spans, part)
-        if hits is None:
+        if self._verify_hits(spans, part) is None:
             return "reported a false hit"
-        if len(self.job.orphans) + len(spans) > ORPHANS_MAX:
-            return "reported too many pieces for others"
-        self.job.add_orphans(spans, hits)
-        self.job.subworker_spans.add_report(src, part, spans)
+        if max(len(self.job.orphans), len(self.job.subworker_spans)) + len(spans) > ORPHANS_MAX:
+            return TOO_MANY_ORPHANS
+        for author, own in self._split(src, part).items():
+            self.job.add_orphans([done.span for done in own.done], own.list_hits(), author)
         receipt.orphans |= bool(spans)
         return ""
 
     # -- subworkers that cheat
 
-    def _find_fault(
-        self, lease: HeldLease, record: WorkerRecord | None, part: LeaseReport, new: list[Span]
-    ) -> str:
-        """Return why a part cannot be true, by its hits and samples: we answer for it above."""
+    def _find_fault(self, lease: HeldLease, test: CountTest, part: LeaseReport, new: list[Span]) -> str:
+        """Return why a part cannot be true, by its hits and samples."""
         oracle = self._find_oracle()
         has_hits = part.hits or (oracle is not None and oracle.by_vote)
         if has_hits and self._verify_hits(IntervalSet(done.span for done in part.done), part) is None:
@@ -397,7 +461,6 @@ class SubleaseServer(LeaseServer):
         if not lease.patterns:
             return ""
         sample_checker = SampleChecker(None if oracle is None else oracle.word, Method.SHARES, self._rng)
-        test = CountTest() if record is None else record.count_test
         inside = IntervalSet(new)
         samples = [[n for n in some if n in inside] for some in part.samples]
         return sample_checker.find_fault(SampleRequest(lease.patterns), test, new, samples)
@@ -414,11 +477,35 @@ class SubleaseServer(LeaseServer):
             self._oracle = self._checker(self.job.spec.kernel, self.job.spec.params, None)
         return None if isinstance(self._oracle, str) else self._oracle
 
-    def _ban(self, node: NodeId, why: str, incarnation: int) -> None:
-        """Lease nothing more to a subworker, and take back what it holds."""
-        self._emit(Notice(f"{node} is banned from our part of job {self.job_id}: {why}"))
-        record = self.workers.get(node) or self._add_worker(node, incarnation)
-        if record is not None:
-            self.lose_worker(0, node)
-            record.accused, record.banned = True, why
+    def _on_fault(self, src: NodeId, why: str, incarnation: int) -> None:
+        """Ban the sender of a report that we refuse."""
+        if src not in self.workers:
+            self._add_worker(src, incarnation)
+        ban = SubworkerBan(src, why)
+        if why == TOO_MANY_ORPHANS:
+            self.ban(ban)
+        else:
+            self._accuse(ban)
+
+    def _accuse(self, ban: SubworkerBan) -> None:
+        """Ban a subworker, and report that upwards, so that its earlier work is searched again."""
+        if ban.node not in self._bans and len(self.job.bans) < WORKERS_PER_JOB_MAX:
+            self.job.bans[ban.node] = ban
+        self.ban(ban)
+
+    def ban(self, ban: SubworkerBan) -> None:
+        """Lease nothing more to a subworker, and take back what it holds. If it is farther down, its hub is told."""
+        self._bans[ban.node] = ban
+        if len(self._bans) > WORKERS_PER_JOB_MAX:
+            del self._bans[next(iter(self._bans))]
+        record = self.workers.get(NodeId(ban.node))
+        if record is not None and not record.banned:
+            self._emit(Notice(f"{ban.node} is banned from our part of job {self.job_id}: {ban.why}"))
+            self.lose_worker(0, record.node)
+            record.accused, record.banned = True, ban.why
             self._send_ban(record)
+
+    def _list_bans(self, report: TaskReport) -> tuple[SubworkerBan, ...]:
+        """List the banned subworkers that a report names, so that its sender gives them no more."""
+        named = dict.fromkeys(interval.node for part in report.parts for interval in part.subworkers)
+        return tuple(self._bans[node] for node in named if node in self._bans)[:SUBWORKER_SPANS_MAX]

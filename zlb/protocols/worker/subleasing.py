@@ -14,19 +14,19 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect
 from zlb.core.ids import JobId, NodeId
-from zlb.core.limits import ANCESTORS_MAX, COUNT_MAX, INTEGERS_MAX
+from zlb.core.limits import ANCESTORS_MAX, COUNT_MAX, INTEGERS_MAX, TEAM_NAMED_MAX
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker
 from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, HeldLease
 from zlb.protocols.worker.run_queue import RunQueue
 from zlb.protocols.worker.sublease_server import HUB_SLOTS, SubleaseServer
-from zlb.wire.messages import JobAdvert, TaskReport, TaskRequest
+from zlb.wire.messages import JobAdvert, SubworkerBan, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
 
 SUBLEASES_PER_PROCESS = 1 << 20
@@ -58,6 +58,8 @@ class Subleasing(Core):
         """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
         self.is_crowded: Callable[[], bool] = lambda: False
         """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
+        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
+        """Whether a subworker is believed about its own subworkers."""
         self._servers: dict[JobId, SubleaseServer] = {}
         self._lease_ids = itertools.count(incarnation * SUBLEASES_PER_PROCESS % INTEGERS_MAX + 1)
         self._advert_at = NEVER
@@ -81,6 +83,25 @@ class Subleasing(Core):
 
     def is_hub(self, job: JobId) -> bool:
         return self.count_slots(job) >= HUB_SLOTS
+
+    def list_team(self, now: int, job: HeldJob) -> tuple[NodeId, ...]:
+        """List some of the peers that could search the job's leases now, us first; none if we have no subworker."""
+        server = self._servers.get(job.id)
+        if server is None:
+            return ()
+        return (self.me, *itertools.islice(server.list_ready(now), TEAM_NAMED_MAX - 1))
+
+    def return_unsearchable(self, now: int, job: HeldJob) -> None:
+        """Give back what only subworkers could search that are gone by now."""
+        waiting = [lease for lease in job.leases.values() if lease.todo and self.me in lease.excluded]
+        if not waiting:
+            return
+        team = self.list_team(now, job)
+        for lease in waiting:
+            if not lease.admits(team):
+                lease.error = next(iter(lease.failures.values()), "")
+                lease.give_back(0)
+                self._queue.remove(lease)
 
     def flush(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -144,6 +165,7 @@ class Subleasing(Core):
             server = self._servers[job.id] = SubleaseServer(
                 job, self.config, self._queue, self._checker, self._rng, self._lease_ids
             )
+            server.is_trusted_hub = self.is_trusted_hub
         if isinstance(message, TaskRequest):
             server.on_task_request(now, src, message)
         else:
@@ -154,6 +176,12 @@ class Subleasing(Core):
         """Tell subworkers that their results are kept above us."""
         if job.id in self._servers:
             self._servers[job.id].on_kept(receipts)
+
+    def on_bans(self, job: HeldJob, bans: Sequence[SubworkerBan]) -> None:
+        """Stop serving subworkers that are banned above us."""
+        if job.id in self._servers:
+            for ban in bans:
+                self._servers[job.id].ban(ban)
 
     # -- the end of leases and jobs
 
@@ -214,7 +242,9 @@ class Subleasing(Core):
             self._publish(advert)
 
     def _advert(self, job: HeldJob) -> JobAdvert:
-        unleased = min(job.left, COUNT_MAX) or int(job.unleased)
+        # A quorum may be waiting for a peer that is not in our team yet, and that joins it by asking.
+        may_get_more = job.unleased or (job.is_open_above and not job.leases)
+        unleased = min(job.left, COUNT_MAX) or int(may_get_more)
         return JobAdvert(
             self.me,
             self.incarnation,

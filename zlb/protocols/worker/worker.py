@@ -81,7 +81,7 @@ class Worker(Core):
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
         self._capacity = capacity or Capacity(config.slots)
-        self._queue = RunQueue(config, run_ids, self.rates, self._capacity)
+        self._queue = RunQueue(config, run_ids, self.rates, self._capacity, me)
         sequence, rng = sequence or itertools.count(1), rng or random.Random(incarnation)
         self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
@@ -333,6 +333,7 @@ class Worker(Core):
         """Stop repeating a report that has arrived, and forget it once it is kept."""
         job = self._find_job(now, src, message.job)
         if job is not None:
+            self.subleasing.on_bans(job, message.bans)
             self._reporter.on_ack(now, job, message.sequence, message.kept)
             self._start_runs()
             self._collect_effects()
@@ -460,12 +461,13 @@ class Worker(Core):
                 if job.ancestors:  # by naming all leases, it saves a busy parent the periodic report
                     job.beat_at = now
                 self._report(now, job)
-            self._requester.ask(now, job, want)
+            self._requester.ask(now, job, want, self.subleasing.list_team(now, job))
         self._collect_effects()
 
     def _report(self, now: int, job: HeldJob) -> None:
         if job.orphans and job.unacknowledged < limits.REPORTS_UNACKED_MAX:
             self._ask_at = now  # once they are reported
+        self.subleasing.return_unsearchable(now, job)
         if self._reporter.send(now, job):
             self._collect_effects()
             self._start_runs()
