@@ -149,6 +149,24 @@ def test_a_cluster_is_replaced_when_it_is_gone_and_an_unrelated_one_has_most_end
     assert replaced == [False, False, False, True]
 
 
+def test_a_client_turns_to_the_members_that_it_was_not_told_of_when_its_tracker_is_wiped() -> None:
+    trackers = room()
+    asking = AskingClient(trackers, trackers.leader)
+    first = trackers.leader
+    asking.run(SECOND)
+    asking.submit("j")
+    asking.run(SECOND)
+    assert asking.client.neighbours.linked == [first], "the others are dialled only when needed"
+    trackers.away.add(first)
+    asking.do(
+        asking.client.on_message(trackers.now, NodeId(first), Hello(first, 2, "", "", "", "main", "new"))
+    )
+    assert not asking.client.tracker_client.trackers and not asking.client.tracker_client.is_replaced
+    number = asking.client.tracker_client.ask(trackers.now, AskKind.QUERY, c.pack(queries.ListJobs()))
+    asking.run(6 * SECOND)
+    assert len(asking.answers[number]) == 1
+
+
 def test_stop_is_immediate() -> None:
     client = Client(NodeId("client"), 1, [Endpoint(at("a"))], random.Random(1))
     client.on_message(0, NodeId("a"), Hello("a", 1, "", "", "", "main"))

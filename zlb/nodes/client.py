@@ -10,6 +10,7 @@ from zlb.core.events import Event, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.wire.tracker_messages import TrackerReply
@@ -30,6 +31,7 @@ class Client(LinkedNode):
         self.neighbours = Links(me, incarnation, "", "", endpoints, NeighboursConfig(), rng)
         self.tracker_client = TrackerClient(len(endpoints))
         self.parts = (self.tracker_client,)
+        self._dialled_members: tuple[Endpoint, ...] = ()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
@@ -39,6 +41,13 @@ class Client(LinkedNode):
                 if where:
                     self._absorb(now, self.neighbours.try_dialling(now, Endpoint(where)))
                 self._absorb(now, self.tracker_client.on_tracker_reply(now, src, message))
+
+    def _settle(self, now: int) -> None:
+        """Dial all members once none is linked. A named one may have lost its disk and founded another cluster."""
+        client = self.tracker_client
+        if not client.trackers and client.members != self._dialled_members:
+            self._dialled_members = client.members
+            self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, client.members))
 
     def _on_event(self, now: int, event: Event) -> None:
         match event:

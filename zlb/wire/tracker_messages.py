@@ -73,6 +73,8 @@ class TrackerReply(Message, frozen=True):
     where: Where
     replies: Annotated[tuple[Reply, ...], Meta(max_length=limits.ASKS_PER_MESSAGE_MAX)]
     history: NodeOrNone = ""
+    trackers: Annotated[tuple[Where, ...], Meta(max_length=limits.REPLICAS_MAX)] = ()
+    """The endpoints of all members, as in ROSTER."""
 
 
 class Heartbeat(Message, frozen=True):

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from zlb.core.effects import Effect
 from zlb.core.events import Answered, NoTracker
-from zlb.core.ids import NodeId
+from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, BULK_STALL_NS, MS, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER, Backoff
@@ -60,6 +60,8 @@ class TrackerClient(Core):
         """The tracker that we believe to lead."""
         self.cluster = NO_CLUSTER
         """The cluster that was chosen. Trackers of others are not asked."""
+        self.members: tuple[Endpoint, ...] = ()
+        """Where the members of that cluster listen, by its last reply. The user may have named fewer."""
         self.progress_at = 0
         """When a large request or reply last moved."""
         self._named = named
@@ -93,11 +95,11 @@ class TrackerClient(Core):
 
     @property
     def is_replaced(self) -> bool:
-        """Whether none of our cluster is linked, and most of the named trackers belong to an unrelated one."""
+        """Whether none of our cluster is linked, and an unrelated one has taken the place of most of its members."""
         if self._trackers or not self.cluster.history:
             return False
         others = [cluster for cluster in self._clusters.values() if explain_conflict(self.cluster, cluster)]
-        return 2 * len(others) > self._named
+        return 2 * len(others) > max(self._named, len(self.members))
 
     def deadline(self) -> int:
         """Return the time in ns at which something is to be sent."""
@@ -230,6 +232,8 @@ class TrackerClient(Core):
         """Take in answers. Late and repeated ones are ignored."""
         if not self.is_ours(now, src, message.history):
             return self.flush()
+        if message.trackers:
+            self.members = tuple(map(Endpoint, message.trackers))
         known = NodeId(message.leader) if message.leader else None
         moved = known != self.leader and known in self._trackers
         if moved:

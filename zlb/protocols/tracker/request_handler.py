@@ -172,6 +172,7 @@ class RequestHandler(Core):
     def settle(self, where: str) -> list[Effect]:
         """Return all replies. The leader listens at `where`; empty if there is none."""
         leader, history = self._replica.known_leader or "", self._registry.history
+        trackers = tuple(self._registry.trackers.values())
         replies, self._replies = self._replies, {}
         for src, all_of_it in replies.items():
             batch: list[Reply] = []
@@ -179,8 +180,8 @@ class RequestHandler(Core):
             for reply in all_of_it:
                 size += len(reply.payload)
                 if batch and (size > ASKS_BYTES_MAX or len(batch) >= ASKS_PER_MESSAGE_MAX):
-                    self._send(src, TrackerReply(leader, where, tuple(batch), history))
+                    self._send(src, TrackerReply(leader, where, tuple(batch), history, trackers))
                     batch, size = [], len(reply.payload)
                 batch.append(reply)
-            self._send(src, TrackerReply(leader, where, tuple(batch), history))
+            self._send(src, TrackerReply(leader, where, tuple(batch), history, trackers))
         return self.flush()
