@@ -4,7 +4,7 @@ import zlb
 
 
 @zlb.kernel
-def collatz(n: int, steps: int) -> int:
+def long_orbit(n: int, steps: int) -> int:
     """Hits are the integers for which this is not 0."""
     count = 0
     while n > 1:
@@ -13,5 +13,5 @@ def collatz(n: int, steps: int) -> int:
 
 
 with zlb.Grid() as grid:
-    for hit in grid.search(collatz, range(10**6), steps=500, until="all").result():
+    for hit in grid.search(long_orbit, range(10**6), steps=500, until="all").result():
         print(hit.n, int.from_bytes(hit.digest), sep="\t")

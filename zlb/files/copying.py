@@ -35,7 +35,7 @@ Level = dict[bytes, dict[bytes, TreeEntry]]
 """The directories of one depth and their entries. A relative path is empty or begins with a slash."""
 MODES_LOST = (
     "the server does not store permissions, so new files may be readable by other users and are not executable: "
-    "use zlb files serve of release 0.3.0 or later"
+    "zlb files serve stores them since release 0.3.0, but serve-names never does"
 )
 log = logging.getLogger(__name__)
 
