@@ -1,6 +1,7 @@
 """Several gateways before the same servers, all of them processes or threads, while something fails."""
 
 import asyncio
+import http.client
 import json
 import random
 import socket
@@ -187,18 +188,47 @@ def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> Non
     )
 
 
-def test_a_client_that_gives_up_makes_its_server_look_slow_unless_its_upload_is_incomplete(
-    spawn: Callable[..., Process],
+@pytest.mark.parametrize("expects", [False, True])
+def test_an_early_refusal_of_an_upload_reaches_the_client(
+    spawn: Callable[..., Process], expects: bool
 ) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as hung:
-        _, place, status, _ = start(spawn, "--backend", f"127.0.0.1:{hung.getsockname()[1]}")
+    heads = []
 
-        def give_up(body: bytes) -> float:
-            with socket.create_connection(("127.0.0.1", urlsplit(place).port)) as client:
-                client.sendall(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\n" + body)
-                wait_until(lambda: sum_servers(status, "slowness") >= 10)
-            wait_until(lambda: not sum_servers(status, "requests"))
-            return sum_servers(status, "slowness")
+    def refuse(server: socket.socket) -> None:
+        for _ in range(20):
+            with server.accept()[0] as link:
+                heads.append(link.recv(4096))
+                link.sendall(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 2\r\n\r\nno")
 
-        assert give_up(b"ha") == 1
-        assert give_up(b"half") > 1
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=refuse, args=[server], daemon=True).start()
+        _, place, status, _ = start(spawn, "--backend", f"127.0.0.1:{server.getsockname()[1]}")
+        for _ in range(20):
+            client = http.client.HTTPConnection("127.0.0.1", urlsplit(place).port, timeout=30)
+            if expects:
+                client.request("POST", "/", headers={"Content-Length": "4000000", "Expect": "100-continue"})
+            else:
+                client.request("POST", "/", bytes(4_000_000))
+            answer = client.getresponse()
+            assert (answer.status, answer.read(), answer.will_close) == (401, b"no", True)
+            client.close()
+        assert all((b"Expect: 100-continue" in head) == expects for head in heads)
+        assert sum_servers(status, "failed") == 0
+
+
+@pytest.mark.parametrize("interim", [b"", b"HTTP/1.1 100 Continue\r\n\r\n"])
+def test_an_upload_is_invited_once_whether_or_not_the_server_does(
+    spawn: Callable[..., Process], interim: bytes
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        _, place, _, _ = start(spawn, "--backend", f"127.0.0.1:{server.getsockname()[1]}")
+        with socket.create_connection(("127.0.0.1", urlsplit(place).port), 30) as client:
+            client.sendall(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
+            with server.accept()[0] as link:
+                link.recv(4096)
+                link.sendall(interim)
+                assert client.recv(4096) == b"HTTP/1.1 100 Continue\r\n\r\n"
+                client.sendall(b"up")
+                assert link.recv(4096) == b"up"
+                link.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+                assert client.recv(4096).startswith(b"HTTP/1.1 204")

@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from email.utils import formatdate
 from enum import StrEnum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple, cast
 
 from aiohttp import (
@@ -83,8 +83,6 @@ class Sticky(StrEnum):
 
 async def read_upload(request: web.BaseRequest, idle_timeout_s: float = SILENCE_S) -> AsyncIterator[bytes]:
     """Yield the body of a request. Raise `BrokenUpload` if the client falls silent, leaves or violates HTTP."""
-    if request.headers.get("Expect", "").lower() == "100-continue" and request.transport is not None:
-        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
     while True:
         try:
             async with asyncio.timeout(idle_timeout_s):
@@ -94,6 +92,16 @@ async def read_upload(request: web.BaseRequest, idle_timeout_s: float = SILENCE_
         if not chunk:
             return
         yield chunk
+
+
+def _expects_invitation(request: web.BaseRequest) -> bool:
+    is_expected = request.headers.get("Expect", "").lower() == "100-continue"
+    return is_expected and request.version == HttpVersion11
+
+
+def _invite_upload(request: web.BaseRequest) -> None:
+    if request.transport is not None:
+        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 
 class PassedAnswer(NamedTuple):
@@ -343,7 +351,11 @@ def _make_request(
         headers.append((b"Content-Length", b"%d" % int(length)))  # 010 is 8 for some servers
     line = _encode(f"{request.method} {_split_target(request)[1]} HTTP/1.1")
     upload = read_upload(request, idle_timeout_s) if request.body_exists else None
-    return ServerRequest(request.method, _join_head(line, headers), upload, is_chunked)
+    invite_upload = None
+    if upload is not None and _expects_invitation(request):
+        headers.append((b"Expect", b"100-continue"))
+        invite_upload = partial(_invite_upload, request)
+    return ServerRequest(request.method, _join_head(line, headers), upload, is_chunked, invite_upload)
 
 
 def _select_headers(
@@ -378,6 +390,8 @@ async def _pass_back(
     message, content, writer = answer.message, answer.content, request.writer
     headers = [*_select_headers(message, FRAMING), *extra]
     keep_alive, body = request.keep_alive, b""
+    if message.code >= 300 and not request.content.is_eof():
+        keep_alive = False  # the client may not send the rest, and its next request would be taken for it
     is_empty = request.method == "HEAD" or message.code in (204, 304)
     length = message.headers.get("Content-Length")
     if content.is_eof() and not is_empty:  # a short answer is here already: it goes out in one packet

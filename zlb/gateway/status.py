@@ -27,9 +27,9 @@ table { border-collapse: collapse; width: 100% } th, td { padding: .3rem .6rem; 
 th { border-bottom: 2px solid #bbb; font-weight: 600 } td { border-bottom: 1px solid #e5e5e5 }
 th:first-child, td:first-child { text-align: left } td:first-child { font-family: ui-monospace, monospace }
 table + h2 + table { width: auto; min-width: 24rem }
-.up { color: #18794e } .draining { color: #8a5a00 } .down, .ejected, .full { color: #b42318; font-weight: 600 }
+.up { color: #18794e } .draining { color: #8a5a00 } .down, .ejected, .silent, .full { color: #b42318; font-weight: 600 }
 @media (prefers-color-scheme: dark) { body { background: #161616; color: #ddd } td { border-color: #333 }
- .up { color: #5bc98c } .draining { color: #e0a84a } .down, .ejected, .full { color: #ff8a80 } }
+ .up { color: #5bc98c } .draining { color: #e0a84a } .down, .ejected, .silent, .full { color: #ff8a80 } }
 """
 
 

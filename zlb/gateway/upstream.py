@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -27,6 +28,9 @@ IDLE_S = 15.0
 FRESH_S = 1.0
 """A request that cannot be repeated gets no connection that was idle for longer: some servers close them after 2 s,
 many after 5 s, perhaps while the request is on its way."""
+CONTINUE_S = 0.25
+"""How long a server has to answer `Expect: 100-continue`. Some ignore it, so then we invite the upload ourselves."""
+READ_BYTES = 1 << 16
 REPEATABLE = frozenset(("GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"))
 """Methods that may be sent twice (RFC 9110, 9.2.2). Here those with a body are sent once: it is not kept."""
 
@@ -46,6 +50,29 @@ class ServerRequest(NamedTuple):
     head: bytes
     upload: AsyncIterable[bytes] | None = None
     is_chunked: bool = False
+    invite_upload: Callable[[], None] | None = None
+    """If the client expects 100 Continue: sends that. It is called at most once, and not after a refusal."""
+
+
+class _ServerConnection(ResponseHandler):
+    """A connection with a server that still delivers an answer which came just before the connection broke.
+
+    A server that refuses an upload often closes without reading it, which resets the connection. If our next write
+    notices that first, asyncio closes the socket with the answer unread.
+    """
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._socket = transport.get_extra_info("socket")
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if isinstance(exc, ConnectionError):
+            # Reading ends with an error where nothing is left; `exc` is then reported as usual.
+            with suppress(OSError), self._socket.dup() as rest:
+                rest.setblocking(False)
+                while data := rest.recv(READ_BYTES):
+                    self.data_received(data)
+        super().connection_lost(exc)
 
 
 class Answer:
@@ -118,7 +145,7 @@ class Upstream:
     async def _connect(self, address: str) -> ResponseHandler:
         try:
             async with asyncio.timeout(CONNECT_S):
-                make = partial(ResponseHandler, self._loop)
+                make = partial(_ServerConnection, self._loop)
                 return (await self._loop.create_connection(make, *endpoints.split_address(address)))[1]
         except (OSError, TimeoutError):
             raise ServerUnreachable from None
@@ -147,12 +174,11 @@ class Upstream:
             self._asked[link] = self._loop.time()
             if request.upload is not None:
                 upload = self._loop.create_task(self._send_body(link, request.upload, request.is_chunked))
-            while True:
-                message, content = await link.read()
-                if message.code == 101:
-                    raise ClientError("unexpected upgrade")  # nobody has asked for that
-                if message.code >= 200:
-                    return Answer(message, content, release)
+            if request.invite_upload is None:
+                message, content = await _read_head(link)
+            else:
+                message, content = await _read_head_or_invite(link, request.invite_upload)
+            return Answer(message, content, release)
         except BaseException as error:
             release(False)
             if upload is not None and upload.done() and not upload.result():
@@ -178,6 +204,37 @@ class Upstream:
         except BrokenUpload:
             link.close()
             return False
-        except (ClientError, TimeoutError):  # the server is gone, or takes nothing
+        except TimeoutError:  # the server takes nothing
             link.close()
+        except (ClientError, ConnectionError):
+            pass  # The connection has ended. Its reader gets the server's early answer, or else the error.
         return True
+
+
+async def _read_head(
+    link: ResponseHandler, interim: int | None = None
+) -> tuple[RawResponseMessage, StreamReader]:
+    """Return the next answer that is final, or has the status `interim`."""
+    while True:
+        message, content = await link.read()
+        if message.code == 101:
+            raise ClientError("unexpected upgrade")  # nobody has asked for that
+        if message.code >= 200 or message.code == interim:
+            return message, content
+
+
+async def _read_head_or_invite(
+    link: ResponseHandler, invite_upload: Callable[[], None]
+) -> tuple[RawResponseMessage, StreamReader]:
+    """Return the final answer to a request with `Expect`. Invite the upload unless the server refuses it in time."""
+    first = asyncio.create_task(_read_head(link, 100))
+    try:
+        is_in_time, _ = await asyncio.wait([first], timeout=CONTINUE_S)
+        if not is_in_time or first.result()[0].code < 300:
+            invite_upload()
+        message, content = await first
+    finally:
+        first.cancel()
+    if message.code == 100:
+        return await _read_head(link)
+    return message, content

@@ -120,34 +120,79 @@ def test_loads_are_reported_when_they_change_or_would_fade():
     assert list_reports(400, 700) == [400, 600]
 
 
-def count_abandoned(policy, gap_ns, requests=200):
-    """Run one client, which waits 1.5 s for `BROKEN` in vain. The others answer in 5 ms."""
+def count_abandoned(policy, gap_ns, answer_ns=5 * MS, report_ns=5 * MS):
+    """Run one client, which gives up on `BROKEN` 0.9 s after the usual time. One request in 20 is a report."""
     router, now, abandoned = Router(SERVERS, 256, random.Random(1), POLICIES[policy]), 0, 0
-    for _ in range(requests):
-        route = router.begin(now, "GET", "/")
+    for number in range(200):
+        path, took_ns = ("/", answer_ns) if number % 20 else ("/report", report_ns)
+        route = router.begin(now, "GET", path)
         is_hung = route.address == BROKEN
-        now += 1500 * MS if is_hung else 5 * MS
+        now += took_ns + 900 * MS if is_hung else took_ns
         router.end(now, route, None if is_hung else Verdict.OK)
         abandoned += is_hung
         now += gap_ns
     return abandoned
 
 
-@pytest.mark.parametrize("policy", ["cooperative", "peak-ewma", "prequal"])
-@pytest.mark.parametrize(("gap_ns", "most"), [(30 * MS, 3), (5 * SECOND, 16)])
-def test_a_hung_server_loses_its_share_also_on_a_quiet_site(policy, gap_ns, most):
-    assert 1 <= count_abandoned(policy, gap_ns) <= most, "its share is 50"
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(
+    ("site", "most"),
+    [((30 * MS,), 3), ((5 * SECOND,), 10), ((30 * MS, 5 * MS, 3 * SECOND), 5), ((0, 500 * MS, 500 * MS), 6)],
+    ids=["fast", "quiet", "with a slow route", "slow"],
+)
+def test_a_hung_server_loses_its_share(policy, site, most):
+    assert 1 <= count_abandoned(policy, *site) <= most, "its share is 50"
 
 
-def test_a_hung_server_is_not_ejected_and_one_answer_restores_it():
-    router = Router([BROKEN], 256, random.Random(1))
-    backend = router.backends[BROKEN]
-    for second in range(100):
-        router.end((second + 1) * SECOND, router.begin(second * SECOND, "GET", "/"), None)
-    assert (backend.describe_state(100 * SECOND), backend.failed) == ("up", 0)
-    assert backend.find_slowness(110 * SECOND) > 9
-    router.end(110 * SECOND + MS, router.begin(110 * SECOND, "GET", "/"), Verdict.OK)
-    assert backend.find_slowness(111 * SECOND) < 1.01
+class Site:
+    """Two servers, of which each request goes to the one that the test names."""
+
+    def __init__(self):
+        self.router, self.now = Router([BROKEN, "other:80"], 256, random.Random(1)), 0
+        self.ask("other:80", 100 * MS, Verdict.OK)
+        self.now += 1
+
+    def begin(self, address):
+        return self.router.begin(self.now, "GET", "/", preferred=address)
+
+    def ask(self, address, took_ns, verdict=None):
+        route = self.begin(address)
+        self.now += took_ns
+        self.router.end(self.now, route, verdict)
+
+    def find_state(self, later_ns=0):
+        return self.router.backends[BROKEN].describe_state(self.now + later_ns)
+
+
+def test_a_server_is_avoided_only_while_others_answer():
+    site = Site()
+    for _ in range(10):
+        site.ask(BROKEN, SECOND)
+    assert site.find_state() == "up"
+    site.ask("other:80", 100 * MS, Verdict.OK)
+    site.ask(BROKEN, SECOND)
+    assert site.find_state() == "silent"
+
+
+def test_clients_that_leave_before_the_usual_time_have_no_server_avoided():
+    site = Site()
+    for _ in range(10):
+        site.ask(BROKEN, MS)
+        site.ask("other:80", 100 * MS, Verdict.OK)
+    assert site.find_state() == "up"
+
+
+def test_requests_that_were_in_flight_do_not_prolong_the_pause_and_one_answer_ends_it():
+    site = Site()
+    *lost, answered = [site.begin(BROKEN) for _ in range(10)]
+    site.ask("other:80", SECOND, Verdict.OK)
+    for route in lost:
+        site.router.end(site.now, route, None)
+    assert (site.find_state(9 * SECOND), site.find_state(10 * SECOND)) == ("silent", "up")
+    site.router.end(site.now, answered, Verdict.OK)
+    assert site.find_state() == "up"
+    site.ask(BROKEN, 5 * SECOND)
+    assert site.find_state() == "up", "the count has begun again"
 
 
 @pytest.mark.parametrize("client", ["is impatient", "stops its upload", "stops its download"])

@@ -18,11 +18,11 @@ SLOW_START_NS = 5 * SECOND
 """A server that is new, or returns, gets its full share after this time only: its caches are cold."""
 FORGET_NS = 3 * SECOND
 """How long a slow server is avoided after it was last slow."""
-SILENT_FORGET_NS_MAX = 300 * SECOND
-"""The same for a server that has let clients give up: twice as long as it has been silent, up to this. On a quiet site,
-`FORGET_NS` would be over before the next request comes."""
-LATE = 2.0
-"""A client that gives up at a lower slowness was only impatient."""
+UNANSWERED_MAX = 3
+"""Requests in a row whose clients give up, while other servers answer, until a server gets none for a while."""
+SILENT_NS, SILENT_NS_MAX = 10 * SECOND, 300 * SECOND
+"""The first time; it doubles with each further request in that row. It is longer than an ejection, because each try
+costs a client its request."""
 FAILED_SLOWNESS = 10.0
 """The greatest slowness. Also that of a failure, or a server that fails at once would look fast."""
 ERROR_HOLD = 10
@@ -118,10 +118,13 @@ class Backend:
     slowness: float = 1.0
     """The duration of requests here as a multiple of the expected one."""
     slowness_at: int = 0
-    forget_ns: int = FORGET_NS
-    """The time in which `slowness` fades."""
-    silent_since: int | None = None
-    """When the first request began that was late and abandoned; None if it has answered anything since."""
+    unanswered: int = 0
+    """Requests whose clients have given up since it last answered anything."""
+    unanswered_since: int = 0
+    """When the first of them began."""
+    silent_ns: int = 0
+    silent_until: int = 0
+    """For how long it was last avoided because of them, and until when."""
     latency: PeakLatency = field(default_factory=PeakLatency)
     last: int = 0
     """Number of the last request that it got."""
@@ -203,27 +206,30 @@ class Backend:
             self.failures = self.ejections = 0
         return took_ns
 
-    def on_abandoned(self, now: int, request: Pending) -> None:
-        """Learn from a request whose client has left. The time that it waited is a lower bound on the latency.
+    def on_abandoned(self, now: int, request: Pending, last_answer_at: int) -> None:
+        """Learn from a request whose client has left. `last_answer_at` is when any server last answered.
 
-        So it can only make the server look slower. It is no failure, or any client could have servers ejected.
+        The time that the client waited is a lower bound on the latency. One such request is no failure, as the client
+        may be impatient. Nor are many while no server answers: then the fault is elsewhere.
         """
         if request.head_at is not None:
             return  # the server has answered, and the duration of a body depends on the client
         waited_ns = now - request.began
         if waited_ns > self.latency.find(now):
             self.latency.add(now, waited_ns)
-        slowness = request.find_slowness(now)
-        if slowness < LATE:
-            return
-        self._add_slowness(now, max(slowness, self.find_slowness(now)))
-        if self.silent_since is None:
-            self.silent_since = request.began
-        self.forget_ns = min(max(FORGET_NS, 2 * (now - self.silent_since)), SILENT_FORGET_NS_MAX)
+        if waited_ns <= request.cost_ns:
+            return  # no server would have answered that route yet
+        if not self.unanswered:
+            self.unanswered_since = request.began
+        self.unanswered += 1
+        others_answer = last_answer_at >= self.unanswered_since
+        is_known = request.began < self.silent_until  # it was in flight when we began to avoid the server
+        if self.unanswered >= UNANSWERED_MAX and others_answer and not is_known:
+            self.silent_ns = min(max(SILENT_NS, 2 * self.silent_ns), SILENT_NS_MAX)
+            self.silent_until = now + self.silent_ns
 
     def _end_silence(self) -> None:
-        self.silent_since = None
-        self.forget_ns = FORGET_NS
+        self.unanswered = self.silent_ns = self.silent_until = 0
 
     def hold(self, now: int, verdict: Verdict, average_ns: int) -> None:
         """Go on counting a request that ended without a good answer: a refusal for as long as an average one takes."""
@@ -258,7 +264,7 @@ class Backend:
 
     def find_slowness(self, now: int) -> float:
         """Return the present slowness: the last one, which fades with time, or that of the oldest pending request."""
-        kept = max(0.0, 1 - (now - self.slowness_at) / self.forget_ns)
+        kept = max(0.0, 1 - (now - self.slowness_at) / FORGET_NS)
         slowness = 1 + (self.slowness - 1) * kept
         for oldest in self.requests.values():
             return max(slowness, oldest.find_slowness(now))
@@ -311,6 +317,8 @@ class Backend:
             return "down"
         if now < self.ejected_until:
             return "ejected"
+        if now < self.silent_until:
+            return "silent"
         if self.is_reported(now) and self.memory > MEMORY_MAX:
             return "full"
         return "draining" if self.is_draining else "up"

@@ -65,6 +65,8 @@ class Router:
         self.requests_max = requests_max
         self._rng, self._policy = rng, policy
         self._count = 0
+        self._last_answer_at = -1
+        """When a response head last came from any server."""
         self._reports = 0
         self._reported: tuple[BackendWork, ...] = ()
         self._repeat_at = 0
@@ -179,6 +181,7 @@ class Router:
     def begin_body(self, now: int, route: Route) -> None:
         """Note that the response head has arrived, and its body is still to come."""
         if backend := self.backends.get(route.address):
+            self._last_answer_at = now
             backend.begin_body(now, route.number, self.classes.average_ns)
 
     def end(self, now: int, route: Route, verdict: Verdict | None) -> None:
@@ -188,8 +191,10 @@ class Router:
         if backend is None or request is None or verdict is Verdict.INCOMPLETE:
             return
         if verdict is None:
-            backend.on_abandoned(now, request)
+            backend.on_abandoned(now, request, self._last_answer_at)
             return
+        if verdict is not Verdict.FAILED and request.head_at is None:
+            self._last_answer_at = now
         took_ns = backend.judge(now, request, verdict)
         if verdict is Verdict.OK:
             self.classes.learn(route.request_class, took_ns, now - request.began - took_ns)
