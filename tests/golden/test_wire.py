@@ -85,10 +85,10 @@ SHORTER = {
     m.Welcome: "cluster, history, software, founders, relayed, full_at",
     m.ErrorReply: "elsewhere",
     m.JobAdvert: "epoch, priority, ancestors",
-    m.TaskRequest: "epoch, slots, rtt_ns",
-    m.TaskReport: "epoch",
-    m.TaskAck: "kept",
-    t.TrackerReply: "history",
+    m.TaskRequest: "epoch, slots, rtt_ns, team",
+    m.TaskReport: "epoch, bans",
+    m.TaskAck: "kept, bans",
+    t.TrackerReply: "history, trackers",
     t.Roster: "history, since, removed",
 }
 """Fields that came later: frames of before lack them."""

@@ -277,12 +277,15 @@ def test_what_a_child_fails_on_is_left_to_others() -> None:
 
 
 def test_a_lease_fails_when_three_children_have_failed_on_it() -> None:
-    it = bench()
-    for child, (grant,) in [(child, it.ask(child).leases) for child in "xyz"]:
+    it = Bench()
+    it.hold(LeaseGrant(0, 1000, 1))
+    for child in "xyz":
+        (grant,) = it.ask(child).leases
         it.tell(part(grant, count=0, error="boom", ended=True), child=child)
-    (told,) = [p for p in it.up().parts if p.lease == 2]
+    for run_id in list(it.out):
+        it.finish(run_id)
+    (told,) = it.up().parts
     assert told.ended and told.error == "boom"
-    assert it.todo == [(200, 1000)]
 
 
 def test_a_child_that_fails_three_times_is_banned_here_and_fails_no_lease() -> None:
