@@ -211,7 +211,7 @@ IDIOMS = {
         "def rate(r=1): return r", "config.rate.__defaults__ = (v,)", "config.rate()", warns="config.rate"
     ),
     "connection": Idiom(
-        "db = sqlite3.connect(':memory:')",
+        "import atexit; db = sqlite3.connect(':memory:'); atexit.register(db.close)",
         "config.db.execute(f'PRAGMA user_version = {v}')",
         "config.db.execute('PRAGMA user_version').fetchone()",
         warns="config.db",

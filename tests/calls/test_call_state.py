@@ -70,7 +70,7 @@ def test_engines_load_functions_as_workers_do(run):
         ("L = []", "L.append(1)", "len(L)"),
         ("T = ({'a': []},)", "T[0]['a'].append(1)", "len(T[0]['a'])"),
         ("import numpy; A = numpy.zeros(100_000)", "A[5] += 1", "A[5]"),
-        ("import itertools; C = itertools.count()", "next(C)", "next(C)"),
+        ("C = iter(range(1000))", "next(C)", "next(C)"),
         ("class K: n = 0", "K.n += 1", "K.n"),
         ("class K: pass", "K.n = getattr(K, 'n', 0) + 1", "getattr(K, 'n', 0)"),
         ("class K: seen = []\nk = K()", "k.seen.append(1)", "len(k.seen)"),
@@ -295,3 +295,27 @@ def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(
     """)
     del sys.modules["marks"]
     assert "cannot be loaded" not in caplog.text
+
+
+def since(minor, source):
+    is_older = sys.version_info < (3, minor)
+    return pytest.param(source, marks=pytest.mark.skipif(is_older, reason=f"needs Python 3.{minor}"))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        since(11, "class K:\n size: int\ndef f(x: int): return K.__annotations__, f.__annotations__"),
+        since(12, "type Pair[T] = tuple[T, T]\ndef f(x: Pair[int]): return Pair.__value__.__origin__"),
+        since(14, "def f(x: Unknown, y=2, *, z=3): return x, y, z, f.__qualname__, f.size\nf.size = 4"),
+        since(14, "def f(x: Unknown): return x"),
+        since(
+            14,
+            "import dataclasses, threading\nLOCK = threading.Lock()\n"
+            "@dataclasses.dataclass\nclass K:\n size: Unknown\ndef f(x): return K(x).size",
+        ),
+        since(15, "lazy import colorsys\nlazy from math import e\ndef f(x): return colorsys.ONE_THIRD, e"),
+    ],
+)
+def test_annotations_aliases_and_lazy_imports_reach_a_call(run, source):
+    run(source + "\nassert call(f, 1) == f(1)")

@@ -520,6 +520,7 @@ def test_grids_can_be_made_in_calls_but_do_not_travel(state_dir):
             grid.submit(lambda: grid.submit(abs, 1))
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_fork_neither_uses_a_grid_nor_ends_it(state_dir):
     with zlb.Grid(1, state_dir=state_dir) as grid:
         pid = grid.submit(os.getpid).result(DEADLINE_S)

@@ -32,6 +32,7 @@ from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
+from zlb.calls.packing.deferred_values import read_annotations, reduce_deferred, settle_annotations
 from zlb.calls.packing.manager_proxies import is_proxy, reduce_proxy
 from zlb.calls.packing.misleading_copies import CopyReview
 from zlb.calls.packing.own_modules import find_own_modules
@@ -200,8 +201,13 @@ def _load_pickler() -> type[pickle.Pickler]:
         classes: list[type]
         review: CopyReview
 
+        def _dynamic_function_reduce(self, function: FunctionType) -> Any:
+            return super()._dynamic_function_reduce(settle_annotations(function))
+
         def reducer_override(self, value: object) -> Any:
             if (reduced := _reduce_first(self, value)) is not NotImplemented:
+                return reduced
+            if (reduced := reduce_deferred(value)) is not NotImplemented:
                 return reduced
             if isinstance(value, Future):
                 place = _FutureBuffer(1)
@@ -224,6 +230,8 @@ def _load_pickler() -> type[pickle.Pickler]:
                     _, (_, _, bases, attributes, *_, name, _), (state, _), *_ = reduced
                     _sent[name] = value
                     self.classes.append(value)
+                    if vars(value).get("__annotate_func__"):
+                        state["__annotations__"] = read_annotations(value)
                     # The metaclasses of enums and named tuples set the slots themselves.
                     if "__slots__" in vars(value) and not (
                         isinstance(value, EnumType) or NamedTuple in bases

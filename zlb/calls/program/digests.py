@@ -390,6 +390,9 @@ def _relocate(text: str, move: Move | None) -> str:
 
 def _is_behaviour(name: str, value: object) -> bool:
     """Return whether a class attribute can affect a result. Other special ones hold line numbers, caches and ids."""
+    # Its closure holds all of those. Checkpoints that were written on Python 3.14 have it in their digests.
+    if name in ("__annotate__", "__annotate_func__") and sys.version_info >= (3, 15):
+        return False
     if name.startswith("__") and name.endswith("__"):
         return isinstance(value, FunctionType | staticmethod | classmethod) or name.endswith("_fields__")
     return name not in _GENERATED

@@ -14,6 +14,7 @@ from itertools import chain, repeat
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 from zlb.calls.input_files import CallFiles, collect_files
+from zlb.calls.packing.deferred_values import read_annotations
 from zlb.calls.packing.pickled_calls import PackedFunction, is_importable, pack_function
 from zlb.calls.worker.module_variables import Place
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
@@ -69,7 +70,7 @@ def _collect(value: object, references: list[object]) -> bool:
         if value.__kwdefaults__ or value.__dict__:
             parts += chain(*(value.__kwdefaults__ or {}).items(), [UNDEFINED], *vars(value).items())
         references += code, value.__name__, value.__qualname__, value.__doc__
-        references += value.__annotations__.values()
+        references += read_annotations(value).values()
         if IMMUTABLE.issuperset(map(type, parts)):
             references += parts
             return True

@@ -73,6 +73,8 @@ def is_variable(variable: Variable, value: object) -> bool:
     kind = type(value)
     if name == "_abc_impl" or (name.startswith("__") and name.endswith("__")) or not name.isidentifier():
         return False
+    if kind.__name__ == "lazy_import":  # an import that has not run yet, since Python 3.15
+        return False
     if issubclass(kind, ModuleType):
         return sys.modules.get(f"{module}.{name}") is not value
     if owner and name in ("register", "dispatch") and is_of_singledispatch(value):

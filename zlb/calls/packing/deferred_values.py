@@ -1,0 +1,59 @@
+"""Pickles what newer versions of Python evaluate on first use: type aliases, annotations and lazy imports.
+
+cloudpickle refers to a script's alias by its name, which a worker lacks. It drops the annotations of a class, and fails
+on those of a function if they name something that only a type checker imports.
+"""
+
+from __future__ import annotations
+
+import sys
+import types
+import typing
+from functools import partial
+from operator import itemgetter
+from types import FunctionType
+from typing import Any
+
+_TYPE_ALIAS: Any = getattr(typing, "TypeAliasType", None)  # since Python 3.12
+_LAZY_IMPORT: Any = getattr(types, "LazyImportType", None)  # since Python 3.15
+
+
+def read_annotations(owner: FunctionType | type) -> dict[str, Any]:
+    """Return the annotations, or their source texts if they cannot be evaluated."""
+    try:
+        return owner.__annotations__
+    except Exception:
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format, get_annotations
+
+            return get_annotations(owner, format=Format.STRING)
+        raise
+
+
+def settle_annotations(function: FunctionType) -> FunctionType:
+    """Return the function, or a copy whose annotations can be read without an error."""
+    if getattr(function, "__annotate__", None) is None:
+        return function
+    copy = FunctionType(
+        function.__code__,
+        function.__globals__,
+        function.__name__,
+        function.__defaults__,
+        function.__closure__,
+    )
+    for name in ("__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
+        setattr(copy, name, getattr(function, name))
+    copy.__annotations__ = read_annotations(function)
+    return copy
+
+
+def reduce_deferred(value: Any) -> Any:
+    """Serves as `reducer_override`."""
+    kind = type(value)
+    if kind is _LAZY_IMPORT:  # the import runs here, as it would in a plain call
+        return itemgetter(0), ([value.resolve()],)
+    if kind is _TYPE_ALIAS and value.__module__ == "__main__":
+        return partial(kind, type_params=value.__type_params__), (value.__name__, value.__value__)
+    if kind is typing.ForwardRef and sys.version_info >= (3, 14):  # it holds all the globals of its module
+        return partial(kind, module=value.__forward_module__), (value.__forward_arg__,)
+    return NotImplemented
