@@ -45,9 +45,9 @@ def test_jobs(call: Call, tracked: Any) -> None:
     result = call("jobs")
     assert (result.exit_code, result.stderr) == (0, "")
     head, first, second = result.stdout.splitlines()
-    assert head.split() == ["JOB", "STATUS", "DONE", "HITS", "PRIORITY", "COORDINATOR", "AGE", "NAME"]
-    assert re.fullmatch(r"j-1  running    25.0 %  1     5         p-3f         0\.\d+ s  scan 7", first)
-    assert re.fullmatch(r"j-2  cancelled  0 %     0     5         -            .* s", second)
+    assert head.split() == ["JOB", "STATUS", "DONE", "HITS", "PRIORITY", "MACHINE", "NAME"]
+    assert re.fullmatch(r"j-1  running    25.0 %  1     5         p-3f     scan 7", first)
+    assert re.fullmatch(r"j-2  cancelled  0 %     0     5         -        -", second)
     assert tracked.endpoints == ("tcp://127.0.0.1:7101",)
 
 
@@ -312,7 +312,7 @@ def test_no_tracker_answers(call: Call, tracked: Any, command: str) -> None:
     ("arguments", "error"),
     [
         ("wait a://b", "is not a job id, which looks like j-7Q2MXK"),
-        ("cancel jö", "is not a job id"),
+        ("status night.db", "there is no checkpoint night.db"),
         ("priority j-1", "Missing argument 'N'"),
         ("priority j-1 10", "'10' is not a number from 0 to 9"),
         ("priority j-1 high", "'high' is not a number from 0 to 9"),

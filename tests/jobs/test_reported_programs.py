@@ -13,8 +13,8 @@ from zlb.wire.job_messages import JobReply, OrderProgram
 def find_run(tmp_path, status):
     finder, reply = RunFinder(tmp_path), JobReply(1, programs=(status,))
     finder.peers = Mock(**{"ask.return_value": reply, "ask_each.return_value": {"p-1": reply}})
-    (summary,) = finder.list_jobs()
-    return finder.find(summary.job), finder.peers
+    (run,) = finder.list_jobs()
+    return finder.find(run.summary.job), finder.peers
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,9 @@ def summary_fields(summary: JobSummary) -> dict[str, Any]:
     from zlb.nodes.program_board import ProgramJob
 
     first_number = int(summary.kind == "commands")
-    return program_fields(ProgramJob.from_summary(summary)) | {
+    fields = program_fields(ProgramJob.from_summary(summary))
+    return fields | {
+        "name": summary.name or fields["name"],
         "kind": summary.kind,
         "submitter": summary.submitter or None,
         "keeper": summary.keeper or None,
@@ -120,6 +122,7 @@ def summary_fields(summary: JobSummary) -> dict[str, Any]:
         "lost_s": summary.lost_ns / SECOND,
         "running": [running_fields(item, first_number) for item in summary.running],
         "failures": [asdict(group) for group in summary.failures],
+        "warnings": list(summary.warnings),
     }
 
 

@@ -29,6 +29,7 @@ from zlb.protocols.scheduling.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import SearchRun
+from zlb.search.search_notes import SearchNotes
 
 ENGINE_SLICE_NS = 500 * MS
 """The slice length on an external engine, where each call may have 10 ms of overhead."""
@@ -57,7 +58,11 @@ class DirectSearch(SearchRun):
         self._reactor = reactor
 
     def run(self, on_event: OnEvent, stop: StopToken) -> JobEnded:
-        with self.state, self.checkpoint.record(self._collect_hits(on_event)) as listen:
+        with (
+            self.state,
+            SearchNotes(self.state.path).announce(self.request, on_event) as announced,
+            self.checkpoint.record(self._collect_hits(announced)) as listen,
+        ):
             if not self.request.target.peers:
                 keep_kernels_in(self.state.kernel_dir())
             return coordinate(self.request, self.checkpoint.resumed, self.state, listen, stop, self._attach)

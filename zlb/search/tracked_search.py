@@ -47,6 +47,7 @@ from zlb.protocols.tracker.queries import (
 )
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, SearchRun
+from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
@@ -91,6 +92,7 @@ class TrackedSearch(SearchRun):
         self.line: JobLine | None = None
         """The result of the last poll."""
         self._job = request.job.id
+        self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
         self._began: int | None = None
         self._outage = ""
@@ -121,6 +123,7 @@ class TrackedSearch(SearchRun):
             if error.exit_code is ExitCode.UNREACHABLE and not (self.trackers.linked or self.left):
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
+        self._notes.write(SearchNote.describe(self.request))
 
     def run(self, on_event: Listener, stop: StopToken) -> JobEnded:
         stop.on_request(self.leave)
@@ -181,6 +184,7 @@ class TrackedSearch(SearchRun):
         )
         if line.status in OPEN:
             return None
+        self._notes.mark_ended(self._job)
         if self._hits.surplus and line.status is not Status.CANCELLED:
             lost = humanize.count(self._hits.surplus, "hit")
             why = f"the trackers were restored, and {self._job} has ended without {lost} reported earlier"

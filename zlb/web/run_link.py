@@ -1,6 +1,6 @@
 """The web server's access to maps and `zlb run` that have a journal: on this machine, and on the grid's peers.
 
-It uses the `RunFinder` of the job commands, and so has exactly their rights. That blocks, for many seconds if a peer is
+It uses the `Catalog` of the job commands, and so has exactly their rights. That blocks, for many seconds if a peer is
 gone. Each question therefore gets a daemon thread, which holds up neither other questions nor the server's exit.
 """
 
@@ -12,13 +12,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
+from zlb.api.catalog.catalog import Catalog
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.drivers.async_waits import in_daemon_thread
 from zlb.jobs.folder import JOBS
 from zlb.jobs.views.local_run import RunView
-from zlb.jobs.views.lookup import RunFinder
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.dashboard import Observation
 
@@ -36,12 +36,12 @@ class RunLink:
         self.summaries: Sequence[JobSummary] = ()
         """The answer of the last `poll`. Those of this machine's own jobs name their items."""
         self._folders = target.state_dir / JOBS
-        self._finder = RunFinder(target.state_dir, target.peers + target.trackers)
+        self._catalog = Catalog(target.state_dir, target.trackers, target.peers)
         try:
-            self._peers = self._finder.peers
+            self._peers = self._catalog.finder.peers
         except ZlbError as error:  # peers with --insecure run only searches
             log.debug("listing only this machine's maps and commands: %s", error)
-            self._peers = self._finder.peers = None
+            self._peers = self._catalog.finder.peers = None
         self._views: dict[str, RunView] = {}
         """Finding a job asks all peers, so the result is kept until it fails."""
         self._seen: Observation | None = None
@@ -49,7 +49,7 @@ class RunLink:
         self._due_at = 0.0
 
     def close(self) -> None:
-        self._finder.close()
+        self._catalog.close()
 
     def notice(self, seen: Observation) -> None:
         self._seen = seen
@@ -63,7 +63,8 @@ class RunLink:
         if self._peers and self._seen:
             self._peers.dial([Endpoint(peer.endpoint) for peer in self._seen.peers if peer.endpoint])
         try:
-            self.summaries = await in_daemon_thread(lambda: self._finder.list_jobs(with_reported=False))
+            listing = await in_daemon_thread(lambda: self._catalog.list_runs(with_reported=False))
+            self.summaries = [entry.summary for entry in listing.entries if entry.summary]
         except OSError as error:
             log.warning("cannot list maps and commands: %s", error)
         is_busy = any(summary.is_open for summary in self.summaries)
@@ -84,7 +85,9 @@ class RunLink:
     async def ask(self, job: str, question: Callable[[RunView], T]) -> T:
         """Raise `ZlbError`, which may be the keeper's refusal."""
         try:
-            view = self._views.pop(job, None) or await in_daemon_thread(lambda: self._finder.find(job))
+            view = self._views.pop(job, None) or await in_daemon_thread(
+                lambda: self._catalog.open_run(job).view
+            )
             answer = await in_daemon_thread(lambda: question(view))
         except ZlbError:
             raise

@@ -1,22 +1,23 @@
-"""`zlb jobs`, `zlb wait JOB` and the like: the commands for every kind of job.
+"""`zlb jobs`, `zlb wait JOB` and the like: the options and the output of the commands for every kind of job.
 
-Searches are at the trackers. For maps and `zlb run`, see `runs.py`.
+`zlb.api.catalog` finds the jobs, and decides which one a command means.
 """
 
 from __future__ import annotations
 
-import heapq
 import shutil
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from zlb.cli.commands import runs
-from zlb.cli.commands.tracker_connection import find_running_trackers, open_trackers
+from zlb.cli.commands.collect import collect_detached, conclude
+from zlb.cli.commands.tracker_connection import find_running_trackers, open_catalog, open_trackers
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import OutputOptions, option
@@ -24,61 +25,71 @@ from zlb.cli.options.completion import JobType
 from zlb.core import humanize
 from zlb.core.endpoints import is_relayed
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
-from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.limits import PRIORITY_MAX
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import PRIORITY_MAX, SECOND
 
 if TYPE_CHECKING:
+    from zlb.api.catalog.catalog import Catalog
+    from zlb.api.catalog.handles import JobHandle, RunHandle
+    from zlb.api.catalog.listing import JobEntry
     from zlb.core.job_summary import JobAction
     from zlb.nodes.observer import PeerWatched
-    from zlb.protocols.tracker.commands import Command
-    from zlb.protocols.tracker.queries import JobLine, PeerLine
-    from zlb.tracker.tracker_client import Trackers
+    from zlb.protocols.tracker.queries import PeerLine
 
 Endpoints = tuple[Endpoint, ...]
 AT, OUTPUT = "Trackers", "Output"
-RUN_ACTIONS: dict[str, JobAction] = {"cancelled": "cancel", "paused": "pause", "running": "resume"}
 AS_SUBMIT = "The same JSON lines as zlb-submit."
+DONE = {
+    "pause": "paused",
+    "resume": "running",
+    "cancel": "cancelled",
+    "retry": "being retried",
+    "forget": "forgotten",
+}
 
 
 def _job_argument(
     open_only: bool, required: bool = True, takes_files: bool = False
 ) -> Callable[[shared.Function], shared.Function]:
     name = "JOB|CHECKPOINT" if takes_files else "JOB"
-    kind = JobType(open_only, takes_files)
-    return click.argument("job", type=kind, metavar=name if required else f"[{name}]", required=required)
+    metavar = name if required else f"[{name}]"
+    return click.argument("job", type=JobType(open_only), metavar=metavar, required=required)
 
 
 @shared.command("jobs")
 @option("--open", heading="Which", is_flag=True, help="List only running and paused jobs.")
-@shared.tracker_question_options(AT, "One JSON object per job.")
-def jobs(open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - the names of the options
-    """List searches at the trackers, and the maps and commands of this machine and its grid, newest last."""
+@shared.tracker_question_options(AT, "One JSON object per job, the newest last.")
+@click.pass_context
+def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None:  # noqa: A002 - the options' names
+    """List the commands, maps and searches of this machine, its grid and its trackers, open ones first."""
     from zlb.cli.output import tables
-    from zlb.nodes.program_board import ProgramJob
-    from zlb.protocols.tracker.commands import OPEN
 
-    running_trackers = find_running_trackers()
-    lines = _list_tracked(tracker) if running_trackers else []
-    with runs.open_finder(running_trackers) as finder:
-        summaries = {summary.job: summary for summary in finder.list_jobs()}
-        if not (running_trackers or summaries or finder.has_answers):
-            lines = _list_tracked(tracker)  # which says whom it has tried
-    others = [ProgramJob.from_summary(summary).line for summary in summaries.values()]
-    merged = heapq.merge(lines, others, key=lambda line: line.submitted_wall_ns)
-    shown = [line for line in merged if not open or line.status in OPEN]
+    with open_catalog() as catalog:
+        entries, silences = catalog.list_jobs()
+    # The jobs of a silent keeper are all in the list, but trackers may have more.
+    missing = [silence for silence in silences if silence.source == "trackers" and silence.may_hide_own]
+    if missing and not entries:
+        raise missing[0].error
+    shown = [entry for entry in entries if entry.is_open or not open]
     if json:
-        for line in shown:
-            summary = summaries.get(line.job)
-            click.echo(runs.describe_json(summary) if summary else tables.job_json(line))
-        return
-    if shown:
-        failed = {job: summary.progress.failed for job, summary in summaries.items()}
-        _print_table(tables.jobs_lines(shown, failed))
+        _echo([tables.entry_json(entry) for entry in shown])
+    elif shown:
+        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+        _print_table(tables.jobs_lines(shown, width))
+        for entry in shown:
+            # It may only seem to run. The details of a search at the trackers are routine.
+            if (
+                entry.line.status == "running"
+                and entry.line.detail
+                and not (entry.is_tracked or entry.is_stale)
+            ):
+                click.echo(f"{entry.job}: {humanize.text(entry.line.detail)}", err=True)
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
-    for summary in summaries.values():
-        if summary.state == "running" and summary.detail:  # it may only seem to run
-            click.echo(f"{summary.job}: {humanize.text(summary.detail)}", err=True)
+    for silence in silences:
+        shared.complain(ctx, str(silence.explain()))
+    if missing:
+        ctx.exit(ExitCode.UNREACHABLE)
 
 
 @shared.command("peers")
@@ -139,19 +150,22 @@ def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
 @shared.command("status")
 @_job_argument(open_only=False, required=False, takes_files=True)
 @shared.tracker_question_options(AT, "One JSON object.")
-def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
+def status(job: str | None, tracker: Endpoints, json: bool) -> None:
     """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
+    from zlb.api.catalog.handles import RunHandle, TrackedHandle
     from zlb.cli.output import tables
-    from zlb.search.tracked_search import fetch_request
+    from zlb.cli.output.run_status import list_status_lines
 
-    if runs.is_run(job := job or _find_run(tracker)):
-        runs.show_status(job, json)
-        return
-    with open_trackers(tracker) as trackers:
-        job = job or _find_job(trackers)
-        request = fetch_request(trackers, job)
-        line = _look_at(trackers, job)
-    _echo([tables.job_json(line, request)] if json else tables.job_lines(line, request))
+    with open_catalog() as catalog:
+        handle = catalog.find(job)
+        request = handle.fetch_request() if isinstance(handle, TrackedHandle) else None
+        entry = handle.read_entry()
+        if json:
+            click.echo(tables.entry_json(entry, request))
+        elif isinstance(handle, RunHandle):
+            _echo(list_status_lines(entry, is_collectable=handle.collectable is not None))
+        else:
+            _echo(tables.job_lines(entry.line, request))
 
 
 @shared.command("wait")
@@ -174,7 +188,7 @@ def status(job: JobId | None, tracker: Endpoints, json: bool) -> None:
 @click.pass_context
 def wait(
     ctx: click.Context,
-    job: JobId | None,
+    job: str | None,
     timeout: int | None,
     tracker: Endpoints,
     json: bool,
@@ -184,18 +198,62 @@ def wait(
 ) -> None:
     """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
-    JOB defaults to the only open job, or the newest if none is open. Ctrl-C leaves the job running.
+    Without JOB, collect every uncollected job of this machine, ended ones first. If there is none, follow the only
+    open job, or else the newest. Ctrl-C leaves the jobs running.
     """
-    from zlb.cli.commands import tracked_job
-    from zlb.search.tracked_search import TrackedSearch, fetch_request
+    deadline = None if timeout is None else time.monotonic() + timeout / SECOND
+    with open_catalog() as catalog:
+        if job is not None:
+            ctx.exit(_follow(ctx, catalog.find(job), deadline))
+        awaited = catalog.list_awaited(deadline, partial(shared.complain, ctx))
+        if len(awaited) == 1:
+            ctx.exit(_follow(ctx, catalog.open(awaited[0].job), deadline))
+        ctx.exit(_follow_each(ctx, catalog, awaited, deadline))
 
-    if runs.is_run(job := job or _find_run(tracker)):
-        ctx.exit(runs.collect(ctx, job, True, timeout))
-    output = OutputOptions(json, progress, quiet, verbose)
-    with open_trackers(tracker) as trackers:
-        request = fetch_request(trackers, job or _find_job(trackers))._replace(timeout_ns=timeout)
-        code = tracked_job.wait(TrackedSearch(request, trackers), output)
-    ctx.exit(code)
+
+def _follow_each(
+    ctx: click.Context, catalog: Catalog, entries: Sequence[JobEntry], deadline: float | None
+) -> ExitCode:
+    """Return the first exit code that is not 0. A job that cannot be collected does not hold up the others."""
+    from zlb.cli.output.tables import describe_title
+
+    codes = []
+    for number, entry in enumerate(entries, 1):
+        if not ctx.params["quiet"]:
+            shared.complain(ctx, f"job {number} of {len(entries)}: {entry.job}, {describe_title(entry)}")
+        try:
+            codes.append(_follow(ctx, catalog.open(entry.job), deadline))
+        except ZlbError as error:
+            shared.complain(ctx, f"{error}. To give that job up: zlb forget {entry.job}")
+            codes.append(error.exit_code)
+        if codes[-1] is ExitCode.INTERRUPTED:
+            return ExitCode.INTERRUPTED
+    return next(filter(None, codes), ExitCode.FOUND)
+
+
+def _follow(ctx: click.Context, handle: JobHandle, deadline: float | None) -> ExitCode:
+    from zlb.api.catalog.handles import RunHandle
+
+    if isinstance(handle, RunHandle):
+        return _collect(ctx, handle, True, deadline)
+    from zlb.cli.commands import tracked_job
+    from zlb.search.tracked_search import TrackedSearch
+
+    search = handle.as_tracked()
+    request = search.await_request(deadline, partial(shared.complain, ctx))
+    if deadline is not None:
+        request = request._replace(timeout_ns=max(0, round((deadline - time.monotonic()) * SECOND)))
+    output = OutputOptions(*(ctx.params[name] for name in ("json", "progress", "quiet", "verbose")))
+    return tracked_job.wait(TrackedSearch(request, search.connect()), output)
+
+
+def _collect(ctx: click.Context, run: RunHandle, waits: bool, deadline: float | None) -> ExitCode:
+    if folder := run.collectable:
+        return collect_detached(ctx, folder, waits, deadline)
+    summary = run.view.read_summary()
+    who = "only the machine that has submitted it collects" if summary.keeper else "its own program gets"
+    shared.complain(ctx, f"{who} the results of {summary.job}; zlb logs shows the end of each item's output")
+    return conclude(ctx, run.wait(deadline) if waits and summary.is_open else summary)
 
 
 @shared.command("result")
@@ -211,7 +269,7 @@ def wait(
 @click.pass_context
 def result(
     ctx: click.Context,
-    job: JobId | None,
+    job: str | None,
     certificate: Path | None,
     tracker: Endpoints,
     json: bool,
@@ -222,56 +280,57 @@ def result(
 
     JOB defaults to the only open job, or the newest if none is open.
     """
-    from zlb.cli.commands import tracked_job
-    from zlb.search.tracked_search import TrackedSearch, fetch_request
+    from zlb.api.catalog.handles import RunHandle
 
-    if runs.is_run(job := job or _find_run(tracker)):
-        if certificate is not None:
-            raise click.UsageError("only a search has a certificate")
-        ctx.exit(runs.collect(ctx, job, False, None))
-    output = OutputOptions(json, "none", quiet, verbose)
-    with open_trackers(tracker) as trackers:
-        request = fetch_request(trackers, job or _find_job(trackers))._replace(certificate=certificate)
-        code = tracked_job.show_result(TrackedSearch(request, trackers), output)
-    ctx.exit(code)
+    with open_catalog() as catalog:
+        handle = catalog.find(job)
+        if isinstance(handle, RunHandle):
+            if certificate is not None:
+                raise click.UsageError("only a search has a certificate")
+            ctx.exit(_collect(ctx, handle, False, None))
+        from zlb.cli.commands import tracked_job
+        from zlb.search.tracked_search import TrackedSearch
+
+        search = handle.as_tracked()
+        request = search.fetch_request()._replace(certificate=certificate)
+        output = OutputOptions(json, "none", quiet, verbose)
+        ctx.exit(tracked_job.show_result(TrackedSearch(request, search.connect()), output))
 
 
 @shared.command("cancel")
 @_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def cancel(job: JobId | None, tracker: Endpoints, json: bool) -> None:
+def cancel(job: str | None, tracker: Endpoints, json: bool) -> None:
     """Cancel a job, by default the only open one. zlb result still prints what it has produced."""
-    _steer(job, "cancelled", tracker, json)
+    control(job, "cancel", json)
 
 
 @shared.command("pause")
 @_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def pause(job: JobId | None, tracker: Endpoints, json: bool) -> None:
+def pause(job: str | None, tracker: Endpoints, json: bool) -> None:
     """Pause a job, by default the only open one, until zlb resume."""
-    _steer(job, "paused", tracker, json)
+    control(job, "pause", json)
 
 
 @shared.command("resume")
 @_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def resume(job: JobId | None, tracker: Endpoints, json: bool) -> None:
+def resume(job: str | None, tracker: Endpoints, json: bool) -> None:
     """Resume a paused job, by default the only open one."""
-    _steer(job, "running", tracker, json)
+    control(job, "resume", json)
 
 
 @shared.command("priority")
 @_job_argument(open_only=True)
 @click.argument("priority", type=types.NumberType(0, PRIORITY_MAX), metavar="N")
 @shared.tracker_question_options(AT, "The job as a JSON object.")
-def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
+def priority(job: str, priority: int, tracker: Endpoints, json: bool) -> None:
     """Change a job's priority, from 0 to 9. Higher priorities run first."""
-    from zlb.protocols.tracker import commands
-
-    if runs.is_run(job):
-        why = "peers share their slots equally among maps and commands. To let others go first, use zlb pause"
-        raise click.UsageError(f"{job} has no priority, because {why}")
-    _change(job, commands.Prioritise(job, priority), f"{job} has priority {priority}", tracker, json)
+    with open_catalog() as catalog:
+        handle = catalog.find(job, "steer")
+        handle.prioritise(priority)
+        _confirm(handle, f"has priority {priority}", json)
 
 
 @shared.command("credit")
@@ -290,7 +349,7 @@ def priority(job: JobId, priority: int, tracker: Endpoints, json: bool) -> None:
 )
 @shared.tracker_question_options(AT, "One JSON object per peer, or with --mining per address.")
 def credit(
-    jobs: tuple[JobId, ...], reward: int | None, mining: bool, settle: bool, tracker: Endpoints, json: bool
+    jobs: tuple[str, ...], reward: int | None, mining: bool, settle: bool, tracker: Endpoints, json: bool
 ) -> None:
     """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid."""
     from zlb.cli.output import tables
@@ -312,8 +371,8 @@ def credit(
     mined, searched = mining_credit_lines(reports, reward, json), []
     if not mining:
         try:
-            with open_trackers(tracker) as trackers:
-                searched = trackers.ask(queries.ListCredit(jobs))
+            with open_catalog() as catalog, open_trackers(tracker) as trackers:
+                searched = trackers.ask(queries.ListCredit(tuple(catalog.find(job).job for job in jobs)))
             mined = [] if json else mined  # programs get objects of one kind
         except ZlbError as error:  # mining needs no tracker
             if (
@@ -332,70 +391,21 @@ def credit(
         click.echo("no peer has contributed anything yet", err=True)
 
 
-def _steer(job: JobId | None, status: str, tracker: Endpoints, json: bool) -> None:
-    from zlb.protocols.tracker import commands
-
-    if runs.is_run(job := job or _find_run(tracker, open_only=True)):
-        runs.control(job, RUN_ACTIONS[status], json)
-        return
-    if job is None:
-        with open_trackers(tracker) as trackers:
-            job = _find_job(trackers, open_only=True)
-    command = None if status == "cancelled" else commands.Steer(job, commands.Status(status))
-    _change(job, command, f"{job} is {status}", tracker, json)
+def control(job: str | None, action: JobAction, json: bool) -> None:
+    with open_catalog() as catalog:
+        handle = catalog.find(job, action if action == "retry" or action == "forget" else "steer")
+        handle.control(action)
+        if json and action == "forget":
+            click.echo(shared.as_json({"event": "forgotten", "job": handle.job}))
+        else:
+            _confirm(handle, f"is {DONE[action]}", json)
 
 
-def _change(job: JobId, command: Command | None, words: str, tracker: Endpoints, json: bool) -> None:
-    """Apply `command`, or without one cancel the job. Then print `words`, or for programs the job as it is now."""
+def _confirm(handle: JobHandle, words: str, json: bool) -> None:
+    """Say what has happened to a job. Programs get the job as it is now."""
     from zlb.cli.output import tables
 
-    with open_trackers(tracker) as trackers:
-        if command is None:
-            trackers.cancel(job)
-        else:
-            trackers.tell(command, once=True)
-        if json:
-            words = tables.job_json(_look_at(trackers, job))
-    click.echo(words)
-
-
-def _list_tracked(tracker: Endpoints) -> list[JobLine]:
-    with open_trackers(tracker) as trackers:
-        return trackers.list_jobs()
-
-
-def _find_run(tracker: Endpoints, open_only: bool = False) -> JobId | None:
-    """Return the default job if that is a map or `zlb run` of this machine. Trackers that have any job come first."""
-    from zlb.core.job_phase import OPEN_STATUSES
-
-    if not (shared.chosen_state_dir() / "jobs").exists():
-        return None
-    if find_running_trackers() and any(
-        not open_only or line.status in OPEN_STATUSES for line in _list_tracked(tracker)
-    ):
-        return None
-    return runs.find_default(open_only)
-
-
-def _find_job(trackers: Trackers, open_only: bool = False) -> JobId:
-    """Return the only open job, or the newest if none is open, unless `open_only`."""
-    from zlb.protocols.tracker.commands import OPEN
-
-    lines = trackers.list_jobs()
-    found = [line.job for line in lines if line.status in OPEN]
-    if not found and not open_only:
-        found = [line.job for line in lines[-1:]]
-    if not found:
-        raise ZlbError("there is no open job" if lines else "there is no job yet", ExitCode.FAILED)
-    if len(found) > 1:
-        raise click.UsageError(f"several jobs are open; name one of: {' '.join(found)}")
-    return JobId(found[0])
-
-
-def _look_at(trackers: Trackers, job: JobId) -> JobLine:
-    from zlb.protocols.tracker import queries
-
-    return trackers.ask(queries.WatchJob(job, 0)).line
+    click.echo(tables.entry_json(handle.read_entry()) if json else f"{handle.job} {words}")
 
 
 def _print_table(lines: list[str]) -> None:

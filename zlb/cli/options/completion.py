@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Callable
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from click.shell_completion import CompletionItem
 
 from zlb.cli.options import types
 from zlb.cli.options.command import STATE_DIR
-from zlb.core.ids import Endpoint, JobId
+from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
-from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 
 if TYPE_CHECKING:
     from zlb.tracker.tracker_client import Trackers
@@ -24,34 +20,18 @@ COMPLETION_NS = 500 * MS
 """So long a shell waits for trackers; without an answer it offers nothing."""
 
 
-class JobType(types.TextType[JobId]):
-    """The id of a job. With `takes_files` the value may be the `Path` of a checkpoint instead."""
+class JobType(types.TextType[str]):
+    """The id or the name of a job, or a checkpoint. The catalog finds out which."""
 
     name = "job"
 
-    def __init__(self, open_only: bool, takes_files: bool = False) -> None:
-        self.open_only, self.takes_files = open_only, takes_files
+    def __init__(self, open_only: bool) -> None:
+        self.open_only = open_only
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if (
-            self.takes_files
-            and not re.fullmatch(rf"[jr]-[{ALPHABET}]{{6}}", str(value))
-            and os.path.isfile(value)
-        ):
-            return Path(value)
-        if self.takes_files and re.search(r"[./\\]", str(value)) and "://" not in str(value):
-            self.fail(f"there is no checkpoint {value}", param, ctx)
-        return super().convert(value, param, ctx)
-
-    def parse(self, text: str) -> JobId:
-        """The id, if it can be one; `j-` may be left out, and letters may be small."""
-        if re.fullmatch(rf"(j-)?[{ALPHABET}]{{6}}", text, re.IGNORECASE):
-            text = f"j-{text[-6:].upper()}"
-        elif re.fullmatch(rf"{RUN_PREFIX}[{ALPHABET}]{{6}}", text, re.IGNORECASE):
-            text = RUN_PREFIX + text[-6:].upper()
-        if not re.fullmatch(r"[!-~]{1,64}", text) or "://" in text:
+    def parse(self, text: str) -> str:
+        if not text or "://" in text:
             raise ValueError(f"{text!a} is not a job id, which looks like j-7Q2MXK")
-        return JobId(text)
+        return text
 
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str

@@ -8,26 +8,33 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from zlb.api.catalog.listing import JobEntry
 from zlb.api.status_fields import format_submitted
 from zlb.core import humanize
 from zlb.core.job_summary import CANCELLED, Attempt, FailureGroup, JobSummary
 from zlb.core.limits import SECOND
-from zlb.nodes.program_board import ProgramJob
 
 RUNNING_SHOWN = 5
 
 
-def list_status_lines(summary: JobSummary, is_collectable: bool) -> list[str]:
+def list_status_lines(entry: JobEntry, is_collectable: bool) -> list[str]:
+    """`is_collectable` says whether it is a detached job that this machine has submitted."""
+    summary, line = entry.summary, entry.line
+    assert summary is not None
     progress, job, now_ns = summary.progress, summary.job, time.time_ns()
-    line = ProgramJob.from_summary(summary).line
+    status = f"{summary.state} ({summary.detail})" if summary.detail else summary.state
+    if entry.is_uncollected and not entry.is_open:
+        status += ", not collected"
     age = humanize.seconds(max(0, now_ns - progress.began_wall_ns) / SECOND)
     by = f" by {summary.submitter}" if summary.submitter else ""
     rows = [
         ("job", f"{job}, {line.name}"),
-        ("status", f"{summary.state} ({summary.detail})" if summary.detail else summary.state),
+        ("status", status),
         ("done", ", ".join([progress.describe_count(), *progress.list_facts()])),
         ("age", f"{age}, submitted {format_submitted(line)}{by}"),
     ]
+    if summary.name:
+        rows.insert(1, ("name", summary.name))
     if summary.keeper:
         rows.append(("keeper", summary.keeper))
     running = [
@@ -38,7 +45,8 @@ def list_status_lines(summary: JobSummary, is_collectable: bool) -> list[str]:
         running.append("and more")
     rows += _label_first("running", running)
     rows += _label_first("failed", [_describe_failures(group) for group in summary.failures])
-    rows += _label_first("next", _list_hints(summary, is_collectable))
+    rows += _label_first("warning", summary.warnings)
+    rows += _label_first("next", _list_hints(summary, entry.is_uncollected, is_collectable))
     return [f"{label:7} {humanize.text(text)}" for label, text in rows]
 
 
@@ -47,14 +55,14 @@ def _describe_failures(group: FailureGroup) -> str:
     return text if group.message == group.cause else f"{text}: {group.message}"
 
 
-def _list_hints(summary: JobSummary, is_collectable: bool) -> list[str]:
+def _list_hints(summary: JobSummary, is_uncollected: bool, is_collectable: bool) -> list[str]:
     hints = []
     if summary.failures:
         hints.append(f"zlb logs {summary.job} --failed")
-    if is_collectable:
+    if is_uncollected:
         hints.append(f"zlb wait {summary.job}")
-        if summary.keeper and summary.state == "failed":
-            hints.append(f"zlb retry {summary.job}")
+    if is_collectable and summary.state == "failed":
+        hints.append(f"zlb retry {summary.job}")
     return hints
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from types import MappingProxyType
 
-from zlb.api.status_fields import format_submitted, job_fields, roster_fields
+from zlb.api.catalog.listing import JobEntry
+from zlb.api.status_fields import format_submitted, job_fields, roster_fields, summary_fields
 from zlb.cli.options.command import as_json
 from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
@@ -19,35 +19,67 @@ from zlb.protocols.tracker.queries import CreditLine, JobLine, PeerLine
 from zlb.protocols.verification.credit import MILLION, split
 from zlb.search.request import SearchRequest
 
-JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "COORDINATOR", "AGE", "NAME")
+JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "MACHINE", "SUBMITTED", "NAME")
+DISPENSABLE = ("PRIORITY", "MACHINE", "HITS", "SUBMITTED")
+"""These columns give way, in this order, until this much of each name fits a terminal:"""
+NAME_WIDTH_MIN = 20
 PEER_HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "ROUND TRIP", "MEMBER FOR", "ENDPOINT", "COORDINATES")
 CREDIT_HEAD = ("PEER", "INTEGERS", "REWARD")
 NOTHING = "-"
 
 
-def jobs_lines(lines: list[JobLine], failed: Mapping[str, int] = MappingProxyType({})) -> list[str]:
-    """`failed` has the count of failed items of each map or `zlb run`, which have no hits and no priority."""
-    now_ns = time.time_ns()
-    rows = [
-        (
-            line.job,
-            _describe_status(line, failed.get(line.job, 0)),
-            humanize.share(line.done, line.size) if line.size else humanize.number(line.done),
-            NOTHING if line.job in failed else humanize.number(line.hits),
-            NOTHING if line.job in failed else str(line.priority),
-            humanize.text(humanize.shorten(line.coordinator)) or NOTHING,
-            humanize.seconds(_age_ns(line, now_ns) / SECOND),
-            humanize.text(line.name),
-        )
-        for line in lines
-    ]
-    return humanize.table(JOB_HEAD, rows)
+def jobs_lines(entries: Sequence[JobEntry], width: int | None) -> list[str]:
+    """Open jobs come first. In each half, commands and maps come before searches, and the newest first."""
+    ordered = sorted(entries[::-1], key=lambda entry: (not entry.is_open, entry.summary is None))
+    cells = zip(*map(_job_row, ordered), strict=True)
+    columns = {title: column for title, column in zip(JOB_HEAD, cells, strict=True) if any(column)}
+    name_width = min(NAME_WIDTH_MIN, max(map(len, columns.get("NAME", [""]))))
+    for title in DISPENSABLE:
+        others = sum(max(map(len, (head, *column))) + 2 for head, column in columns.items() if head != "NAME")
+        if width is not None and others + name_width > width:
+            columns.pop(title, None)
+    rows = [tuple(cell or NOTHING for cell in row) for row in zip(*columns.values(), strict=True)]
+    return humanize.table(tuple(columns), rows)
 
 
-def _describe_status(line: JobLine, failed: int) -> str:
-    if not failed:
-        return line.status.value
-    return f"{failed:,} failed" if line.status == "failed" else f"{line.status.value}, {failed:,} failed"
+def _job_row(entry: JobEntry) -> tuple[str, ...]:
+    line = entry.line
+    done = humanize.share(line.done, line.size) if line.size else humanize.number(line.done)
+    hits = humanize.number(line.hits) if entry.summary is None else ""
+    priority = str(line.priority) if entry.is_tracked else ""
+    if entry.is_stale and entry.is_tracked:  # only the trackers know these
+        done = hits = priority = ""
+    machine = humanize.text(humanize.shorten(line.coordinator))
+    submitted = _format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
+    return line.job, _describe_status(entry), done, hits, priority, machine, submitted, describe_title(entry)
+
+
+def describe_title(entry: JobEntry) -> str:
+    """Return the job's name, or else its command or function."""
+    summary = entry.summary
+    if summary is not None and summary.kind == "commands":
+        return humanize.text(entry.name or summary.progress.name)
+    return humanize.text(entry.name or entry.line.name)
+
+
+def _describe_status(entry: JobEntry) -> str:
+    failed = entry.summary.progress.failed if entry.summary else 0
+    words = [entry.line.status.value]
+    if entry.is_stale and entry.is_open:
+        words = ["no answer"]
+    if failed and entry.line.status == "failed":
+        words = []
+    if failed:
+        words.append(f"{failed:,} failed")
+    if entry.is_uncollected and not entry.is_open:
+        words.append("not collected")
+    return ", ".join(words)
+
+
+def _format_date(wall_ns: int) -> str:
+    """In local time. Another machine's clock may be out of range."""
+    then = time.localtime(min(wall_ns // SECOND, 1 << 34))
+    return time.strftime("%b %d %H:%M" if then.tm_year == time.localtime().tm_year else "%Y-%m-%d", then)
 
 
 def peers_lines(lines: Sequence[PeerLine | PeerWatched], seen: Mapping[NodeId, PeerSeen]) -> list[str]:
@@ -77,21 +109,26 @@ def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
     return humanize.rate(load.total_rate), load.describe(), away
 
 
-def job_lines(line: JobLine, request: SearchRequest) -> list[str]:
-    """One job in full."""
+def job_lines(line: JobLine, request: SearchRequest | None) -> list[str]:
+    """One search in full. Only a search at the trackers comes with its `request`."""
     now_ns = time.time_ns()
     hits = humanize.count(line.hits, "hit")
     detail = f" ({humanize.text(line.detail)})" if line.detail else ""
     rows = [
-        ("job", f"{line.job}{f', {request.name}' if request.name else ''}"),
-        ("status", f"{line.status.value}{detail}, priority {line.priority}"),
-        ("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)),
-        *kernel_rows(request),
-        ("stop", stop_words(request)),
-        ("done", f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"),
-        ("tested", f"{line.tested} integers, about {line.recomputed} of them twice"),
+        ("job", ", ".join(filter(None, [line.job, humanize.text(line.name)]))),
+        ("status", f"{line.status.value}{detail}" + (f", priority {line.priority}" if request else "")),
     ]
-    if line.status in OPEN:
+    if request is None:
+        rows.append(("kernel", humanize.text(line.kernel)))
+    else:
+        rows.append(("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)))
+        rows += kernel_rows(request)
+        rows.append(("stop", stop_words(request)))
+    done = f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"
+    rows.append(("done", done))
+    if request is not None:
+        rows.append(("tested", f"{line.tested} integers, about {line.recomputed} of them twice"))
+    if request is not None and line.status in OPEN:
         who = (
             f"coordinated by {humanize.shorten(line.coordinator)}, epoch {line.epoch}"
             if line.coordinator
@@ -103,7 +140,7 @@ def job_lines(line: JobLine, request: SearchRequest) -> list[str]:
         rows.append(("age", f"{age}, submitted {format_submitted(line)}"))
     if line.status not in OPEN:
         rows.append(("took", humanize.seconds(line.elapsed_ns / SECOND)))
-    elif request.options.within_ns:
+    elif request is not None and request.options.within_ns:
         left_s = (request.options.within_ns - line.elapsed_ns) / SECOND
         rows.append(("fails", f"if not done within another {humanize.seconds(max(left_s, 0))}"))
     return [f"{label:7} {text}" for label, text in rows]
@@ -131,9 +168,11 @@ def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     return found
 
 
-def job_json(line: JobLine, request: SearchRequest | None = None) -> str:
-    """A job as one JSON object; with what was asked for, if given."""
-    fields = job_fields(line)
+def entry_json(entry: JobEntry, request: SearchRequest | None = None) -> str:
+    """A job as one JSON object; a search with what was asked for, if given."""
+    if entry.summary is not None:
+        return as_json(summary_fields(entry.summary) | {"uncollected": entry.is_uncollected})
+    fields = job_fields(entry.line)
     if request is not None:
         fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
         if request.rolled is not None:

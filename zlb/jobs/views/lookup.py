@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
-from zlb.core.ids import Endpoint, NodeId
-from zlb.core.job_phase import Waiting
+from zlb.core.ids import Endpoint, NodeId, find_machine
+from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
-from zlb.jobs.folder import JOB_ID, JobFolder, list_folders
+from zlb.jobs.folder import JOB_ID, JobFolder, JobRecord, list_folders
 from zlb.jobs.views.local_run import FolderRun, RunView
 from zlb.membership.grid_target import find_target
 from zlb.nodes.program_board import ProgramBoard
@@ -39,18 +39,33 @@ if TYPE_CHECKING:
 log = logging.getLogger("zlb")
 
 
-class RunFinder:
-    """Asks the peers at `endpoints`, else those of this machine's grid, else those at `fallback`.
+class ListedRun(NamedTuple):
+    """A map or `zlb run` in a list."""
 
-    It connects only when it has to.
+    summary: JobSummary
+    folder: JobFolder | None = None
+    """This machine's record of it, if it has one."""
+    is_own: bool = False
+    """Whether this machine has submitted it."""
+    is_stale: bool = False
+    """Whether the summary is only this machine's copy, because the job's keeper has not answered."""
+
+
+class RunFinder:
+    """Asks the peers at `endpoints`, else those of this machine's grid, else those that `find_fallback` returns.
+
+    It also asks where this machine has submitted the jobs in question. It connects only when it has to.
     """
 
     def __init__(
-        self, state_dir: Path, endpoints: Sequence[Endpoint] = (), fallback: Sequence[Endpoint] = ()
+        self,
+        state_dir: Path,
+        endpoints: Sequence[Endpoint] = (),
+        find_fallback: Callable[[], Sequence[Endpoint]] = tuple,
     ) -> None:
-        self._state_dir, self._named, self._fallback = state_dir, tuple(endpoints), tuple(fallback)
-        self._remembered: tuple[Endpoint, ...] = ()
-        """Those through which the job that was found had been submitted."""
+        self._state_dir, self._named, self._find_fallback = state_dir, tuple(endpoints), find_fallback
+        self._remembered: list[Endpoint] = []
+        """Those through which jobs were submitted. The grid may not know them."""
         self.has_answers = False
         """Whether a peer has answered."""
 
@@ -62,46 +77,79 @@ class RunFinder:
     def peers(self) -> JobPeers | None:
         """None if this machine knows of no peers."""
         found = self._named or find_target((), self._state_dir, 0).endpoints
-        endpoints = tuple(dict.fromkeys([*found, *self._remembered])) or self._fallback
+        endpoints = tuple(dict.fromkeys([*found, *self._remembered])) or self._find_fallback()
         if not endpoints:
             return None
         from zlb.jobs.job_peers import JobPeers
 
         return JobPeers(endpoints, self._state_dir)
 
-    def list_jobs(self, with_reported: bool = True) -> list[JobSummary]:
+    def list_jobs(self, with_reported: bool = True) -> list[ListedRun]:
         """Return all jobs, the oldest first. `with_reported` includes those that only their programs report."""
+        records = self._read_folders()
+        for record, run in records:
+            if run.is_stale:
+                self._remember(record)
         replies = self._ask_all("")
-        found = {summary.job: summary for summary, _ in _list_programs(replies) if with_reported}
-        found |= {summary.job: summary for reply in replies.values() for summary in reply.jobs}
-        kept = {summary.job for reply in replies.values() for summary in reply.jobs}
+        found: dict[str, ListedRun] = {}
+        if with_reported:
+            for program in _list_programs(replies):
+                is_own = self.peers is not None and find_machine(program.submitter) == self.peers.machine
+                found[program.summary.job] = ListedRun(program.summary, is_own=is_own)
+        kept = {summary.job: summary for reply in replies.values() for summary in reply.jobs}
+        found |= {job: ListedRun(summary) for job, summary in kept.items()}
+        answering = set(map(find_machine, replies))
+        for record, run in records:
+            job = run.summary.job
+            if run.is_stale and job in kept:
+                run = run._replace(summary=kept[job], is_stale=False)
+            elif run.is_stale and run.summary.is_open:
+                run = self._describe_missing(run, record.keeper in answering)
+            found[job] = run
+        return sorted(found.values(), key=lambda run: run.summary.progress.began_wall_ns)
+
+    def _read_folders(self) -> list[tuple[JobRecord, ListedRun]]:
+        records = []
         for folder in list_folders(self._state_dir):
             try:
-                summary, keeper = folder.read_summary(), folder.read_record().keeper
+                record = folder.read_record()
+                is_own = not record.is_detached or folder.is_collected_here()
+                is_copy = bool(record.keeper) and not folder.read_control().is_released
+                records.append((record, ListedRun(folder.read_summary(), folder, is_own, is_stale=is_copy)))
             except FileNotFoundError:  # it is being stored or deleted
                 continue
             except (OSError, ZlbError) as error:
                 log.warning("cannot read the job %s: %s", folder.job, error)
-                continue
-            if not keeper:
-                found[folder.job] = summary
-            elif folder.job not in kept:
-                found[folder.job] = summary.in_phase(Waiting("keeper")) if summary.is_open else summary
-        return sorted(found.values(), key=lambda summary: summary.progress.began_wall_ns)
+        return records
+
+    def _describe_missing(self, run: ListedRun, keeper_answers: bool) -> ListedRun:
+        """For an open job that no peer has listed. A keeper lists only so many, so it is asked for this one."""
+        assert run.folder is not None
+        if keeper_answers:
+            try:
+                return run._replace(summary=KeptRun(self, run.folder).read_summary(), is_stale=False)
+            except Unreachable:
+                pass
+            except ZlbError:
+                return run._replace(summary=run.summary.in_phase(Failed("its keeper no longer has it")))
+        return run._replace(summary=run.summary.in_phase(Waiting("keeper")))
+
+    def _remember(self, record: JobRecord) -> None:
+        self._remembered += [Endpoint(one) for one in record.endpoints if one not in self._remembered]
 
     def find(self, job: str) -> RunView:
         """Raise `ZlbError`."""
         if JOB_ID.fullmatch(job) and (folder := JobFolder.locate(self._state_dir, job)).exists():
             record = folder.read_record()
-            self._remembered = tuple(map(Endpoint, record.endpoints))
+            self._remember(record)
             return KeptRun(self, folder) if record.keeper else FolderRun(folder)
         replies = self._ask_all(job)
         for node, reply in replies.items():
             if any(summary.job == job for summary in reply.jobs):
                 return PeerRun(self, job, node)
-        for summary, node in _list_programs(replies):
-            if summary.job == job:
-                return ProgramRun(self, job, node)
+        for program in _list_programs(replies):
+            if program.summary.job == job:
+                return ProgramRun(self, job, program.peer)
         where = "on this machine or its peers" if replies else "on this machine, and no peer answers"
         raise ZlbError(f"{job}: {NO_SUCH_JOB} {where}", ExitCode.FAILED)
 
@@ -111,8 +159,17 @@ class RunFinder:
         return replies
 
 
-def _list_programs(replies: dict[NodeId, JobReply]) -> list[tuple[JobSummary, NodeId]]:
-    """Return the jobs that programs have reported, each with a peer that is linked with its program if any is."""
+class _Reported(NamedTuple):
+    """A job that a program has reported."""
+
+    summary: JobSummary
+    submitter: str
+    """The node id of the program."""
+    peer: NodeId
+    """A peer that has the report. It is linked with the program, if any is."""
+
+
+def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
     board, now = ProgramBoard(), time.monotonic_ns()
     statuses = [(status, node) for node, reply in replies.items() for status in reply.programs]
     statuses.sort(key=lambda pair: pair[0].link == "linked")
@@ -120,7 +177,7 @@ def _list_programs(replies: dict[NodeId, JobReply]) -> list[tuple[JobSummary, No
         board.add(now, status)
     peer_of = {status.submitter: node for status, node in statuses}
     jobs = board.list_jobs(now, (status for status, _ in statuses))
-    return [(job.summarize(), peer_of[job.line.coordinator]) for job in jobs]
+    return [_Reported(job.summarize(), job.line.coordinator, peer_of[job.line.coordinator]) for job in jobs]
 
 
 class PeerRun:
@@ -173,6 +230,11 @@ class KeptRun(PeerRun):
         self._folder.write_summary(summary := super().read_summary())
         return summary
 
+    def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
+        if self._folder.find_journal().exists():  # it was copied when the job was released
+            return FolderRun(self._folder).read_attempts(after, only, query)
+        return super().read_attempts(after, only, query)
+
     def control(self, action: JobAction) -> None:
         if action == "forget":
             self._forget()
@@ -203,9 +265,9 @@ class ProgramRun(PeerRun):
 
     def read_summary(self) -> JobSummary:
         assert self._node is not None
-        for summary, _ in _list_programs({self._node: self._ask(ListRuns(self._job))}):
-            if summary.job == self._job:
-                return summary
+        for program in _list_programs({self._node: self._ask(ListRuns(self._job))}):
+            if program.summary.job == self._job:
+                return program.summary
         raise ZlbError(f"no peer reports {self._job} any more", ExitCode.FAILED)
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:

@@ -1,0 +1,107 @@
+"""Which job a command means without JOB, or with a name."""
+
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+
+from zlb.api.catalog.choice import IncompleteList, choose_awaited, choose_default, choose_named
+from zlb.api.catalog.handles import describe_note, describe_run
+from zlb.api.catalog.listing import Listing, Silence
+from zlb.core.call_progress import CallProgress
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_phase import Cancelled, Complete, Failed, Running, Stopping
+from zlb.core.job_summary import JobSummary
+from zlb.protocols.tracker.commands import Status
+from zlb.search.search_notes import SearchNote
+
+DOWN = ZlbError("it is down", ExitCode.UNREACHABLE)
+RUNNING, COMPLETE, FAILED = Running(), Complete(), Failed()
+
+
+def run(job, phase=RUNNING, name="", keeper="desk", **facts):
+    progress = CallProgress("echo", "running", 1, 0, 0, 0, 0.0, 0, 0)
+    summary = JobSummary(job, "commands", progress, keeper=keeper, name=name).in_phase(phase)
+    return replace(describe_run(summary, None), **facts)
+
+
+def search(job, status=Status.RUNNING, **facts):
+    entry = describe_note(SearchNote(job, "", "sha256", 1, 0, ("ipc://t",)))
+    line = structs.replace(entry.line, status=status)
+    return replace(entry, line=line, **{"is_stale": False} | facts)
+
+
+@pytest.mark.parametrize(
+    ("entries", "purpose", "chosen"),
+    [
+        ([search("a", Status.COMPLETE), run("b", COMPLETE)], "read", "b"),
+        ([run("a", COMPLETE), search("b", Status.COMPLETE)], "read", "b"),
+        ([run("a"), search("b", Status.COMPLETE)], "read", "a"),
+        ([run("a", COMPLETE), search("b")], "logs", "a"),
+        ([run("a", COMPLETE), run("b", is_own=False)], "read", "a"),
+        ([run("a", is_own=False)], "read", "a"),
+        ([run("a"), search("b", is_own=False)], "steer", "a"),
+        ([run("a"), run("b", Stopping())], "steer", "a"),
+        ([run("a", FAILED, keeper=""), run("b", FAILED)], "retry", "b"),
+    ],
+)
+def test_default(entries, purpose, chosen):
+    assert choose_default(Listing(entries), purpose).job == chosen
+
+
+@pytest.mark.parametrize(
+    ("entries", "purpose", "why", "code"),
+    [
+        ([search("a"), run("b")], "steer", "several jobs are open; name one of: a b", 2),
+        ([search("a"), run("b")], "read", "several jobs are open", 2),
+        ([run("a", COMPLETE)], "steer", "no open job", 6),
+        ([run("a", COMPLETE), run("b", is_own=False)], "steer", "another member's .* b$", 2),
+        ([run("a", FAILED, is_own=False)], "retry", "another member's", 2),
+        ([run("a", Cancelled()), run("b", FAILED)], "retry", "name one of: a b", 2),
+        ([run("a", FAILED), run("b", COMPLETE)], "retry", "name one of: a$", 2),
+        ([search("a")], "logs", "no map or zlb run", 6),
+        ([], "read", "no job yet", 6),
+    ],
+)
+def test_no_default(entries, purpose, why, code):
+    with pytest.raises(ZlbError, match=why) as caught:
+        choose_default(Listing(entries), purpose)
+    assert caught.value.exit_code == code
+
+
+def test_a_silent_source_prevents_a_default_if_it_may_have_the_job():
+    entries = [run("a")]
+    trackers = Listing(entries, [Silence("trackers", DOWN, True, ("j-1",))])
+    with pytest.raises(IncompleteList, match=r"it is down\. If it is gone for good: zlb forget j-1"):
+        choose_default(trackers, "steer")
+    with pytest.raises(IncompleteList):
+        choose_default(Listing(entries, [Silence("keeper", DOWN, True)]), "logs")
+    assert choose_default(trackers, "logs").job == "a"
+    assert choose_default(Listing(entries, [Silence("peers", DOWN, False)]), "steer").job == "a"
+
+
+def test_wait_takes_ended_jobs_first_and_unreachable_ones_last():
+    entries = [
+        run("silent", COMPLETE, is_uncollected=True, is_stale=True),
+        run("open", is_uncollected=True),
+        search("old", Status.COMPLETE),
+        search("theirs", is_own=False),
+        search("search"),
+        run("attached", keeper=""),
+        run("collected", COMPLETE),
+        run("ended", FAILED, is_uncollected=True),
+    ]
+    listing = Listing(entries, [Silence("keeper", DOWN, True)])
+    assert [entry.job for entry in choose_awaited(listing)] == ["ended", "open", "search", "silent"]
+
+
+def test_a_name_that_several_jobs_have():
+    ended = [run("a", COMPLETE, "x"), run("b", COMPLETE, "x"), run("c", name="x", is_own=False), run("d")]
+    assert choose_named(Listing(ended), "x", "read").job == "b"
+    assert choose_named(Listing(ended), "y", "read") is None
+    assert choose_named(Listing(ended[2:]), "x", "steer").job == "c"
+    assert choose_named(Listing([run("e", name="x"), *ended]), "x", "steer").job == "e"
+    with pytest.raises(ZlbError, match="name one of: a b"):
+        choose_named(Listing(ended), "x", "forget")
+    with pytest.raises(ZlbError, match="name one of: e a b"):
+        choose_named(Listing([run("e", name="x", is_stale=True), *ended]), "x", "read")

@@ -1,0 +1,201 @@
+"""Lists the jobs of all sources, and finds the job that an id, a name or a checkpoint stands for."""
+
+from __future__ import annotations
+
+import heapq
+import logging
+import os
+import re
+import sqlite3
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from zlb.api.catalog import choice
+from zlb.api.catalog.choice import IncompleteList, Purpose
+from zlb.api.catalog.handles import (
+    POLL_S,
+    DirectHandle,
+    JobHandle,
+    RunHandle,
+    describe_note,
+    describe_run,
+)
+from zlb.api.catalog.listing import JobEntry, Listing, Silence
+from zlb.api.catalog.tracker_source import Endpoints, TrackerSource
+from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.grid_errors import Unreachable
+from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
+from zlb.jobs.control import explain_revocation
+from zlb.jobs.views.local_run import CheckpointRun
+from zlb.jobs.views.lookup import ListedRun, RunFinder
+from zlb.search.search_notes import SearchNotes
+from zlb.wire.job_messages import NO_SUCH_JOB
+
+RUN_ID = re.compile(rf"{RUN_PREFIX}[{ALPHABET}]{{6}}|py-[0-9a-f]{{8}}-\d+")
+SEARCH_ID = re.compile(r"j-[0-9A-Z]+")
+SQLITE_HEADER = b"SQLite format 3\0"
+
+log = logging.getLogger("zlb")
+
+
+class Catalog:
+    """The jobs that one state directory can reach. It connects only when it has to. Methods raise `ZlbError`.
+
+    `trackers` and `peers` are what the user has named; they replace the grid and what this machine remembers.
+    `local_trackers` are tried if no tracker is named. `on_delay` is told when trackers are slow.
+    """
+
+    def __init__(
+        self,
+        state_dir: Path,
+        trackers: Endpoints = (),
+        peers: Endpoints = (),
+        local_trackers: Endpoints = (),
+        on_delay: Callable[[str], None] | None = None,
+    ) -> None:
+        self._state_dir = state_dir
+        self._notes = SearchNotes(state_dir)
+        self._trackers = TrackerSource(state_dir, trackers, local_trackers, on_delay)
+        self.finder = RunFinder(state_dir, peers + trackers, self._trackers.find_running)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.finder.close()
+        self._trackers.close()
+
+    def list_jobs(self) -> Listing:
+        notes = self._notes.list_open()
+        tracked = self._trackers.list_jobs([note for note in notes if note.trackers])
+        runs = self.list_runs()
+        others = [*runs.entries, *(describe_note(note) for note in notes if not note.trackers)]
+        if self._trackers.usual and not (others or self.finder.has_answers or self._trackers.is_asked):
+            tracked = self._trackers.list_usual()
+        entries = heapq.merge(tracked.entries, sorted(others, key=_find_age), key=_find_age)
+        return Listing(list(entries), [*tracked.silences, *runs.silences])
+
+    def list_runs(self, with_reported: bool = True) -> Listing:
+        """List only maps and commands. `with_reported` includes those that only their programs report."""
+        runs = self.finder.list_jobs(with_reported)
+        silences = [_describe_silent_keeper(run) for run in runs if run.is_stale and run.summary.is_open]
+        # A tracker may well have no peer, and its own silence is named already.
+        if self.finder.peers and not (self.finder.has_answers or self._trackers.is_asked):
+            error = Unreachable("no peer answers, so the jobs of other machines are missing")
+            silences.append(Silence("peers", error, may_hide_own=False))
+        return Listing([_describe_listed(run) for run in runs], silences)
+
+    def find(self, text: str | None, purpose: Purpose = "read") -> JobHandle:
+        """Return the job with this id, checkpoint file or name, in that order. Without `text`, return the default."""
+        if text is None:
+            listing = self.list_runs() if purpose in choice.FOR_RUNS else self.list_jobs()
+            return self.open(choice.choose_default(listing, purpose).job)
+        if RUN_ID.fullmatch(text) or SEARCH_ID.fullmatch(text):
+            return self.open(text)
+        if _is_database(text):
+            return self._open_checkpoint(Path(text), purpose)
+        listing = self.list_jobs()
+        if named := choice.choose_named(listing, text, purpose):
+            return self.open(named.job)
+        if spoken := re.fullmatch(rf"([jr]-)?([{ALPHABET}]{{6}})", text, re.IGNORECASE):
+            return self.open((spoken[1] or "j-").lower() + spoken[2].upper())
+        if any(entry.job == text for entry in listing.entries):  # other clients choose ids freely
+            return self.open(text)
+        raise _explain_unknown(text, listing)
+
+    def open(self, job: str) -> JobHandle:
+        """Return the job with this id. Whether trackers have such a search shows only when they are asked."""
+        if RUN_ID.fullmatch(job):
+            return self.open_run(job)
+        note = next((note for note in self._notes.list_open() if note.job == job), None)
+        if note is not None and not note.trackers:
+            return DirectHandle(note)
+        return self._trackers.find(job, note)
+
+    def open_run(self, job: str) -> RunHandle:
+        return RunHandle(job, self.finder.find(job))
+
+    def list_awaited(self, deadline: float | None, say: Callable[[str], None]) -> list[JobEntry]:
+        """Return the jobs of plain `zlb wait`. This waits for a source that prevents the choice, and tells `say`."""
+        said = ""
+        while True:
+            listing = self.list_jobs()
+            try:
+                awaited = choice.choose_awaited(listing)
+            except IncompleteList:
+                if not self._trackers.is_outage:
+                    raise
+            else:
+                for silence in listing.silences:
+                    if (
+                        silence.may_hide_own and not silence.jobs
+                    ):  # other silences come up in their jobs' turn
+                        say(f"{silence.error}; its jobs are left out")
+                return awaited
+            silence = next(silence for silence in listing.silences if silence.may_hide_own)
+            if str(silence.error) != said:
+                said = str(silence.error)
+                say(f"waiting, because {silence.explain()}")
+            if deadline is not None and time.monotonic() >= deadline:
+                raise ZlbError(f"{silence.error}; the time is up", ExitCode.TIMEOUT)
+            time.sleep(POLL_S)
+
+    def _open_checkpoint(self, path: Path, purpose: Purpose) -> RunHandle:
+        from zlb.jobs.submitter.collected import find_uncollected
+
+        if purpose not in (*choice.READING, "retry"):
+            raise ZlbError(f"name the job instead of its checkpoint; see zlb status {path}", ExitCode.USAGE)
+        if detached := find_uncollected(self._state_dir, path):  # the file knows nothing of it yet
+            return self.open_run(detached.job)
+        return RunHandle(os.fspath(path), CheckpointRun(path, self._state_dir))
+
+
+def _find_age(entry: JobEntry) -> int:
+    return entry.line.submitted_wall_ns
+
+
+def _describe_listed(run: ListedRun) -> JobEntry:
+    """A damaged folder hides no other job."""
+    try:
+        return describe_run(run.summary, run.folder, run.is_own, run.is_stale)
+    except (OSError, sqlite3.Error, ZlbError) as error:
+        log.warning("cannot tell whether %s was collected: %s", run.summary.job, error)
+        return describe_run(run.summary, None, run.is_own, run.is_stale)
+
+
+def _describe_silent_keeper(run: ListedRun) -> Silence:
+    assert run.folder is not None
+    job, keeper = run.summary.job, humanize.text(run.summary.keeper)
+    text = explain_revocation(run.folder) or f"{keeper}, the keeper of {job}, does not answer"
+    return Silence("keeper", Unreachable(text), may_hide_own=True, jobs=(job,))
+
+
+def _is_database(text: str) -> bool:
+    """A job may well be named like a script or a data file beside it, so only a database goes before a name."""
+    with suppress(OSError, ValueError):
+        if os.path.isfile(text):
+            with open(text, "rb") as file:
+                return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
+    return False
+
+
+def _explain_unknown(text: str, listing: Listing) -> ZlbError:
+    shown = humanize.text(text)
+    if os.path.isfile(text):
+        why = "it is not the checkpoint of a map or of zlb run, and no job has that name"
+        return ZlbError(f"{shown} cannot be read: {why}", ExitCode.USAGE)
+    if re.search(r"[./\\]", text):
+        return ZlbError(f"there is no checkpoint {shown}, and no job has that name", ExitCode.USAGE)
+    for silence in listing.silences:
+        if silence.may_hide_own and not silence.jobs:
+            return ZlbError(
+                f"no job that could be listed is called {shown}: {silence.error}", ExitCode.UNREACHABLE
+            )
+    return ZlbError(f"{NO_SUCH_JOB}: {shown}", ExitCode.FAILED)

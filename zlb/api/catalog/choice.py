@@ -1,0 +1,122 @@
+"""Which job a command means if JOB is missing or is a name. Pure functions of a `Listing`.
+
+A wrong guess is silent: the wrong job is cancelled, or an old job's success is reported. So each rule refuses where
+the list leaves a doubt, and names the candidates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+from zlb.api.catalog.listing import JobEntry, Listing
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_phase import Stopping
+
+Purpose = Literal["read", "logs", "steer", "retry", "forget"]
+"""`read` is for status, wait and result. `steer` is for cancel, pause, resume and priority."""
+READING: tuple[Purpose, ...] = "read", "logs"
+FOR_RUNS: tuple[Purpose, ...] = "logs", "retry"
+"""Searches keep no journal, and repeat failed work by themselves."""
+NAMED_MAX = 10
+
+
+class IncompleteList(ZlbError):
+    """A source does not answer, so the job that is meant may be missing from the list."""
+
+
+def choose_default(listing: Listing, purpose: Purpose) -> JobEntry:
+    """Return the job that a command without JOB acts on. Raise `ZlbError`."""
+    entries = [entry for entry in listing.entries if entry.summary or purpose not in FOR_RUNS]
+    for silence in listing.silences:
+        is_relevant = silence.source != "trackers" or purpose not in FOR_RUNS
+        if is_relevant and silence.may_hide_own:
+            error = silence.explain()
+            advice = "name a job, because the list is incomplete: " if entries else ""
+            raise IncompleteList(f"{advice}{error}", error.exit_code)
+    if entries:
+        return _choose(entries, purpose)
+    if purpose in FOR_RUNS:
+        raise ZlbError("no map or zlb run has been recorded on this machine yet", ExitCode.FAILED)
+    raise ZlbError("there is no job yet", ExitCode.FAILED)
+
+
+def choose_named(listing: Listing, name: str, purpose: Purpose) -> JobEntry | None:
+    """Return the job with that name, if there is one. Among several, the rules of the default apply."""
+    named = [entry for entry in listing.entries if entry.name == name]
+    named = [entry for entry in named if entry.is_own] or named
+    if len(named) <= 1:
+        return named[0] if named else None
+    if any(entry.is_stale for entry in named) or not (named[0].is_own or purpose in READING):
+        raise _refuse("several jobs have that name", named)
+    return _choose(named, purpose)
+
+
+def choose_awaited(listing: Listing) -> list[JobEntry]:
+    """Return the jobs that plain `zlb wait` follows, in order. Raise as `choose_default` does.
+
+    What has ended comes first, and what cannot be reached comes last, so that neither waits behind the other.
+    """
+    if not any(entry.is_uncollected for entry in listing.entries):
+        return [choose_default(listing, "read")]
+    awaited = [
+        entry
+        for entry in listing.entries
+        if entry.is_uncollected or (entry.is_tracked and entry.is_own and entry.is_open)
+    ]
+    return sorted(awaited, key=lambda entry: (entry.is_stale, entry.is_open))
+
+
+def _choose(entries: Sequence[JobEntry], purpose: Purpose) -> JobEntry:
+    own = [entry for entry in entries if entry.is_own]
+    if purpose in READING:
+        return _choose_current(own or entries)
+    if purpose == "forget":
+        raise _refuse("several jobs have that name", entries)
+    if purpose == "retry" and own:
+        return _choose_retried(own)
+    if purpose == "steer" and (active := _list_active(own)):
+        return _require_one(active)
+    others = [entry for entry in entries if not entry.is_own and (entry.is_open or purpose == "retry")]
+    if others:
+        raise _refuse("another member's job is never the default", others)
+    raise ZlbError("there is no open job", ExitCode.FAILED)
+
+
+def _choose_current(entries: Sequence[JobEntry]) -> JobEntry:
+    """Return the only open job, or else the newest."""
+    return _require_one(_list_active(entries) or entries[-1:])
+
+
+def _choose_retried(entries: Sequence[JobEntry]) -> JobEntry:
+    """Return the current job, unless another one could be retried as well, or instead."""
+    current = _choose_current(entries)
+    unfinished = [
+        entry
+        for entry in entries
+        if entry.summary and entry.summary.keeper and entry.summary.state in ("failed", "cancelled")
+    ]
+    if unfinished not in ([], [current]):
+        raise _refuse("an older job could be retried", unfinished)
+    return current
+
+
+def _list_active(entries: Sequence[JobEntry]) -> list[JobEntry]:
+    """A job that was just cancelled is still open, but nobody means it."""
+    return [
+        entry
+        for entry in entries
+        if entry.is_open and not (entry.summary and entry.summary.phase == Stopping())
+    ]
+
+
+def _require_one(entries: Sequence[JobEntry]) -> JobEntry:
+    if len(entries) > 1:
+        raise _refuse("several jobs are open", entries)
+    return entries[0]
+
+
+def _refuse(why: str, candidates: Sequence[JobEntry]) -> ZlbError:
+    jobs = " ".join(entry.job for entry in candidates[-NAMED_MAX:])
+    more = ", or see zlb jobs" if len(candidates) > NAMED_MAX else ""
+    return ZlbError(f"{why}; name one of: {jobs}{more}", ExitCode.USAGE)

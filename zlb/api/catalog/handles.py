@@ -1,0 +1,295 @@
+"""One job, to read and to control. There is a class for each place that keeps jobs."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from zlb.api.catalog.listing import JobEntry
+from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.ids import JobId
+from zlb.core.job_summary import Attempt, JobAction, JobSummary
+from zlb.core.limits import PRIORITY_DEFAULT
+from zlb.jobs.folder import JobFolder
+from zlb.jobs.views.local_run import RunView
+from zlb.nodes.program_board import ProgramJob
+from zlb.protocols.tracker import commands, queries
+from zlb.protocols.tracker.commands import OPEN, Status
+from zlb.search.search_notes import SearchNote, SearchNotes
+from zlb.wire.job_messages import AttemptFilter
+
+if TYPE_CHECKING:
+    from zlb.search.request import SearchRequest
+    from zlb.tracker.tracker_client import Trackers
+
+POLL_S = 0.5
+
+
+class JobHandle(ABC):
+    """A job of any kind. It can be used until its catalog is closed.
+
+    Methods raise `ZlbError`, which says why where something makes no sense for this kind of job.
+    """
+
+    def __init__(self, job: str) -> None:
+        self.job = JobId(job)
+
+    @abstractmethod
+    def read_entry(self) -> JobEntry:
+        """Return its present state."""
+
+    @abstractmethod
+    def control(self, action: JobAction) -> None: ...
+
+    @abstractmethod
+    def prioritise(self, priority: int) -> None: ...
+
+    def as_run(self) -> RunHandle:
+        """Return this job if it has items and attempts."""
+        raise ZlbError(f"{self.job} is a search, which has hits instead of a journal", ExitCode.USAGE)
+
+    def as_tracked(self) -> TrackedHandle:
+        """Return this job if trackers have its hits."""
+        raise ZlbError(f"{self.job} is not a search at the trackers", ExitCode.USAGE)
+
+
+class RunHandle(JobHandle):
+    """A map or `zlb run`."""
+
+    def __init__(self, job: str, view: RunView) -> None:
+        super().__init__(job)
+        self.view = view
+
+    @property
+    def collectable(self) -> JobFolder | None:
+        """Its folder, if it is a detached job that this machine has submitted."""
+        folder = self.view.folder
+        return folder if folder and folder.is_collected_here() else None
+
+    def as_run(self) -> RunHandle:
+        return self
+
+    def read_entry(self) -> JobEntry:
+        return describe_run(self.view.read_summary(), self.view.folder)
+
+    def control(self, action: JobAction) -> None:
+        self.view.control(action)
+        if action == "retry" and (folder := self.collectable):
+            from zlb.jobs.submitter.collected import Collected
+
+            with closing(Collected(folder)) as collected:
+                collected.warn_of_changed_inputs()
+
+    def prioritise(self, priority: int) -> None:
+        why = "peers share their slots equally among maps and commands. To let others go first, use zlb pause"
+        raise ZlbError(f"{self.job} has no priority, because {why}", ExitCode.USAGE)
+
+    def wait(self, deadline: float | None) -> JobSummary:
+        """Return its summary when it has ended, or at the deadline. This collects nothing."""
+        while (summary := self.view.read_summary()).is_open and not _has_passed(deadline):
+            time.sleep(POLL_S)
+        return summary
+
+    def list_attempts(
+        self,
+        only_failed: bool,
+        follows: bool,
+        say: Callable[[str], None],
+        on_wait: Callable[[JobSummary], None],
+    ) -> Iterator[tuple[Attempt, bool]]:
+        """Yield each attempt, and whether a later one has superseded it. `say` is told why the job does not move.
+
+        While it `follows`, `on_wait` gets the summary whenever the journal has nothing new.
+        """
+        if only_failed:
+            for attempt in self._read_journal("failed", follows, say, on_wait):
+                yield attempt, not attempt.is_last
+            return
+        known = self.view.read_summary().attempts
+        still_failed = {attempt.position for attempt in self._read_journal("failed", False, say, on_wait)}
+        for attempt in self._read_journal("all", follows, say, on_wait):
+            was_retried = (
+                bool(attempt.cause) and attempt.position <= known and attempt.position not in still_failed
+            )
+            yield attempt, was_retried or not attempt.is_last
+
+    def _read_journal(
+        self,
+        only: AttemptFilter,
+        follows: bool,
+        say: Callable[[str], None],
+        on_wait: Callable[[JobSummary], None],
+    ) -> Iterator[Attempt]:
+        after = 0
+        said = ""
+        while True:
+            summary = self.view.read_summary() if follows else None
+            is_last = not (summary and summary.is_open)
+            if summary and not is_last and summary.detail not in ("", said):
+                said = summary.detail
+                say(said)
+            while page := self.view.read_attempts(after, only):
+                yield from page
+                after = page[-1].position
+            if is_last:
+                return
+            on_wait(self.view.read_summary())
+            time.sleep(POLL_S)
+
+
+class TrackedHandle(JobHandle):
+    """A search at the trackers. `is_expected` says whether there is any sign that those trackers exist."""
+
+    def __init__(
+        self, job: str, connect: Callable[[], Trackers], notes: SearchNotes, is_expected: bool
+    ) -> None:
+        super().__init__(job)
+        self.connect = connect
+        self._notes = notes
+        self._is_expected = is_expected
+
+    def as_tracked(self) -> TrackedHandle:
+        return self
+
+    def read_entry(self) -> JobEntry:
+        line = self.connect().ask(queries.WatchJob(self.job, 0)).line
+        if line.status not in OPEN:
+            self._notes.mark_ended(self.job)
+        return JobEntry(line, is_tracked=True)
+
+    def fetch_request(self) -> SearchRequest:
+        """Return the search as it was submitted."""
+        from zlb.search.tracked_search import fetch_request
+
+        return fetch_request(self.connect(), self.job)
+
+    def await_request(self, deadline: float | None, say: Callable[[str], None]) -> SearchRequest:
+        """The same, but wait for trackers that are down. Raise `ZlbError` (TIMEOUT) at the deadline."""
+        trackers = self.connect()
+        trackers.unwanted = lambda: _has_passed(deadline)
+        said = ""
+        while True:
+            try:
+                return self.fetch_request()
+            except ZlbError as error:
+                if not (self._is_expected and is_outage(trackers, error)):
+                    raise
+                if _has_passed(deadline):
+                    raise ZlbError(f"{error}; the time is up", ExitCode.TIMEOUT) from None
+                if str(error) != said:
+                    said = str(error)
+                    way_out = f" If it is gone for good: zlb forget {self.job}" * self._notes.has_open(
+                        self.job
+                    )
+                    say(f"{error}. Waiting for it.{way_out}")
+            time.sleep(POLL_S)
+
+    def control(self, action: JobAction) -> None:
+        match action:
+            case "cancel":
+                self.connect().cancel(self.job)
+                self._notes.mark_ended(self.job)
+            case "pause":
+                self.connect().tell(commands.Steer(self.job, Status.PAUSED), once=True)
+            case "resume":
+                self.connect().tell(commands.Steer(self.job, Status.RUNNING), once=True)
+            case "retry":
+                why = "which repeats failed work by itself: submit it again"
+                raise ZlbError(f"{self.job} is a search, {why}", ExitCode.USAGE)
+            case "forget":
+                self._forget()
+
+    def prioritise(self, priority: int) -> None:
+        self.connect().tell(commands.Prioritise(self.job, priority), once=True)
+
+    def _forget(self) -> None:
+        """Stop expecting a search whose trackers are gone. While they answer, it is theirs to drop."""
+        if not self._notes.has_open(self.job):
+            why = "which drop the oldest jobs by themselves"
+            raise ZlbError(f"{self.job} is a job at the trackers, {why}", ExitCode.USAGE)
+        try:
+            is_open = self.read_entry().is_open
+        except ZlbError:  # they are gone, or no longer have it
+            is_open = False
+        if is_open:
+            raise ZlbError(f"{self.job} is open: end it with zlb cancel {self.job}", ExitCode.USAGE)
+        self._notes.remove(self.job)
+
+
+class DirectHandle(JobHandle):
+    """A search without a tracker, which a process of this machine coordinates."""
+
+    def __init__(self, note: SearchNote) -> None:
+        super().__init__(note.job)
+        self._note = note
+
+    def as_tracked(self) -> TrackedHandle:
+        raise self._refuse()
+
+    def read_entry(self) -> JobEntry:
+        return describe_note(self._note)
+
+    def control(self, action: JobAction) -> None:
+        raise self._refuse()
+
+    def prioritise(self, priority: int) -> None:
+        raise self._refuse()
+
+    def _refuse(self) -> ZlbError:
+        return ZlbError(
+            f"{self.job} is a search without a tracker, so only its own process ({self._note.pid}) has its hits "
+            "and controls it. To stop it, interrupt that process",
+            ExitCode.FAILED,
+        )
+
+
+def describe_run(
+    summary: JobSummary, folder: JobFolder | None, is_own: bool = True, is_stale: bool = False
+) -> JobEntry:
+    is_uncollected = False
+    if folder is not None and folder.is_collected_here():
+        from zlb.jobs.submitter import collected
+
+        # The folder does not know of a retry that another machine has ordered.
+        is_uncollected = summary.is_open or collected.is_uncollected(folder)
+    line = ProgramJob.from_summary(summary).line
+    return JobEntry(line, summary, is_own, is_stale=is_stale, is_uncollected=is_uncollected)
+
+
+def describe_note(note: SearchNote) -> JobEntry:
+    """Describe a search that has no tracker, or whose trackers do not answer."""
+    detail = f"it has no tracker, and only its own process ({note.pid}) controls it"
+    if note.trackers:
+        detail = "its trackers do not answer; it was open when they last did"
+    line = queries.JobLine(
+        job=note.job,
+        name=note.name,
+        kernel=note.kernel,
+        status=Status.RUNNING,
+        detail=detail,
+        priority=PRIORITY_DEFAULT,
+        coordinator="",
+        epoch=0,
+        size=note.size,
+        done=note.done,
+        hits=note.hits,
+        tested=note.done,
+        recomputed=0,
+        elapsed_ns=max(0, time.time_ns() - note.submitted_wall_ns),
+        submitted_wall_ns=note.submitted_wall_ns,
+    )
+    return JobEntry(line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers))
+
+
+def is_outage(trackers: Trackers, error: ZlbError) -> bool:
+    """Return whether waiting may help: the trackers are down or lack a majority, and have not refused us."""
+    if error.exit_code is not ExitCode.UNREACHABLE or trackers.is_denied:
+        return False
+    return isinstance(error, NobodyAnswers) or trackers.linked
+
+
+def _has_passed(deadline: float | None) -> bool:
+    return deadline is not None and time.monotonic() >= deadline

@@ -1,0 +1,68 @@
+"""What the sources say about jobs, and which of them have said nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from zlb.core.errors import ZlbError
+from zlb.core.job_summary import JobSummary
+from zlb.protocols.tracker.commands import OPEN
+from zlb.protocols.tracker.queries import JobLine
+
+
+@dataclass(frozen=True)
+class JobEntry:
+    """One job of any kind."""
+
+    line: JobLine
+    summary: JobSummary | None = None
+    """Only a map or `zlb run` has one. In this package, both are called runs."""
+    is_own: bool = True
+    """False if another member of the grid has submitted it."""
+    is_tracked: bool = False
+    """Whether it is a search that trackers keep."""
+    is_stale: bool = False
+    """Whether this is only its last known state, because its keeper or its trackers do not answer."""
+    is_uncollected: bool = False
+    """Whether it is a detached run of this machine that has, or will have, results which are not here yet."""
+
+    @property
+    def job(self) -> str:
+        return self.line.job
+
+    @property
+    def name(self) -> str:
+        """What `--name` has called it."""
+        return self.summary.name if self.summary else self.line.name
+
+    @property
+    def is_open(self) -> bool:
+        return self.line.status in OPEN
+
+
+class Silence(NamedTuple):
+    """A source that has not answered."""
+
+    source: Literal["trackers", "keeper", "peers"]
+    error: ZlbError
+    may_hide_own: bool
+    """Whether it may have jobs of this machine. It then prevents a default."""
+    jobs: tuple[str, ...] = ()
+    """The open jobs that this machine has left with it."""
+
+    def explain(self) -> ZlbError:
+        """Return the error, with the way out for a source that will never answer again."""
+        if not self.jobs:
+            return self.error
+        orders = "; ".join(f"zlb forget {job}" for job in self.jobs)
+        return ZlbError(f"{self.error}. If it is gone for good: {orders}", self.error.exit_code)
+
+
+class Listing(NamedTuple):
+    """The list that `zlb jobs` prints."""
+
+    entries: Sequence[JobEntry]
+    """The oldest first."""
+    silences: Sequence[Silence] = ()

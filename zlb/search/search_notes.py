@@ -1,0 +1,154 @@
+"""What this machine remembers of the searches that it has started, in `searches/` of its state directory.
+
+    ID.json     a search that is open, as far as this machine knows
+    ID.lock     held by the process that coordinates a search without a tracker
+    ID.ended    a search at the trackers that has ended
+
+Nobody else knows these facts. Trackers do not record who has submitted a search, a tracker that is down cannot say that
+it keeps one, and a search without a tracker lives in one process. Notes are not durable, and a search goes on without.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zlb.core.errors import ZlbError
+from zlb.core.events import Event, JobProgress
+from zlb.core.formats import StoredFormat
+from zlb.core.limits import JOB_RECORDS_MAX, SECOND
+from zlb.drivers.system.durable_files import move_into_place
+from zlb.drivers.system.locks import claim_file
+
+if TYPE_CHECKING:
+    from zlb.search.request import SearchRequest
+    from zlb.search.run import Listener
+
+FORMAT = StoredFormat("search note", 1)
+REWRITE_NS = SECOND
+
+log = logging.getLogger("zlb")
+
+
+class SearchNote(Struct, frozen=True):
+    """One search that this machine has started."""
+
+    job: str
+    name: str
+    kernel: str
+    size: int
+    submitted_wall_ns: int
+    trackers: tuple[str, ...] = ()
+    """Where it was submitted. Without any, the remaining fields describe its process."""
+    pid: int = 0
+    done: int = 0
+    hits: int = 0
+
+    @classmethod
+    def describe(cls, request: SearchRequest) -> SearchNote:
+        job, trackers = request.job, request.target.trackers
+        return cls(job.id, request.name or "", job.kernel, job.size, time.time_ns(), trackers, os.getpid())
+
+
+class SearchNotes:
+    """The notes of one state directory. No method raises `OSError`: `State` warns of a directory that is unusable."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._path = state_dir / "searches"
+
+    def write(self, note: SearchNote) -> None:
+        draft = self._path / f"{note.job}.draft"
+        try:
+            self._make()
+            draft.write_bytes(FORMAT.encode_json(note))
+            move_into_place(draft, self._path / f"{note.job}.json")
+        except OSError as error:
+            log.debug("cannot write a note of %s: %s", note.job, error)
+
+    @contextmanager
+    def announce(self, request: SearchRequest, on_event: Listener) -> Iterator[Listener]:
+        """List a search without a tracker during the block. Its events must go to the listener that this yields."""
+        note = SearchNote.describe(request)
+        written_at = time.monotonic_ns()
+
+        def listen(event: Event) -> None:
+            nonlocal written_at
+            if isinstance(event, JobProgress) and time.monotonic_ns() - written_at >= REWRITE_NS:
+                written_at = time.monotonic_ns()
+                self.write(replace(note, done=event.done, hits=event.hits))
+            on_event(event)
+
+        claimed = None
+        with suppress(OSError):
+            self._make()
+            claimed = claim_file(self._path / f"{note.job}.lock")
+        if claimed is None:
+            yield on_event
+            return
+        try:
+            self.write(note)
+            yield listen
+        finally:
+            claimed.close()
+            self.remove(note.job)
+
+    def list_open(self) -> list[SearchNote]:
+        """Return the open searches. This deletes the notes of those whose process was killed."""
+        notes = []
+        for path in self._list_files(".json"):
+            try:
+                text = path.read_bytes()
+                FORMAT.check_json(text, path)
+                note = msgspec.json.decode(text, type=SearchNote)
+                if note.trackers or self._is_running(path.stem):
+                    notes.append(note)
+                else:
+                    self.remove(path.stem)
+            except FileNotFoundError:  # it has just ended
+                continue
+            except (OSError, ValueError, ZlbError, msgspec.MsgspecError) as error:
+                log.warning("cannot read %s, which zlb forget %s deletes: %s", path, path.stem, error)
+        return notes
+
+    def list_ended(self) -> set[str]:
+        return {path.stem for path in self._list_files(".ended")}
+
+    def mark_ended(self, job: str) -> None:
+        """Remember only that a search at the trackers was ours, as long as it is among the latest."""
+        with suppress(OSError):  # another machine has submitted it, or another process has seen it end
+            move_into_place(self._path / f"{job}.json", self._path / f"{job}.ended")
+            ended = sorted(self._list_files(".ended"), key=os.path.getmtime)
+            for path in ended[:-JOB_RECORDS_MAX]:
+                path.unlink()
+
+    def has_open(self, job: str) -> bool:
+        return os.path.exists(self._path / f"{job}.json")
+
+    def remove(self, job: str) -> None:
+        for suffix in ".json", ".lock", ".draft":
+            with suppress(OSError):
+                (self._path / f"{job}{suffix}").unlink()
+
+    def _is_running(self, job: str) -> bool:
+        claimed = claim_file(self._path / f"{job}.lock")
+        if claimed is not None:
+            claimed.close()
+        return claimed is None
+
+    def _make(self) -> None:
+        self._path.mkdir(0o700, parents=True, exist_ok=True)
+
+    def _list_files(self, suffix: str) -> list[Path]:
+        try:
+            return [path for path in self._path.iterdir() if path.suffix == suffix]
+        except OSError:  # there has been no search yet
+            return []
