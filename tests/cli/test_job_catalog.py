@@ -130,11 +130,11 @@ def test_the_table_keeps_room_for_names(tracked, search, tmp_path):
     record_run(tmp_path, "r-333333", "convert {} -resize 50% {.}.png", submitter="a-workstation-in-the-lab")
     with Catalog(tmp_path) as jobs:
         entries = jobs.list_jobs().entries
-    head, *rows = tables.jobs_lines(entries, 80)
+    head, *rows = tables.entries_lines(entries, 80)
     assert head.split() == ["JOB", "STATUS", "DONE", "HITS", "SUBMITTED", "NAME"] and head.index("NAME") <= 60
     assert rows[0].startswith(search) and rows[1].startswith("r-333333")
     runs = [entry for entry in entries if entry.summary]
-    assert tables.jobs_lines(runs, None)[0].split() == [
+    assert tables.entries_lines(runs, None)[0].split() == [
         "JOB",
         "STATUS",
         "DONE",

@@ -75,7 +75,7 @@ def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None
         _echo([tables.entry_json(entry) for entry in shown])
     elif shown:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-        _print_table(tables.jobs_lines(shown, width))
+        _print_table(tables.entries_lines(shown, width))
         for entry in shown:
             # It may only seem to run. The details of a search at the trackers are routine.
             if (

@@ -28,9 +28,15 @@ CREDIT_HEAD = ("PEER", "INTEGERS", "REWARD")
 NOTHING = "-"
 
 
-def jobs_lines(entries: Sequence[JobEntry], width: int | None) -> list[str]:
+def jobs_lines(lines: Sequence[JobLine]) -> list[str]:
+    """The table of searches in `zlb top`."""
+    return entries_lines([JobEntry(line, is_tracked=True) for line in lines], None)
+
+
+def entries_lines(entries: Sequence[JobEntry], width: int | None) -> list[str]:
     """Open jobs come first. In each half, commands and maps come before searches, and the newest first."""
-    ordered = sorted(entries[::-1], key=lambda entry: (not entry.is_open, entry.summary is None))
+    newest_first = reversed(entries)
+    ordered = sorted(newest_first, key=lambda entry: (not entry.is_open, entry.summary is None))
     cells = zip(*map(_job_row, ordered), strict=True)
     columns = {title: column for title, column in zip(JOB_HEAD, cells, strict=True) if any(column)}
     name_width = min(NAME_WIDTH_MIN, max(map(len, columns.get("NAME", [""]))))
