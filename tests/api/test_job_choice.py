@@ -7,7 +7,7 @@ from msgspec import structs
 
 from zlb.api.catalog.choice import IncompleteList, choose_awaited, choose_default, choose_named
 from zlb.api.catalog.handles import describe_note, describe_run
-from zlb.api.catalog.listing import Listing, Silence
+from zlb.api.catalog.listing import JobListing, Silence
 from zlb.core.call_progress import CallProgress
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_phase import Cancelled, Complete, Failed, Running, Stopping
@@ -46,7 +46,7 @@ def search(job, status=Status.RUNNING, **facts):
     ],
 )
 def test_default(entries, purpose, chosen):
-    assert choose_default(Listing(entries), purpose).job == chosen
+    assert choose_default(JobListing(entries), purpose).job == chosen
 
 
 @pytest.mark.parametrize(
@@ -65,19 +65,19 @@ def test_default(entries, purpose, chosen):
 )
 def test_no_default(entries, purpose, why, code):
     with pytest.raises(ZlbError, match=why) as caught:
-        choose_default(Listing(entries), purpose)
+        choose_default(JobListing(entries), purpose)
     assert caught.value.exit_code == code
 
 
 def test_a_silent_source_prevents_a_default_if_it_may_have_the_job():
     entries = [run("a")]
-    trackers = Listing(entries, [Silence("trackers", DOWN, True, ("j-1",))])
+    trackers = JobListing(entries, [Silence("trackers", DOWN, True, ("j-1",))])
     with pytest.raises(IncompleteList, match=r"it is down\. If it is gone for good: zlb forget j-1"):
         choose_default(trackers, "steer")
     with pytest.raises(IncompleteList):
-        choose_default(Listing(entries, [Silence("keeper", DOWN, True)]), "logs")
+        choose_default(JobListing(entries, [Silence("keeper", DOWN, True)]), "logs")
     assert choose_default(trackers, "logs").job == "a"
-    assert choose_default(Listing(entries, [Silence("peers", DOWN, False)]), "steer").job == "a"
+    assert choose_default(JobListing(entries, [Silence("peers", DOWN, False)]), "steer").job == "a"
 
 
 def test_wait_takes_ended_jobs_first_and_unreachable_ones_last():
@@ -91,17 +91,17 @@ def test_wait_takes_ended_jobs_first_and_unreachable_ones_last():
         run("collected", COMPLETE),
         run("ended", FAILED, is_uncollected=True),
     ]
-    listing = Listing(entries, [Silence("keeper", DOWN, True)])
+    listing = JobListing(entries, [Silence("keeper", DOWN, True)])
     assert [entry.job for entry in choose_awaited(listing)] == ["ended", "open", "search", "silent"]
 
 
 def test_a_name_that_several_jobs_have():
     ended = [run("a", COMPLETE, "x"), run("b", COMPLETE, "x"), run("c", name="x", is_own=False), run("d")]
-    assert choose_named(Listing(ended), "x", "read").job == "b"
-    assert choose_named(Listing(ended), "y", "read") is None
-    assert choose_named(Listing(ended[2:]), "x", "steer").job == "c"
-    assert choose_named(Listing([run("e", name="x"), *ended]), "x", "steer").job == "e"
+    assert choose_named(JobListing(ended), "x", "read").job == "b"
+    assert choose_named(JobListing(ended), "y", "read") is None
+    assert choose_named(JobListing(ended[2:]), "x", "steer").job == "c"
+    assert choose_named(JobListing([run("e", name="x"), *ended]), "x", "steer").job == "e"
     with pytest.raises(ZlbError, match="name one of: a b"):
-        choose_named(Listing(ended), "x", "forget")
+        choose_named(JobListing(ended), "x", "forget")
     with pytest.raises(ZlbError, match="name one of: e a b"):
-        choose_named(Listing([run("e", name="x", is_stale=True), *ended]), "x", "read")
+        choose_named(JobListing([run("e", name="x", is_stale=True), *ended]), "x", "read")

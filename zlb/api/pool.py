@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, TypeVar
 
 from zlb.api.grid import Grid
-from zlb.api.pool_results import AsyncResult, IMapIterator, Outcome, watch_failures
+from zlb.api.pool_results import AsyncResult, IMapIterator, PoolOutcome, watch_failures
 from zlb.calls.map.input_reader import BlockingInput
 from zlb.calls.map.result_iterator import Results, list_outcomes
 from zlb.calls.packing.pickled_calls import name_of
@@ -69,7 +69,7 @@ class _Pending(NamedTuple):
     callback: Callback[Any]
     error_callback: Callback[BaseException]
 
-    def call_back(self, outcome: Outcome) -> None:
+    def call_back(self, outcome: PoolOutcome) -> None:
         if outcome.error is None and self.callback is not None:
             self.callback(outcome.value)
         elif outcome.error is not None and self.error_callback is not None:
@@ -151,15 +151,15 @@ class Pool:
 
     def _collect_call(self, pending: _Pending, future: Future[Any]) -> None:
         if future.cancelled():
-            self._finish(pending, Outcome(error=CancelledError(TERMINATED)))
+            self._finish(pending, PoolOutcome(error=CancelledError(TERMINATED)))
         elif (error := future.exception()) is not None:
             self._fail_call(pending, error)
         else:
-            self._finish(pending, Outcome(future.result()))
+            self._finish(pending, PoolOutcome(future.result()))
 
     def _fail_call(self, pending: _Pending, error: BaseException) -> None:
         pending.result._unread = FutureFailure(pending.function_name, error)
-        self._finish(pending, Outcome(error=error))
+        self._finish(pending, PoolOutcome(error=error))
 
     # -- maps
 
@@ -249,7 +249,7 @@ class Pool:
             values.append(value)
             if first_error is None:
                 first_error = error
-        self._finish(pending, Outcome(values) if first_error is None else Outcome(error=first_error))
+        self._finish(pending, PoolOutcome(values) if first_error is None else PoolOutcome(error=first_error))
 
     def _collect_each(self, iterator: IMapIterator[Any], results: Results[Any]) -> None:
         for outcome in _read_outcomes(results, iterator._unread):
@@ -264,13 +264,13 @@ class Pool:
             self._check_running()
             self._unfinished += 1
 
-    def _finish(self, pending: _Pending, outcome: Outcome) -> None:
+    def _finish(self, pending: _Pending, outcome: PoolOutcome) -> None:
         if pending.callback is None and pending.error_callback is None:
             self._deliver(pending, outcome)  # so that a callback can wait for this result
         else:
             self._callbacks.submit(partial(self._deliver, pending, outcome))
 
-    def _deliver(self, pending: _Pending, outcome: Outcome) -> None:
+    def _deliver(self, pending: _Pending, outcome: PoolOutcome) -> None:
         """Run the callback, unless the pool is terminated, and then make the result ready."""
         try:
             if self._state != "terminated":
@@ -343,18 +343,18 @@ def _set_option(options: dict[str, Any], name: str, pool_name: str, count: int) 
     options[name] = count
 
 
-def _read_outcomes(results: Results[Any], unread: MapFailures) -> Iterator[Outcome]:
+def _read_outcomes(results: Results[Any], unread: MapFailures) -> Iterator[PoolOutcome]:
     """Yield the outcome of each call, and then the error that has ended the map early, if any."""
     try:
         for call in list_outcomes(results):
-            yield _note_failure(unread, call.number, Outcome(call.value, call.error))
+            yield _note_failure(unread, call.number, PoolOutcome(call.value, call.error))
     except CancelledError:
-        yield Outcome(error=CancelledError(TERMINATED))
+        yield PoolOutcome(error=CancelledError(TERMINATED))
     except Exception as error:  # noqa: BLE001 - the input has raised it, and the program gets it
-        yield _note_failure(unread, sys.maxsize, Outcome(error=error))
+        yield _note_failure(unread, sys.maxsize, PoolOutcome(error=error))
 
 
-def _note_failure(unread: MapFailures, number: int, outcome: Outcome) -> Outcome:
+def _note_failure(unread: MapFailures, number: int, outcome: PoolOutcome) -> PoolOutcome:
     if (error := outcome.error) is not None:
         unread.add(number, 1, lambda: error)
     return outcome

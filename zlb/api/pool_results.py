@@ -16,7 +16,7 @@ from zlb.drivers.system.signals import wait_interruptibly
 T = TypeVar("T")
 
 
-class Outcome(NamedTuple):
+class PoolOutcome(NamedTuple):
     """How a call, or a whole map, has ended."""
 
     value: Any = None
@@ -27,7 +27,7 @@ class AsyncResult(Generic[T]):
     """The result of `apply_async`, `map_async` or `starmap_async`. It is ready once its callback has returned."""
 
     def __init__(self) -> None:
-        self._outcome = Outcome()
+        self._outcome = PoolOutcome()
         self._is_ready = threading.Event()
         self._unread: FutureFailure | MapFailures | None = None
         """Logs the exception when this result is dropped, unless the program has received it."""
@@ -59,7 +59,7 @@ class AsyncResult(Generic[T]):
         if self._unread is not None:
             self._unread.dismiss()
 
-    def _set(self, outcome: Outcome) -> None:
+    def _set(self, outcome: PoolOutcome) -> None:
         self._outcome = outcome
         self._is_ready.set()
 
@@ -69,7 +69,7 @@ class IMapIterator(Iterator[T]):
 
     def __init__(self, function_name: str) -> None:
         self._unread = watch_failures(self, function_name)
-        self._outcomes: deque[Outcome] = deque()
+        self._outcomes: deque[PoolOutcome] = deque()
         self._has_ended = False
         self._changed = threading.Condition()
 
@@ -95,7 +95,7 @@ class IMapIterator(Iterator[T]):
     def _can_answer(self) -> bool:
         return bool(self._outcomes) or self._has_ended
 
-    def _add(self, outcome: Outcome) -> None:
+    def _add(self, outcome: PoolOutcome) -> None:
         with self._changed:
             self._outcomes.append(outcome)
             self._changed.notify()

@@ -2,9 +2,9 @@
 
 ```
  this machine's folders ─┐
- peers and keepers ──────┤                       ┌─ choice: the default job, and the job with a name
- trackers ───────────────┼─► catalog ─► Listing ─┤
- this machine's notes ───┘      │                └─ zlb jobs
+ peers and keepers ──────┤                          ┌─ choice: the default job, and the job with a name
+ trackers ───────────────┼─► catalog ─► JobListing ─┤
+ this machine's notes ───┘      │                   └─ zlb jobs
    of its searches              └─► handles: read and control one job
 ```
 

@@ -23,7 +23,7 @@ from zlb.api.catalog.handles import (
     describe_note,
     describe_run,
 )
-from zlb.api.catalog.listing import JobEntry, Listing, Silence
+from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
 from zlb.api.catalog.tracker_source import Endpoints, TrackerSource
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -72,7 +72,7 @@ class Catalog:
         self.finder.close()
         self._trackers.close()
 
-    def list_jobs(self) -> Listing:
+    def list_jobs(self) -> JobListing:
         notes = self._notes.list_open()
         tracked = self._trackers.list_jobs([note for note in notes if note.trackers])
         runs = self.list_runs()
@@ -80,9 +80,9 @@ class Catalog:
         if self._trackers.usual and not (others or self.finder.has_answers or self._trackers.is_asked):
             tracked = self._trackers.list_usual()
         entries = heapq.merge(tracked.entries, sorted(others, key=_find_age), key=_find_age)
-        return Listing(list(entries), [*tracked.silences, *runs.silences])
+        return JobListing(list(entries), [*tracked.silences, *runs.silences])
 
-    def list_runs(self, with_reported: bool = True) -> Listing:
+    def list_runs(self, with_reported: bool = True) -> JobListing:
         """List only maps and commands. `with_reported` includes those that only their programs report."""
         runs = self.finder.list_jobs(with_reported)
         silences = [_describe_silent_keeper(run) for run in runs if run.is_stale and run.summary.is_open]
@@ -90,7 +90,7 @@ class Catalog:
         if self.finder.peers and not (self.finder.has_answers or self._trackers.is_asked):
             error = Unreachable("no peer answers, so the jobs of other machines are missing")
             silences.append(Silence("peers", error, may_hide_own=False))
-        return Listing([_describe_listed(run) for run in runs], silences)
+        return JobListing([_describe_listed(run) for run in runs], silences)
 
     def find(self, text: str | None, purpose: Purpose = "read") -> JobHandle:
         """Return the job with this id, checkpoint file or name, in that order. Without `text`, return the default."""
@@ -122,7 +122,7 @@ class Catalog:
     def open_run(self, job: str) -> RunHandle:
         return RunHandle(job, self.finder.find(job))
 
-    def list_awaited(self, deadline: float | None, say: Callable[[str], None]) -> list[JobEntry]:
+    def list_awaited(self, deadline: float | None, say: Callable[[str], None]) -> list[CatalogEntry]:
         """Return the jobs of plain `zlb wait`. This waits for a source that prevents the choice, and tells `say`."""
         said = ""
         while True:
@@ -157,11 +157,11 @@ class Catalog:
         return RunHandle(os.fspath(path), CheckpointRun(path, self._state_dir))
 
 
-def _find_age(entry: JobEntry) -> int:
+def _find_age(entry: CatalogEntry) -> int:
     return entry.line.submitted_wall_ns
 
 
-def _describe_listed(run: ListedRun) -> JobEntry:
+def _describe_listed(run: ListedRun) -> CatalogEntry:
     """A damaged folder hides no other job."""
     try:
         return describe_run(run.summary, run.folder, run.is_own, run.is_stale)
@@ -186,7 +186,7 @@ def _is_database(text: str) -> bool:
     return False
 
 
-def _explain_unknown(text: str, listing: Listing) -> ZlbError:
+def _explain_unknown(text: str, listing: JobListing) -> ZlbError:
     shown = humanize.text(text)
     if os.path.isfile(text):
         why = "it is not the checkpoint of a map or of zlb run, and no job has that name"

@@ -1,4 +1,4 @@
-"""Which job a command means if JOB is missing or is a name. Pure functions of a `Listing`.
+"""Which job a command means if JOB is missing or is a name. Pure functions of a `JobListing`.
 
 A wrong guess is silent: the wrong job is cancelled, or an old job's success is reported. So each rule refuses where
 the list leaves a doubt, and names the candidates.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from zlb.api.catalog.listing import JobEntry, Listing
+from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_phase import Stopping
 
@@ -25,7 +25,7 @@ class IncompleteList(ZlbError):
     """A source does not answer, so the job that is meant may be missing from the list."""
 
 
-def choose_default(listing: Listing, purpose: Purpose) -> JobEntry:
+def choose_default(listing: JobListing, purpose: Purpose) -> CatalogEntry:
     """Return the job that a command without JOB acts on. Raise `ZlbError`."""
     entries = [entry for entry in listing.entries if entry.summary or purpose not in FOR_RUNS]
     for silence in listing.silences:
@@ -41,7 +41,7 @@ def choose_default(listing: Listing, purpose: Purpose) -> JobEntry:
     raise ZlbError("there is no job yet", ExitCode.FAILED)
 
 
-def choose_named(listing: Listing, name: str, purpose: Purpose) -> JobEntry | None:
+def choose_named(listing: JobListing, name: str, purpose: Purpose) -> CatalogEntry | None:
     """Return the job with that name, if there is one. Among several, the rules of the default apply."""
     named = [entry for entry in listing.entries if entry.name == name]
     named = [entry for entry in named if entry.is_own] or named
@@ -52,7 +52,7 @@ def choose_named(listing: Listing, name: str, purpose: Purpose) -> JobEntry | No
     return _choose(named, purpose)
 
 
-def choose_awaited(listing: Listing) -> list[JobEntry]:
+def choose_awaited(listing: JobListing) -> list[CatalogEntry]:
     """Return the jobs that plain `zlb wait` follows, in order. Raise as `choose_default` does.
 
     What has ended comes first, and what cannot be reached comes last, so that neither waits behind the other.
@@ -67,7 +67,7 @@ def choose_awaited(listing: Listing) -> list[JobEntry]:
     return sorted(awaited, key=lambda entry: (entry.is_stale, entry.is_open))
 
 
-def _choose(entries: Sequence[JobEntry], purpose: Purpose) -> JobEntry:
+def _choose(entries: Sequence[CatalogEntry], purpose: Purpose) -> CatalogEntry:
     own = [entry for entry in entries if entry.is_own]
     if purpose in READING:
         return _choose_current(own or entries)
@@ -83,12 +83,12 @@ def _choose(entries: Sequence[JobEntry], purpose: Purpose) -> JobEntry:
     raise ZlbError("there is no open job", ExitCode.FAILED)
 
 
-def _choose_current(entries: Sequence[JobEntry]) -> JobEntry:
+def _choose_current(entries: Sequence[CatalogEntry]) -> CatalogEntry:
     """Return the only open job, or else the newest."""
     return _require_one(_list_active(entries) or entries[-1:])
 
 
-def _choose_retried(entries: Sequence[JobEntry]) -> JobEntry:
+def _choose_retried(entries: Sequence[CatalogEntry]) -> CatalogEntry:
     """Return the current job, unless another one could be retried as well, or instead."""
     current = _choose_current(entries)
     unfinished = [
@@ -101,7 +101,7 @@ def _choose_retried(entries: Sequence[JobEntry]) -> JobEntry:
     return current
 
 
-def _list_active(entries: Sequence[JobEntry]) -> list[JobEntry]:
+def _list_active(entries: Sequence[CatalogEntry]) -> list[CatalogEntry]:
     """A job that was just cancelled is still open, but nobody means it."""
     return [
         entry
@@ -110,13 +110,13 @@ def _list_active(entries: Sequence[JobEntry]) -> list[JobEntry]:
     ]
 
 
-def _require_one(entries: Sequence[JobEntry]) -> JobEntry:
+def _require_one(entries: Sequence[CatalogEntry]) -> CatalogEntry:
     if len(entries) > 1:
         raise _refuse("several jobs are open", entries)
     return entries[0]
 
 
-def _refuse(why: str, candidates: Sequence[JobEntry]) -> ZlbError:
+def _refuse(why: str, candidates: Sequence[CatalogEntry]) -> ZlbError:
     jobs = " ".join(entry.job for entry in candidates[-NAMED_MAX:])
     more = ", or see zlb jobs" if len(candidates) > NAMED_MAX else ""
     return ZlbError(f"{why}; name one of: {jobs}{more}", ExitCode.USAGE)

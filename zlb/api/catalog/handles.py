@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING
 
-from zlb.api.catalog.listing import JobEntry
+from zlb.api.catalog.listing import CatalogEntry
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import JobId
 from zlb.core.job_summary import Attempt, JobAction, JobSummary
@@ -38,7 +38,7 @@ class JobHandle(ABC):
         self.job = JobId(job)
 
     @abstractmethod
-    def read_entry(self) -> JobEntry:
+    def read_entry(self) -> CatalogEntry:
         """Return its present state."""
 
     @abstractmethod
@@ -72,7 +72,7 @@ class RunHandle(JobHandle):
     def as_run(self) -> RunHandle:
         return self
 
-    def read_entry(self) -> JobEntry:
+    def read_entry(self) -> CatalogEntry:
         return describe_run(self.view.read_summary(), self.view.folder)
 
     def control(self, action: JobAction) -> None:
@@ -154,11 +154,11 @@ class TrackedHandle(JobHandle):
     def as_tracked(self) -> TrackedHandle:
         return self
 
-    def read_entry(self) -> JobEntry:
+    def read_entry(self) -> CatalogEntry:
         line = self.connect().ask(queries.WatchJob(self.job, 0)).line
         if line.status not in OPEN:
             self._notes.mark_ended(self.job)
-        return JobEntry(line, is_tracked=True)
+        return CatalogEntry(line, is_tracked=True)
 
     def fetch_request(self) -> SearchRequest:
         """Return the search as it was submitted."""
@@ -229,7 +229,7 @@ class DirectHandle(JobHandle):
     def as_tracked(self) -> TrackedHandle:
         raise self._refuse()
 
-    def read_entry(self) -> JobEntry:
+    def read_entry(self) -> CatalogEntry:
         return describe_note(self._note)
 
     def control(self, action: JobAction) -> None:
@@ -248,7 +248,7 @@ class DirectHandle(JobHandle):
 
 def describe_run(
     summary: JobSummary, folder: JobFolder | None, is_own: bool = True, is_stale: bool = False
-) -> JobEntry:
+) -> CatalogEntry:
     is_uncollected = False
     if folder is not None and folder.is_collected_here():
         from zlb.jobs.submitter import collected
@@ -256,10 +256,10 @@ def describe_run(
         # The folder does not know of a retry that another machine has ordered.
         is_uncollected = summary.is_open or collected.is_uncollected(folder)
     line = ProgramJob.from_summary(summary).line
-    return JobEntry(line, summary, is_own, is_stale=is_stale, is_uncollected=is_uncollected)
+    return CatalogEntry(line, summary, is_own, is_stale=is_stale, is_uncollected=is_uncollected)
 
 
-def describe_note(note: SearchNote) -> JobEntry:
+def describe_note(note: SearchNote) -> CatalogEntry:
     """Describe a search that has no tracker, or whose trackers do not answer."""
     detail = f"it has no tracker, and only its own process ({note.pid}) controls it"
     if note.trackers:
@@ -281,7 +281,7 @@ def describe_note(note: SearchNote) -> JobEntry:
         elapsed_ns=max(0, time.time_ns() - note.submitted_wall_ns),
         submitted_wall_ns=note.submitted_wall_ns,
     )
-    return JobEntry(line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers))
+    return CatalogEntry(line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers))
 
 
 def is_outage(trackers: Trackers, error: ZlbError) -> bool:

@@ -13,7 +13,7 @@ from zlb.protocols.tracker.queries import JobLine
 
 
 @dataclass(frozen=True)
-class JobEntry:
+class CatalogEntry:
     """One job of any kind."""
 
     line: JobLine
@@ -60,9 +60,9 @@ class Silence(NamedTuple):
         return ZlbError(f"{self.error}. If it is gone for good: {orders}", self.error.exit_code)
 
 
-class Listing(NamedTuple):
+class JobListing(NamedTuple):
     """The list that `zlb jobs` prints."""
 
-    entries: Sequence[JobEntry]
+    entries: Sequence[CatalogEntry]
     """The oldest first."""
     silences: Sequence[Silence] = ()

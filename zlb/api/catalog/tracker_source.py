@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.api.catalog.handles import TrackedHandle, describe_note, is_outage
-from zlb.api.catalog.listing import JobEntry, Listing, Silence
+from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
 from zlb.core.errors import NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.protocols.tracker.commands import OPEN
@@ -78,14 +78,14 @@ class TrackerSource:
         is_expected = note is not None or endpoints != self._local or bool(self.find_running())
         return TrackedHandle(job, lambda: self.connect(endpoints), self._notes, is_expected)
 
-    def list_jobs(self, notes: Sequence[SearchNote]) -> Listing:
+    def list_jobs(self, notes: Sequence[SearchNote]) -> JobListing:
         """`notes` are those of open searches at trackers. They must be read before the trackers are asked."""
         clusters: dict[Endpoints, list[SearchNote]] = {self.usual: []} if self.usual else {}
         for note in notes:
             if not self._named or set(self._named).intersection(note.trackers):
                 clusters.setdefault(self._locate(note), []).append(note)
         own = {note.job for note in notes} | self._notes.list_ended()
-        entries: dict[str, JobEntry] = {}
+        entries: dict[str, CatalogEntry] = {}
         silences = []
         self.is_outage = True
         for endpoints, expected in clusters.items():
@@ -102,17 +102,17 @@ class TrackerSource:
                 silences.append(Silence("trackers", error, may_hide_own=True, jobs=jobs))
                 entries = {note.job: describe_note(note) for note in expected} | entries
                 self.is_outage &= is_outage(self.connect(endpoints), error)
-        return Listing(list(entries.values()), silences)
+        return JobListing(list(entries.values()), silences)
 
-    def list_usual(self) -> Listing:
+    def list_usual(self) -> JobListing:
         """Ask the usual trackers although they do not seem to listen. The error then says who was tried."""
         try:
-            return Listing(self._ask(self.usual, (), set()))
+            return JobListing(self._ask(self.usual, (), set()))
         except ZlbError as error:
             self.is_outage = False  # there is no sign that they exist
-            return Listing((), [Silence("trackers", error, may_hide_own=True)])
+            return JobListing((), [Silence("trackers", error, may_hide_own=True)])
 
-    def _ask(self, endpoints: Endpoints, expected: Sequence[SearchNote], own: set[str]) -> list[JobEntry]:
+    def _ask(self, endpoints: Endpoints, expected: Sequence[SearchNote], own: set[str]) -> list[CatalogEntry]:
         from zlb.membership.grid_membership import find_grid
 
         lines = self.connect(endpoints).list_jobs()
@@ -123,7 +123,9 @@ class TrackerSource:
             if not is_open.get(note.job):
                 self._notes.mark_ended(note.job)
         has_members = find_grid(self._state_dir) is not None
-        return [JobEntry(line, is_own=line.job in own or not has_members, is_tracked=True) for line in lines]
+        return [
+            CatalogEntry(line, is_own=line.job in own or not has_members, is_tracked=True) for line in lines
+        ]
 
     def _locate(self, note: SearchNote) -> Endpoints:
         if self._named or set(self.usual) == set(note.trackers):

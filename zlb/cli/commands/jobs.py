@@ -31,7 +31,7 @@ from zlb.core.limits import PRIORITY_MAX, SECOND
 if TYPE_CHECKING:
     from zlb.api.catalog.catalog import Catalog
     from zlb.api.catalog.handles import JobHandle, RunHandle
-    from zlb.api.catalog.listing import JobEntry
+    from zlb.api.catalog.listing import CatalogEntry
     from zlb.core.job_summary import JobAction
     from zlb.nodes.observer import PeerWatched
     from zlb.protocols.tracker.queries import PeerLine
@@ -212,7 +212,7 @@ def wait(
 
 
 def _follow_each(
-    ctx: click.Context, catalog: Catalog, entries: Sequence[JobEntry], deadline: float | None
+    ctx: click.Context, catalog: Catalog, entries: Sequence[CatalogEntry], deadline: float | None
 ) -> ExitCode:
     """Return the first exit code that is not 0. A job that cannot be collected does not hold up the others."""
     from zlb.cli.output.tables import describe_title

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from zlb.api.catalog.listing import JobEntry
+from zlb.api.catalog.listing import CatalogEntry
 from zlb.api.status_fields import format_submitted
 from zlb.core import humanize
 from zlb.core.job_summary import CANCELLED, Attempt, FailureGroup, JobSummary
@@ -17,7 +17,7 @@ from zlb.core.limits import SECOND
 RUNNING_SHOWN = 5
 
 
-def list_status_lines(entry: JobEntry, is_collectable: bool) -> list[str]:
+def list_status_lines(entry: CatalogEntry, is_collectable: bool) -> list[str]:
     """`is_collectable` says whether it is a detached job that this machine has submitted."""
     summary, line = entry.summary, entry.line
     assert summary is not None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 
-from zlb.api.catalog.listing import JobEntry
+from zlb.api.catalog.listing import CatalogEntry
 from zlb.api.status_fields import format_submitted, job_fields, roster_fields, summary_fields
 from zlb.cli.options.command import as_json
 from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
@@ -30,10 +30,10 @@ NOTHING = "-"
 
 def jobs_lines(lines: Sequence[JobLine]) -> list[str]:
     """The table of searches in `zlb top`."""
-    return entries_lines([JobEntry(line, is_tracked=True) for line in lines], None)
+    return entries_lines([CatalogEntry(line, is_tracked=True) for line in lines], None)
 
 
-def entries_lines(entries: Sequence[JobEntry], width: int | None) -> list[str]:
+def entries_lines(entries: Sequence[CatalogEntry], width: int | None) -> list[str]:
     """Open jobs come first. In each half, commands and maps come before searches, and the newest first."""
     newest_first = reversed(entries)
     ordered = sorted(newest_first, key=lambda entry: (not entry.is_open, entry.summary is None))
@@ -48,7 +48,7 @@ def entries_lines(entries: Sequence[JobEntry], width: int | None) -> list[str]:
     return humanize.table(tuple(columns), rows)
 
 
-def _job_row(entry: JobEntry) -> tuple[str, ...]:
+def _job_row(entry: CatalogEntry) -> tuple[str, ...]:
     line = entry.line
     done = humanize.share(line.done, line.size) if line.size else humanize.number(line.done)
     hits = humanize.number(line.hits) if entry.summary is None else ""
@@ -60,7 +60,7 @@ def _job_row(entry: JobEntry) -> tuple[str, ...]:
     return line.job, _describe_status(entry), done, hits, priority, machine, submitted, describe_title(entry)
 
 
-def describe_title(entry: JobEntry) -> str:
+def describe_title(entry: CatalogEntry) -> str:
     """Return the job's name, or else its command or function."""
     summary = entry.summary
     if summary is not None and summary.kind == "commands":
@@ -68,7 +68,7 @@ def describe_title(entry: JobEntry) -> str:
     return humanize.text(entry.name or entry.line.name)
 
 
-def _describe_status(entry: JobEntry) -> str:
+def _describe_status(entry: CatalogEntry) -> str:
     failed = entry.summary.progress.failed if entry.summary else 0
     words = [entry.line.status.value]
     if entry.is_stale and entry.is_open:
@@ -174,7 +174,7 @@ def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     return found
 
 
-def entry_json(entry: JobEntry, request: SearchRequest | None = None) -> str:
+def entry_json(entry: CatalogEntry, request: SearchRequest | None = None) -> str:
     """A job as one JSON object; a search with what was asked for, if given."""
     if entry.summary is not None:
         return as_json(summary_fields(entry.summary) | {"uncollected": entry.is_uncollected})

@@ -43,7 +43,7 @@ class SpotCheckResult(NamedTuple):
     """The other authors of the block that have passed."""
 
 
-class _Reported(Struct):
+class _LeaseReport(Struct):
     """What a worker has reported of one lease so far."""
 
     spans: IntervalSet = field(default_factory=IntervalSet)
@@ -76,7 +76,7 @@ class SpotChecks:
 
     def __init__(self, sample_checker: SampleChecker, rng: random.Random) -> None:
         self._sample_checker, self._rng = sample_checker, rng
-        self._reported: dict[LeaseId, _Reported] = {}
+        self._reported: dict[LeaseId, _LeaseReport] = {}
         self._checks: dict[int, _SpotCheck] = {}
         self._next_number = 0
 
@@ -102,7 +102,7 @@ class SpotChecks:
         author: NodeId | None = None,
     ) -> None:
         """Remember what `author`, or else its worker, has searched of `lease`, until `end_lease`."""
-        reported = self._reported.setdefault(lease.id, _Reported())
+        reported = self._reported.setdefault(lease.id, _LeaseReport())
         for span in spans:
             reported.spans.add(*span)
         reported.samples += samples
@@ -171,7 +171,7 @@ class SpotChecks:
             check.again, check.samples_again, check.hits_again = None, set(), set()
             check.authors_again = {}
 
-    def _start(self, lease: Lease, reported: _Reported) -> None:
+    def _start(self, lease: Lease, reported: _LeaseReport) -> None:
         pattern = lease.sample_request.dense
         assert pattern is not None, "only leases with dense samples are remembered"
         start, stop = self._draw_block(reported.spans)
