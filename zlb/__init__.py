@@ -9,12 +9,12 @@ from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
+    from zlb.api.checkpoints import read_checkpoint
     from zlb.api.detached_job import DetachedJob
     from zlb.api.grid import Grid
     from zlb.api.pool import Pool
     from zlb.calls.future import Future
     from zlb.calls.input_files import File
-    from zlb.calls.map.checkpoint.reader import read_checkpoint
     from zlb.calls.named_tasks import task
     from zlb.calls.shared import Shared
     from zlb.core.errors import ZlbError
@@ -57,7 +57,7 @@ _HOMES = {
     "WorkerLost": "zlb.core.grid_errors",
     "ZlbError": "zlb.core.errors",
     "kernel": "zlb.kernels.function_kernel",
-    "read_checkpoint": "zlb.calls.map.checkpoint.reader",
+    "read_checkpoint": "zlb.api.checkpoints",
     "task": "zlb.calls.named_tasks",
 }
 

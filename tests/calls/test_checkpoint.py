@@ -388,7 +388,7 @@ def test_a_checkpoint_that_vanishes_during_the_run_is_written_again(grid, caplog
 def test_a_read_only_lookup_changes_nothing(grid):
     def look_up(function):
         checkpoint = map_checkpoint.MapCheckpoint(
-            "sweep.db", "error", {"the function": function}, is_read_only=True
+            "sweep.db", "error", map_checkpoint.MapCode({"the function": function}), is_read_only=True
         )
         with closing(SimpleNamespace(close=checkpoint.discard)):
             return [hit and hit.value for hit in checkpoint.find(0, [(-1,), (-2,)])]

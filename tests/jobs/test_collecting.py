@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 from zlb.calls.map.checkpoint.journal_tables import open_to_read, read_summary
 from zlb.jobs.control import start_child_runner
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.submitter.collected import find_uncollected
+from zlb.jobs.submitter.collected import Collected, find_uncollected
 from zlb.jobs.submitter.collection import Collection
 
 pytestmark = pytest.mark.slow
@@ -27,17 +27,17 @@ def test_collecting_that_is_interrupted_after_each_item_writes_everything_once(d
             with open(name, "a") as file:
                 file.write("same\n")
 
-    add_delivery, seen = Collection._add_delivery, set()
+    add_delivery, seen = Collected.add_delivery, set()
 
-    def interrupt_once(self, position, *arguments):
-        if position not in seen:
-            seen.add(position)
+    def interrupt_once(self, kept, *arguments):
+        if kept.numbers[0] not in seen:
+            seen.add(kept.numbers[0])
             Path("cut.txt").write_bytes(Path("cut.txt").read_bytes()[:-2])
             raise KeyboardInterrupt
-        add_delivery(self, position, *arguments)
+        add_delivery(self, kept, *arguments)
 
     Path("old.txt").write_text("start\n")
-    monkeypatch.setattr(Collection, "_add_delivery", interrupt_once)
+    monkeypatch.setattr(Collected, "add_delivery", interrupt_once)
     with zlb.Grid(1) as grid:
         job = grid.options(outputs="*.txt").map(write, range(2), detach=True)
     for _ in range(2):
@@ -58,10 +58,7 @@ def test_job_stands_for_its_checkpoint_until_collected_and_names_its_missing_dir
 ):
     checkpoint, work = tmp_path / "k.db", Path.cwd()
     words = "run", "--detach", "--checkpoint", str(checkpoint), "--return", "{}", "echo >{}", ":::", "a"
-    first = desk(*words).out.strip()
-    second = desk(*words)
-    assert f"{first} also uses" in second.err
-    folder = JobFolder.locate(desk.state_dir, second.out.strip())
+    folder = JobFolder.locate(desk.state_dir, desk(*words).out.strip())
     wait_until(lambda: not folder.read_summary().is_open)
     assert desk.status(str(checkpoint))["job"] == folder.job
     assert find_uncollected(desk.state_dir, tmp_path / "other.db") is None

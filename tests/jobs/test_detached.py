@@ -17,16 +17,18 @@ import pytest
 
 import zlb
 from tests.support.waiting import wait_until
+from zlb.calls.stored.inert_pickles import peek_results
+from zlb.core.job_phase import Waiting
 from zlb.jobs.folder import JobFolder, list_folders
-from zlb.jobs.keeper.inert_pickles import peek_errors
 
 pytestmark = pytest.mark.slow
-SUBMITS_WITHOUT_RUNNER = """
-import os, zlb, zlb.jobs.submitter.submission, tuning
-zlb.jobs.submitter.submission.start_runner = lambda folder: None
+SUBMITS = """
+import os, zlb, tuning
 def read(x):
-    return os.environ["CALLED"], os.environ["SAME"], tuning.SCALE
-print(zlb.Grid(1).map(read, [1], detach=True, checkpoint="c.db").id)
+    if not os.path.exists("ready"):
+        raise OSError("not yet")
+    return os.environ["CALLED"], tuning.SCALE, os.umask(0)
+print(zlb.Grid(1).map(read, [1], detach=True).id)
 """
 
 
@@ -51,7 +53,7 @@ def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_
     assert [Path(f"{name}.out").read_text() for name in "abc"] == ["a", "b", "c"]
     assert desk("run", *words).out == desk("result", job).out == "did a\ndid b\ndid c\n"
     assert sorted((tmp_path / "ran").read_text().split()) == ["a", "b", "b", "c"]
-    assert not (folder.path / "rows").exists()
+    assert not (folder.path / "rows-2").exists()
     assert "no item" in desk("retry", job, code=6).err
 
 
@@ -111,15 +113,13 @@ def test_job_that_does_not_fit_is_refused_and_leaves_nothing(desk):
     assert "zlb forget" in answer.err and not answer.out and not list_folders(desk.state_dir)
 
 
-def test_results_that_do_not_fit_stop_the_job_and_are_not_dropped(desk):
-    desk.environment["ZLB_KEEPER_BYTES"] = "15000000"
-    words = "-j1", "-k", "--return", "{}", "head -c 8000000 /dev/zero >{}; echo {}", ":::", "a", "b"
-    job, _ = detach(desk, *words)
-    answer = desk("wait", job, code=6)
-    assert answer.out == "a\n" and "zlb forget" in answer.err
-    del desk.environment["ZLB_KEEPER_BYTES"]
-    desk("retry", job)
-    assert desk("wait", job).out == "a\nb\n" and Path("b").stat().st_size == 8_000_000
+def test_keeper_without_room_waits_until_results_are_collected(desk):
+    desk.environment["ZLB_KEEPER_BYTES"] = "7000000"
+    words = "-j1", "-k", "--return", "{}", "head -c 8000000 /dev/zero >{}; echo {}", ":::", *"abcd"
+    job, folder = detach(desk, *words)
+    wait_until(lambda: folder.read_summary().phase == Waiting("room"))
+    assert folder.read_summary().progress.done < 4
+    assert desk("wait", job).out == "a\nb\nc\nd\n" and Path("d").stat().st_size == 8_000_000
 
 
 def test_map_takes_a_snapshot_of_its_arguments_and_files(desk):
@@ -201,28 +201,30 @@ def test_failures_are_found_without_loading_the_results(tmp_path):
 
     values = [Trap(), Local(collections.deque([1])), collections.OrderedDict(a=np.ones(3)), Names("ab"), None]
     packed = cloudpickle.dumps((values, {4: (pickle.dumps(KeyError()), "KeyError: 4\n")}, False), 5)
-    assert {index: error.__cause__.args for index, error in peek_errors(packed).items()} == {
+    assert {index: error.__cause__.args for index, error in peek_results(packed, True).errors.items()} == {
         4: ("KeyError: 4\n",)
     }
     assert not (tmp_path / "sprung").exists()
 
 
-def test_map_warns_about_variables_that_differ_from_those_at_its_submission(desk):
-    """The runner starts late and in another environment, as after a reboot."""
-    Path("tuning.py").write_text("import os\nSCALE = os.environ['IMPORTED']\nUNUSED = SCALE * 2\n")
-    Path("submit.py").write_text(SUBMITS_WITHOUT_RUNNER)
+def test_retry_from_another_terminal_has_the_environment_of_the_submission(desk):
+    Path("tuning.py").write_text("import os\nSCALE = os.environ['IMPORTED']\n")
+    Path("submit.py").write_text(SUBMITS)
 
-    def run(value, *words):
-        environment = desk.environment | {"SAME": "1", "CALLED": value, "IMPORTED": value}
+    def run(value, umask, *words):
+        environment = desk.environment | {"CALLED": value, "IMPORTED": value}
+        command = [sys.executable, *words]
         return subprocess.run(
-            [sys.executable, *words], env=environment, capture_output=True, text=True, check=True
+            command, env=environment, umask=umask, capture_output=True, text=True, check=True
         )
 
-    job = run("early", "submit.py").stdout.strip()
-    warnings = run("late", "-c", f"import zlb; zlb.Grid().job({job!r}).result()").stderr
-    assert "variable CALLED" in warnings and "tuning.SCALE has another value" in warnings
-    assert "SAME" not in warnings and "UNUSED" not in warnings
-    assert "CALLED" in run("early", "submit.py").stderr  # the checkpoint remembers it
+    job = run("early", 0o27, "submit.py").stdout.strip()
+    desk("wait", job, code=6)
+    Path("ready").touch()
+    later = run(
+        "late", 0o22, "-c", f"import zlb; job = zlb.Grid().job({job!r}); job.retry(); print(job.result())"
+    )
+    assert later.stdout == f"[('early', 'early', {0o27})]\n" and "another value" not in later.stderr
 
 
 def test_detached_map_has_the_members_of_every_job(desk):

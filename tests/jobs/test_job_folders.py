@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.journal_tables import open_journal_file
 from zlb.calls.map.journal import OTHER_CAUSES, Ending, Journal
+from zlb.calls.stored import result_store
+from zlb.calls.stored.formats import DeliveredFiles, Destination, KeptResults, SubmittedItem, encode_frame
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.job_phase import Failed, Waiting
@@ -23,10 +25,11 @@ from zlb.jobs import keeper_disk
 from zlb.jobs.control import control_job, sign_grant
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord
 from zlb.jobs.keeper.service import KeeperService
-from zlb.jobs.keeper.store import KeeperStore
 from zlb.jobs.recorder import describe_new_job
-from zlb.jobs.submitter.collected import Collected, SubmissionNote, SubmittedItem
+from zlb.jobs.records import SubmissionNote
+from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.collection import Collection
+from zlb.jobs.submitter.keeper_link import KeeperLink
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.attempts import CRASHED, RAISED, AttemptRecord
@@ -44,19 +47,20 @@ def folder(tmp_path):
     summary = describe_new_job("map", "train", keeper="lab")
     folder = JobFolder.locate(tmp_path, summary.job)
     folder.make()
-    folder.write_record(JobRecord(summary))
+    folder.write_record(JobRecord(summary, store_format=2))
     folder.change_control(lambda _: JobControl(grant=sign_grant(folder, KEEPER_KEY)))
     return folder
 
 
 def test_failed_item_runs_again_in_a_retry_but_not_after_a_crash(folder):
     def find_ended(round_number):
-        store = KeeperStore(folder, round_number, holds_commands=False)
+        store = result_store.KeptResultStore(folder.path, round_number, False, lambda: 1)
         ended = store.find_ended([0, 1, 2])
         store.discard()
         return ended
 
-    with closing(open_journal_file(folder.path / "journal.db", keeper_disk.SCHEMA)) as db, db:
+    with closing(open_journal_file(folder.path / "journal.db")) as db, db:
+        db.execute(result_store.SCHEMA[0])
         db.execute("INSERT INTO items VALUES (0, 0, 0), (1, 0, 1)")
     assert (find_ended(0), find_ended(1)) == ({0, 1}, {0})
 
@@ -154,7 +158,7 @@ def test_collecting_does_not_wait_for_a_keeper_after_a_revocation(folder, monkey
     record = GridRecord(grid.public, "laptop", revocation=sign_payload(revoked, grid.sign))
     change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)
     with closing(Collected(folder, is_new=True)) as collected:
-        collected.write_note(SubmissionNote("", "", 0, ""), 0)
+        collected.write_note(SubmissionNote(Destination("", 0), ""))
         collected.commit()
     monkeypatch.setattr(Collection, "_connect", fail)
     with closing(Collection(folder)) as collection, pytest.raises(Unreachable, match=f"{who} .*removed"):
@@ -164,25 +168,31 @@ def test_collecting_does_not_wait_for_a_keeper_after_a_revocation(folder, monkey
 def make_delivery(value, round_number):
     errors = {0: value} if isinstance(value, Exception) else {}
     results = pickle.dumps(([value], errors, {}))
-    return keeper_disk.KeptDelivery([0], round_number, list(errors), is_packed=False, results=results)
+    return KeptResults([0], round_number, list(errors), form="values", results=results)
 
 
 def collect_one_item(folder, monkeypatch, earlier, replies, deadline=None):
     """Follow a job whose item was collected as `earlier`. Its keeper gives these `replies`, or raises them."""
 
     def submit(function, *arguments):
-        future, reply = Future(), replies.pop(0)
+        future = Future()
+        if function is keeper_disk.delete_results:
+            future.set_result(None)
+            return future
+        reply = replies.pop(0)
         if reply is not NO_REPLY:
             (future.set_exception if isinstance(reply, Exception) else future.set_result)(reply)
         return future
 
     with closing(Collected(folder, is_new=True)) as collected:
-        collected.write_note(SubmissionNote(str(folder.path), "", 0, ""), 1)
+        collected.write_note(SubmissionNote(Destination(str(folder.path), 0), ""))
         collected.add_item(0, SubmittedItem())
-        collected.add_delivery(1, make_delivery(earlier, 0), "[]")
+        collected.add_delivery(make_delivery(earlier, 0), DeliveredFiles(), [0])
         collected.commit()
     monkeypatch.setattr("zlb.jobs.submitter.collection.RECONNECT_S", 0)
-    monkeypatch.setattr(Collection, "_connect", lambda self: SimpleNamespace(submit=submit))
+    monkeypatch.setattr(
+        Collection, "_connect", lambda self: KeeperLink(SimpleNamespace(submit=submit), "", folder.job)
+    )
     with closing(Collection(folder)) as collection:
         return [outcome.value for _, outcome in collection.follow(is_ordered=True, deadline=deadline)]
 
@@ -192,13 +202,13 @@ def make_page(folder, *deliveries, **changes):
     summary = replace(
         summary, progress=replace(summary.progress, total=1), **{"stored_phase": None} | changes
     )
-    return keeper_disk.DeliveryPage(summary, [(2, msgspec.msgpack.encode(one)) for one in deliveries])
+    return msgspec.msgpack.encode(summary), [(2, "result-2", encode_frame(one)) for one in deliveries]
 
 
 def test_failure_from_before_a_retry_is_not_reported_while_the_keeper_is_down(folder, monkeypatch):
     ended = {"state": "complete", "retries": 1}
     replies = [Unreachable("it reboots"), make_page(folder, make_delivery(7, 1), **ended)]
-    replies += [make_page(folder, **ended), None]
+    replies += [make_page(folder, **ended)]
     assert collect_one_item(folder, monkeypatch, KeyError(), replies) == [7]
 
 
@@ -214,7 +224,8 @@ def test_collecting_names_a_full_keeper_once_and_succeeds_although_its_copy_stay
     replies = [make_page(folder, stored_phase=Waiting("room"), detail="no room")] * 2 + [
         make_page(folder, state="complete")
     ]
-    replies.append(OSError(errno.ENOSPC, "No space left"))
+    replies += [[(b"", True)], OSError(errno.ENOSPC, "No space left")]  # the journal, and the release
+    folder.write_record(replace(folder.read_record(), keeper="lab"))
     assert collect_one_item(folder, monkeypatch, 7, replies) == [7]
     assert caplog.text.count("no room") == 1 and f"zlb forget {folder.job}" in caplog.text
 

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import os
+import logging
 import pickle
 from collections.abc import Generator, Iterator
 from concurrent.futures import CancelledError
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from zlb.api.grid import Grid
 from zlb.api.map_arguments import MapArguments
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.call_queue import Runner
 from zlb.calls.commands.endings import read_command_ending
-from zlb.calls.commands.halting import HaltingCalls
+from zlb.calls.commands.halting import HaltingCalls, make_map
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.running import CommandRows, CommandRun
 from zlb.calls.map.journal import ItemNote, Journal
@@ -26,14 +28,16 @@ from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.humanize import clip
+from zlb.core.humanize import clip, count, escape_controls
 from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_target import GridTarget, find_target
 
 if TYPE_CHECKING:
     from zlb.calls.commands.placement import DirectoryRunner
-    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.checkpoint.map_keys import MapCode
     from zlb.jobs.submitter.submission import Submission
+
+log = logging.getLogger("zlb")
 
 
 class CommandGrid(Grid):
@@ -41,7 +45,9 @@ class CommandGrid(Grid):
 
     _runs_commands = True
 
-    def __init__(self, target: GridTarget, run: CommandRun, on_live_output: OnOutput | None = None) -> None:
+    def __init__(
+        self, target: GridTarget, run: CommandRun, on_live_output: OnOutput | None = None, name: str = ""
+    ) -> None:
         options = run.options
         super().__init__(
             max_workers=options.jobs,
@@ -53,6 +59,7 @@ class CommandGrid(Grid):
         )
         self._run, self._on_live_output = run, on_live_output
         self._given_target = target
+        self._name = name
         self._rows = CommandRows(run, None)
         self._placement: DirectoryRunner | None = None
         self._map: MapCalls | None = None
@@ -109,7 +116,7 @@ class CommandGrid(Grid):
         from zlb.jobs.submitter.submission import Submission
 
         options = self._run.options
-        with Submission(self._find_target(), keeper, "commands") as submission:
+        with Submission(self._find_target(), keeper, "commands", self._name) as submission:
             self._rows = CommandRows(
                 self._run, None if submission.is_local_only else submission.require_directory
             )
@@ -117,20 +124,30 @@ class CommandGrid(Grid):
                 (self._rows.open(),), checkpoint=options.checkpoint, if_changed=options.if_changed
             )
             detached = self._describe_detached(self._rows.make_function(), given)
-            submission.submit(
-                detached._replace(
-                    rules=detached.rules._replace(halt=options.halt and tuple(options.halt)),
-                    note_item=lambda number, _: _note_item(number, self._rows.pending.pop(number)),
-                    report=pickle.dumps((self._run._replace(items=()), prints_json), 5),
-                )
+            request = detached.request._replace(
+                rules=replace(detached.request.rules, halt=options.halt),
+                note_item=lambda number, _: _note_item(number, self._rows.pending.pop(number)),
             )
+            scripts = self._run.plan.script_paths
+            submission.submit(
+                detached._replace(request=request, display=self._run.describe(prints_json), scripts=scripts)
+            )
+        if self._rows.problem_count:
+            problem = escape_controls(self._rows.first_problem)
+            log.warning("%s cannot run: %s", count(self._rows.problem_count, "item"), problem)
         return submission
 
     def list_unfinished(self) -> Iterator[tuple[int, Item]]:
         """Yield the number, from 1, and the item of each command that the checkpoint lacks. It is not changed."""
+        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+        from zlb.jobs.submitter.collected import find_uncollected
+
         options = self._run.options
         assert options.checkpoint is not None
-        checkpoint = self._load_checkpoint(options.checkpoint, options.if_changed, is_read_only=True)
+        code = self._describe_code()
+        checkpoint = MapCheckpoint(options.checkpoint, options.if_changed, code, is_read_only=True)
+        if job := find_uncollected(self._given_target.state_dir, options.checkpoint):
+            log.warning("some of these may be done already: zlb wait %s collects them", job.job)
         try:
             for number, arguments in enumerate(self._rows.open()):
                 (stored,) = checkpoint.find(number, [(arguments,)])
@@ -140,34 +157,19 @@ class CommandGrid(Grid):
         finally:
             checkpoint.discard()
 
-    def _load_checkpoint(
-        self, path: str | os.PathLike[str], if_changed: str, is_read_only: bool
-    ) -> MapCheckpoint:
-        from zlb.calls.map.checkpoint.map_checkpoint import CommandHooks, MapCheckpoint, list_code
+    # -- what differs from a grid of functions
+
+    def _describe_code(self, *_: object) -> MapCode:
+        from zlb.calls.map.checkpoint.map_keys import CommandHooks, MapCode, list_code
 
         function, parts = self._run.plan.list_code()
-        code = list_code(function, self._options, self._calls.program) | parts
         hooks = CommandHooks(
             self._rows.list_keys, self._rows.list_own_inputs, self._rows.list_common_inputs()
         )
-        return MapCheckpoint(path, if_changed, code, hooks, is_read_only)
-
-    # -- what differs from a grid of functions
-
-    @contextmanager
-    def _open_checkpoint(
-        self, path: str | os.PathLike[str] | None, if_changed: str, *_: object
-    ) -> Iterator[MapCheckpoint | None]:
-        checkpoint = None if path is None else self._load_checkpoint(path, if_changed, is_read_only=False)
-        try:
-            yield checkpoint
-        except BaseException:
-            if checkpoint:
-                checkpoint.discard()
-            raise
+        return MapCode(list_code(function, self._options, self._calls.program) | parts, hooks)
 
     def _open_journal(self, name: str) -> Journal:
-        summary = describe_new_job("commands", name)
+        summary = describe_new_job("commands", name, given_name=self._name)
         self.job_id = summary.job
         return Journal(
             summary,
@@ -176,8 +178,7 @@ class CommandGrid(Grid):
         )
 
     def _make_map(self, *arguments: Any) -> MapCalls:
-        rule = self._run.options.halt
-        self._map = HaltingCalls(rule, self._worker_limit, *arguments) if rule else MapCalls(*arguments)
+        self._map = make_map(self._run.options.halt, self._worker_limit, *arguments)
         return self._map
 
     def _find_target(self) -> GridTarget:

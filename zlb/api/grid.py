@@ -44,7 +44,9 @@ from zlb.wire.call_messages import RunSetup
 
 if TYPE_CHECKING:
     from zlb.api.detached_job import DetachedJob
+    from zlb.calls.client.check_rule import CheckRule
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.checkpoint.map_keys import MapCode
     from zlb.calls.map.journal import Journal
     from zlb.calls.named_tasks import NamedTask
     from zlb.feeds.feed import Feed
@@ -263,7 +265,7 @@ class Grid(Executor):
         given, order = given.prepare()
         if given.checkpoint is not None and options.wait is None:  # it is meant to last, and peers may reboot
             options = options._replace(wait=math.inf)
-        with self._open_checkpoint(given.checkpoint, given.if_changed, fn, given) as store:
+        with self._open_checkpoint(fn, given) as store:
             has_journal = store is not None or self._runs_commands
             spec = pack_map(self._calls, options._replace(measures_memory=has_journal), fn)
             source = MapInput(given.iterables, spec.name, store.find if store else None)
@@ -289,36 +291,32 @@ class Grid(Executor):
         given, order = given.prepare()
         numbers = sorted(range(len(order)), key=order.__getitem__) if order else None
         with Submission(self._find_target(), given.keeper, "map") as submission:
-            submission.submit(self._describe_detached(fn, given)._replace(numbers=numbers))
+            detached = self._describe_detached(fn, given)
+            submission.submit(detached._replace(request=detached.request._replace(numbers=numbers)))
+        submission.follow_start()
         if given.keeper is None and submission.keeper.node:
             log.warning("%s is kept by %s", submission.folder.job, submission.keeper.host)
         return DetachedJob(submission.folder)
 
     def _describe_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedMap:
-        from zlb.jobs.stored_map import RunRules
+        from zlb.calls.stored.formats import RunRules
+        from zlb.calls.stored.packer import MapRequest
         from zlb.jobs.submitter.submission import DetachedMap
-        from zlb.search.request import parse_call_verification
 
-        copies, share = parse_call_verification(self._options.verify) if self._options.verify else (1, 0.0)
-        if share and not self._uses_volunteers:
-            warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
+        check = self._read_check_rule()
         rules = RunRules(
             workers_max=self._worker_limit,
             uses_volunteers=self._uses_volunteers,
-            copies=copies,
-            spot_share=share if self._uses_volunteers else 0.0,
+            copies=check.copies,
+            spot_share=check.share,
             chunksize=given.chunksize,
         )
         return DetachedMap(
-            fn,
-            given.iterables,
-            self._options._replace(measures_memory=True),
-            self._calls.program,
-            rules,
+            MapRequest(fn, given.iterables, self._options, self._calls.program, rules),
+            partial(self._describe_code, fn, given),
             None if given.checkpoint is None else Path(given.checkpoint),
             given.if_changed,
-            lambda path, if_changed: self._open_checkpoint(path, if_changed, fn, given),
-            return_exceptions=given.return_exceptions,
+            given.return_exceptions,
         )
 
     def _open_journal(self, name: str) -> Journal:
@@ -341,27 +339,31 @@ class Grid(Executor):
         return job
 
     @contextmanager
-    def _open_checkpoint(
-        self, path: str | os.PathLike[str] | None, if_changed: str, function: object, given: MapArguments
-    ) -> Iterator[MapCheckpoint | None]:
+    def _open_checkpoint(self, function: object, given: MapArguments) -> Iterator[MapCheckpoint | None]:
         """The checkpoint stays open for the map, unless the block raises."""
-        if path is None:
+        if given.checkpoint is None:
             yield None
             return
-        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint, list_code
+        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+        from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing
 
         self._calls.check_open()
-        program = self._calls.program
-        force_large_checks()  # the results must belong to the values that the checkpoint records
-        code = list_code(function, self._options, program)
-        checkpoint = MapCheckpoint(
-            path, if_changed, code, version=given.version, program=program, key=given.key
-        )
+        collect_for_writing(Path(self._state_dir or default_state_dir()), Path(given.checkpoint))
+        checkpoint = MapCheckpoint(given.checkpoint, given.if_changed, self._describe_code(function, given))
         try:
             yield checkpoint
         except BaseException:
             checkpoint.discard()
             raise
+
+    def _describe_code(self, function: object, given: MapArguments) -> MapCode:
+        """`CommandGrid` has its own."""
+        from zlb.calls.map.checkpoint.map_keys import MapCode, list_code
+
+        program = self._calls.program
+        force_large_checks()  # the results must belong to the values that the checkpoint records
+        parts = list_code(function, self._options, program)
+        return MapCode(parts, version=given.version, program=program, key=given.key)
 
     def options(
         self,
@@ -569,6 +571,7 @@ class Grid(Executor):
                     self._uses_volunteers,
                     wait_s=self._options.wait or 0,
                     follow_order=partial(follow_order, target.state_dir),
+                    takes_any_python=self._runs_commands,
                 )
             except (Refused, Unreachable) as error:
                 # Named trackers have answered already, or they would not be known as trackers.
@@ -589,22 +592,25 @@ class Grid(Executor):
 
     def _add_check(self) -> Options:
         """Return the options with what `verify` means for a function. Raise `ValueError`."""
-        from zlb.calls.client.verification import Check
+        rule = self._read_check_rule()
+        self._calls.check_open()
+        check = rule.open_check(self._calls)
+        if check is None and rule.share:
+            warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
+        return self._options._replace(check=check)
+
+    def _read_check_rule(self) -> CheckRule:
+        """Raise `ValueError`."""
+        from zlb.calls.client.check_rule import CheckRule
         from zlb.search.request import parse_call_verification
 
-        copies, share = parse_call_verification(self._options.verify or "")
-        self._calls.check_open()
-        referee = self._calls.find_referee()
-        if referee is None and copies > 1:
-            raise ValueError(
-                f"verify=quorum:{copies} needs peers on {copies} machines, but this grid has no peers"
-            )
-        if referee is None or not (copies > 1 or (share and self._uses_volunteers)):
-            if share:
-                warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
-            return self._options
-        self._calls.open_output_writer()
-        return self._options._replace(check=Check(referee, copies, share))
+        if self._options.verify is None:
+            return CheckRule()
+        copies, share = parse_call_verification(self._options.verify)
+        if share and not self._uses_volunteers:
+            warn_once("spot", SPOT_WITHOUT_VOLUNTEERS)
+            return CheckRule()
+        return CheckRule(copies, share)
 
     def _find_target(self) -> GridTarget:
         """Find out where this grid is, once."""

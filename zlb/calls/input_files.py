@@ -13,7 +13,6 @@ import pickle
 import stat
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path, PurePath
@@ -75,15 +74,6 @@ class File(os.PathLike[str]):
         name = place_path(name)
         return self.name in (name, *_list_parents(name)) or not (self.name or split_anchor(name)[0])
 
-    def renew(self, old: FileSnapshot, written: Collection[str]) -> FileSnapshot:
-        """Return a new snapshot if it differs from `old` only in the files `written`; otherwise `old`."""
-        if any(map(self.includes, written)):
-            written = list(map(place_path, written))
-            with suppress(OSError):  # then it has changed in other ways too
-                if (new := self.snapshot()).sign_others(written) == old.sign_others(written):
-                    return new
-        return old
-
     def __fspath__(self) -> str:
         return self.path
 
@@ -104,6 +94,20 @@ class File(os.PathLike[str]):
             return object.__new__, (File,), vars(self)
         found.append(self)
         return Path, (self.name,)
+
+
+def locate_file(file: File) -> str:
+    """Return the absolute path that it had when it was made."""
+    return file._absolute
+
+
+def restore_file(absolute: str, name: str, writable: bool) -> File:
+    """Return a file that another process has described. It need not exist any more."""
+    file = File.__new__(File)
+    file.path = file._absolute = absolute
+    file.name = name
+    file.writable = writable
+    return file
 
 
 def open_placed(path: str, writable: bool = False) -> File:
@@ -195,7 +199,7 @@ class FileSnapshot:
     def __init__(
         self,
         found: Sequence[tuple[str, str, os.stat_result]],
-        signature: Sequence[tuple[str, object]],
+        signature: Sequence[tuple[str, tuple[int, ...]]],
         writable: bool,
     ) -> None:
         self._found, self.signature, self._writable = found, signature, writable
@@ -249,7 +253,7 @@ class FileSnapshot:
         """Yield the name of each file and directory in a call, and what it is on this machine."""
         return ((name, _Origin(path, status)) for path, name, status in self._found)
 
-    def sign_others(self, names: Collection[str]) -> list[tuple[str, object]]:
+    def sign_others(self, names: Collection[str]) -> list[tuple[str, tuple[int, ...]]]:
         """Return the signature without these files, and without directories, which change with their entries."""
         others = {name for _, name, status in self._found if stat.S_ISREG(status.st_mode)}.difference(names)
         return [pair for pair in self.signature if pair[0] in others]

@@ -676,7 +676,9 @@ JOBS_LISTED_MAX = 64
 """The jobs that a peer lists in one message. Each takes up to 10 KiB."""
 RUNNING_ITEMS_MAX = 32
 JOB_WARNINGS_MAX = 8
-"""Warnings in the summary of a detached job, which has to fit a message. `zlb wait` prints all of them."""
+"""Warnings in the summary of a detached job, which has to fit a message. `zlb wait` prints more."""
+JOB_WARNINGS_KEPT_MAX = 100
+"""Warnings of a detached job that each later `zlb wait` repeats."""
 FAILURE_GROUPS_MAX = 16
 """What the summary of a job names. It is written twice a second."""
 JOB_PIECE_BYTES = 4 << 20
@@ -684,6 +686,9 @@ JOB_PIECE_BYTES = 4 << 20
 KEEPER_BYTES_MAX = 50 << 30
 KEEPER_FREE_BYTES_MIN = 256 << 20
 """What a keeper stores for all jobs by default, and how much of its disk it always leaves free."""
+REPLACEABLE_BYTES_MAX = 1 << 30
+"""How much of the files that its outputs will replace a detached job reads at its submission, which takes a second or
+two. Further files count as unchanged only while their times are."""
 KEEPER_CALL_DEPTH = 16
 """The nesting depth whose slots the calls to a keeper's disk use. No program nests that deeply."""
 RUNNER_CRASHES_MAX = 5

@@ -1,17 +1,19 @@
 """Maps and `zlb run` as jobs: their records, the commands' access to them, and detaching. Read `folder.py` first.
 
 ```
- SUBMITTER                                    KEEPER
- submission ── calls of keeper_disk ────────► the job's folder ◄── keeper_service, in the peer, starts the runner
-     │  writes a stored_map                         │ stored_map
-     ▼                                              ▼
- collected                                     runner ── MapCalls ── calls, under the grant ──► any peers
-     ▲                                              │
-     │                                              ▼
- collection ◄─ calls of keeper_disk ────────── keeper_store, with the journal
- lookup ◄───── JOB_REQUEST, JOB_REPLY ───────► keeper_service
+ submitter/                                      on the keeper
+ submission ──── calls of keeper_disk ────────► the job's folder ◄── keeper/service, in the peer, starts the runner
+     │                                                 │
+     ▼                                                 ▼
+ collected                                        runner ── calls, under the grant ──► any peers
+     ▲                                                 │
+     │                                                 ▼
+ collection ◄─── calls of keeper_disk ────────── pages of results, and the journal
+
+ views/, on any machine ◄── JOB_REQUEST, JOB_REPLY ──► keeper/service
 ```
 
-A keeper loads neither the function nor its arguments or results. It sends the bytes that the submitter would have sent,
-and stores what comes back. So it needs none of the program's packages, and workers cannot tell the difference.
+The rules of a map are in `calls/stored/`, and those of a job's life in `protocols/jobs/`. This package moves the bytes.
+`runner` and `keeper_disk` run on the keeper too, but other releases know them by these names. `format_1` reads what
+release 0.4.0 has stored.
 """

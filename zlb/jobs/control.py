@@ -11,13 +11,17 @@ import threading
 import time
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
+import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
+from zlb.drivers.system.private_files import read_umask
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobFolder
 from zlb.membership.grid_membership import find_grid
@@ -26,7 +30,23 @@ from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import JobGrant
 
+ENVIRONMENT = "environment"
+
 log = logging.getLogger("zlb")
+
+
+class RunnerEnvironment(Struct, array_like=True):
+    """The process of a submitter whose own cores run its job. Each runner is given the same, whoever starts it."""
+
+    python: bytes
+    variables: dict[bytes, bytes]
+    umask: int
+
+
+def capture_environment() -> bytes:
+    """Return the contents of the file `ENVIRONMENT`."""
+    variables = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
+    return msgspec.msgpack.encode(RunnerEnvironment(os.fsencode(sys.executable), variables, read_umask()))
 
 
 def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
@@ -70,7 +90,7 @@ def forget_copy(folder: JobFolder) -> None:
         from zlb.jobs.submitter.collected import Collected
 
         with suppress(OSError, sqlite3.Error), closing(Collected(folder)) as collected:  # it is gone already
-            if token := collected.read_note()[0].token:
+            if token := collected.read_note().token:
                 os.rmdir(token)
     folder.remove()
 
@@ -112,6 +132,26 @@ def start_runner(folder: JobFolder) -> None:
 
 
 def _start(folder: JobFolder, options: list[str], stdin: int) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-P", "-m", "zlb.jobs.runner", os.fspath(folder.path), *options]
+    python, inherited = _read_environment(folder)
+    command = [python, "-P", "-m", "zlb.jobs.runner", os.fspath(folder.path), *options]
     with (folder.path / "log").open("ab") as output:
-        return start_detached(command, stdin=stdin, stdout=output, stderr=output, cwd=folder.state_dir)
+        return start_detached(
+            command, stdin=stdin, stdout=output, stderr=output, cwd=folder.state_dir, **inherited
+        )
+
+
+def _read_environment(folder: JobFolder) -> tuple[str, dict[str, Any]]:
+    """Return the runner's interpreter, and further arguments of `Popen`."""
+    try:
+        stored = msgspec.msgpack.decode((folder.path / ENVIRONMENT).read_bytes(), type=RunnerEnvironment)
+    except FileNotFoundError:  # its items run on peers, or it is of format 1
+        return sys.executable, {}
+    except msgspec.MsgspecError as error:
+        raise OSError(f"{folder.path / ENVIRONMENT} is damaged: {error}") from None
+    python = os.fsdecode(stored.python)
+    if not os.path.exists(python):
+        raise OSError(
+            f"{python}, with which {folder.job} was submitted, is gone: restore it, or submit the job again"
+        )
+    variables = {os.fsdecode(name): os.fsdecode(value) for name, value in stored.variables.items()}
+    return python, {"env": variables, "umask": stored.umask}

@@ -4,10 +4,11 @@
     control.json   what people want of it; written by the commands and by a keeper's peer
     summary        how far it has come; written by the process that runs it, which also holds `lock`
     journal.db     its attempts, unless they are in its checkpoint
+    warnings.json  on the submitter of a detached job: the warnings that were collected, or that collecting has caused
 
 Processes meet only through these files, and each replaces a file atomically. So a job looks the same to the commands
 whether its process is a script, a keeper's runner, or dead. A detached job has further files: see `keeper_disk.py` for
-the keeper's, and `collected.py` for the submitter's.
+the keeper's, and `submitter/collected.py` for the submitter's.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, TypeVar
@@ -27,17 +28,26 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
+from zlb.core.humanize import clip
 from zlb.core.job_phase import Failed
 from zlb.core.job_summary import JobSummary
-from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, KEEPER_FREE_BYTES_MIN
+from zlb.core.limits import (
+    JOB_RECORDS_BYTES_MAX,
+    JOB_RECORDS_MAX,
+    JOB_WARNINGS_KEPT_MAX,
+    JOB_WARNINGS_MAX,
+    KEEPER_FREE_BYTES_MIN,
+)
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.drivers.system.durable_files import move_into_place, replace_file
 from zlb.drivers.system.locks import claim_file, lock_folder
 from zlb.protocols.jobs.life import JobControl, find_current
 
-FORMAT = StoredFormat("job folder", 1)
+FORMAT = StoredFormat("job folder", 2)
 JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
 JOBS = "jobs"
+COLLECTED = "collected.db"
+WARNINGS = "warnings.json"
 LOCK_RETRY_S = 0.02
 ABANDONED_S = 24 * 3600
 
@@ -45,6 +55,8 @@ T = TypeVar("T")
 
 
 class JobRecord(Struct, frozen=True):
+    """What a job is. It is stored as `job.json`, so fields are only appended."""
+
     first_summary: JobSummary
     submitter: str = ""
     """The fingerprint in the node ids of the machine that has submitted it; empty outside a grid."""
@@ -56,6 +68,12 @@ class JobRecord(Struct, frozen=True):
     """In the submitter's copy of a detached job: the fingerprint of its keeper, unless that is this machine."""
     endpoints: tuple[str, ...] = ()
     """In that copy too: the peers or trackers that the submitter was told to use. Its grid may not know them."""
+    store_format: int = 1
+    """The format of a detached job's folder on its keeper."""
+
+    @property
+    def began_wall_ns(self) -> int:
+        return self.first_summary.progress.began_wall_ns
 
     @property
     def is_detached(self) -> bool:
@@ -81,7 +99,7 @@ class JobFolder:
 
     def is_collected_here(self) -> bool:
         """Return whether it is a detached job that this machine has submitted."""
-        return self.exists() and (self.path / "collected.db").exists()
+        return self.exists() and (self.path / COLLECTED).exists()
 
     def make(self) -> None:
         """Create the empty folder. It is not a job until it has a record."""
@@ -90,7 +108,10 @@ class JobFolder:
         self.path.mkdir(0o700, exist_ok=True)
 
     def write_record(self, record: JobRecord, is_durable: bool = True) -> None:
-        self._write("job.json", FORMAT.encode_json(record), is_durable)
+        """Release 0.4.0 can read the folder unless it has a keeper's files of format 2, or a submitter's copy."""
+        is_new = record.store_format > 1 or bool(record.keeper)
+        stored = FORMAT if is_new else FORMAT._replace(version=1)
+        self._write("job.json", stored.encode_json(record), is_durable)
 
     def read_record(self) -> JobRecord:
         text = (self.path / "job.json").read_bytes()
@@ -120,6 +141,8 @@ class JobFolder:
             summary = msgspec.msgpack.decode((self.path / "summary").read_bytes(), type=JobSummary)
         except (FileNotFoundError, msgspec.MsgspecError):  # not written yet, or lost in a power failure
             summary = record.first_summary
+        if record.is_detached:
+            summary = self.add_local_warnings(summary)
         if record.keeper:
             return summary
         if record.is_detached:
@@ -127,6 +150,25 @@ class JobFolder:
         if summary.is_open and not is_alive:
             return mark_ended_early(summary)
         return summary
+
+    def read_warnings(self) -> list[str]:
+        try:
+            text = (self.path / WARNINGS).read_bytes()
+        except FileNotFoundError:
+            return []
+        return self._decode(WARNINGS, lambda: msgspec.json.decode(text, type=list[str]))
+
+    def add_warnings(self, texts: Iterable[str]) -> None:
+        """Only the process that is collecting may call this."""
+        known = self.read_warnings()
+        merged = list(dict.fromkeys([*known, *map(clip, texts)]))[:JOB_WARNINGS_KEPT_MAX]
+        if merged != known:
+            self._write(WARNINGS, msgspec.json.encode(merged), is_durable=True)
+
+    def add_local_warnings(self, summary: JobSummary) -> JobSummary:
+        """Return a keeper's summary with the warnings that only the submitter knows."""
+        merged = dict.fromkeys([*summary.warnings, *self.read_warnings()])
+        return replace(summary, warnings=tuple(merged)[:JOB_WARNINGS_MAX])
 
     def is_disk_full(self) -> bool:
         """Return whether a keeper may store nothing more here."""
@@ -202,6 +244,18 @@ def list_folders(state_dir: Path) -> list[JobFolder]:
     return [folder for _, folder in sorted(found, key=lambda pair: pair[0])]
 
 
+def list_jobs_of(state_dir: Path, checkpoint: Path) -> list[JobFolder]:
+    """Return the folders of the jobs that have used a checkpoint, the oldest first."""
+    path = os.path.realpath(checkpoint)
+    jobs = []
+    for folder in list_folders(state_dir):
+        with suppress(OSError, ZlbError):  # it is being stored or deleted
+            record = folder.read_record()
+            if record.checkpoint and os.path.realpath(record.checkpoint) == path:
+                jobs.append((record.began_wall_ns, folder))
+    return [folder for _, folder in sorted(jobs, key=lambda pair: pair[0])]
+
+
 def prune_records(state_dir: Path) -> None:
     """Delete the oldest records beyond the limits. Jobs that run, or still hold results, are not records yet."""
     count = size = 0
@@ -224,6 +278,7 @@ def _remove_if_abandoned(folder: JobFolder) -> None:
 
 
 def _is_only_record(folder: JobFolder) -> bool:
-    return not folder.has_runner() and (
-        not folder.read_record().is_detached or folder.read_control().is_released
-    )
+    """What was collected here may be the last copy, which only `zlb forget` deletes."""
+    if folder.has_runner() or folder.is_collected_here():
+        return False
+    return not folder.read_record().is_detached or folder.read_control().is_released

@@ -1,4 +1,4 @@
-"""How a command reaches the machines that keep jobs: requests to any peer, and calls to one keeper."""
+"""How a command reaches the machines that keep jobs: by requests to any peer."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar
 
 from zlb.core import humanize
 from zlb.core.effects import Effect
@@ -16,12 +16,13 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
-from zlb.core.limits import KEEPER_CALL_DEPTH
+from zlb.core.job_phase import Waiting
+from zlb.core.job_summary import JobSummary
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
-from zlb.wire.job_messages import JobReply
+from zlb.wire.job_messages import ControlRun, JobReply, ListRuns
 
 CONNECT_S = 3.0
 """If no peer has answered by then, none is there."""
@@ -40,6 +41,7 @@ class JobPeers:
     def __init__(self, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
         bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints))
         self.machine = find_machine(bus.me)
+        self._keys = bus.keys
         self._node = JobAsker(bus.me, time.time_ns(), endpoints, random.Random())
         self._replies: dict[int, Future[JobReply]] = {}
         self._reactor = Reactor(self._node, bus, self._on_event)
@@ -103,6 +105,28 @@ class JobPeers:
                 replies[node] = reply.result()
         return replies
 
+    def wake(self, machine: str, job: str) -> NodeId:
+        """Make a keeper look at a job that has no runner. Return its peer. Raise `Unreachable`."""
+        found = self.discover(machine)
+        if not found:
+            raise Unreachable(f"the keeper of {job} does not answer")
+        if self.read_summary(found[0], job).phase == Waiting("runner"):
+            self.ask_each(found[:1], ControlRun(job, "resume"))  # a refusal means that it has just ended
+        return found[0]
+
+    def read_summary(self, node: NodeId, job: str) -> JobSummary:
+        """Raise `Unreachable`, also if the peer has no such job."""
+        for summary in self.ask(node, ListRuns(job)).jobs:
+            return summary
+        raise Unreachable(f"{humanize.shorten(node)} does not have {job}")
+
+    def is_owners_key(self, key: bytes) -> bool:
+        """Return whether a linked peer's certificate gives that signing key to one of the owner's machines."""
+        keys = self._keys
+        return keys is not None and self._in_thread(
+            lambda: keys.rules.is_owners_signer(key, int(time.time()))
+        )
+
     def _on_event(self, event: Event) -> None:
         if isinstance(event, JobAnswered) and (reply := self._replies.get(event.reply.number)):
             reply.set_result(event.reply)
@@ -116,54 +140,3 @@ class JobPeers:
 
         self._reactor.call(step)
         return result.result(REPLY_S)
-
-
-class KeeperCalls:
-    """Runs the functions of `keeper_disk` for one job. This class is for a keeper that is this machine."""
-
-    def __init__(self, keeper_state_dir: str, job: str) -> None:
-        self._place = keeper_state_dir, job
-
-    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
-        """The function gets the keeper's state directory and the job before `arguments`."""
-        return self.submit_plain(function, *self._place, *arguments)
-
-    def submit_plain(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
-        future: Future[T] = Future()
-        future.set_result(function(*arguments))
-        return future
-
-    def close(self) -> None:
-        """Stop the calls that are under way."""
-
-
-class RemoteKeeperCalls(KeeperCalls):
-    """The calls take slots at a nesting depth of their own, so they never wait behind the job's items."""
-
-    def __init__(
-        self, keeper_state_dir: str, job: str, machine: str, endpoints: Sequence[Endpoint], state_dir: Path
-    ) -> None:
-        from zlb.calls.client.call_queue import CallQueue
-        from zlb.calls.program.environment import NamedVariables
-        from zlb.calls.program.program_tracker import ProgramTracker
-        from zlb.calls.runners.peer_runner import PeerRunner
-        from zlb.wire.call_messages import RunSetup
-
-        super().__init__(keeper_state_dir, job)
-        program = ProgramTracker(RunSetup(depth=KEEPER_CALL_DEPTH), None, None, NamedVariables(None, False))
-        self._queue = CallQueue(
-            partial(PeerRunner, tuple(endpoints), state_dir, only_machine=machine), program
-        )
-
-    def submit_plain(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
-        """Raise `Unreachable` or `Refused`."""
-        from zlb.calls.client.call_queue import DEFAULT_OPTIONS
-        from zlb.calls.client.single_call import SingleCall
-
-        future = SingleCall(self._queue, DEFAULT_OPTIONS, function, arguments, {}).future
-        # Callers report the first failure and drop the calls behind it, which must not be logged as unread.
-        future.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
-        return future
-
-    def close(self) -> None:
-        self._queue.shutdown(wait=True, cancel_waiting=True, cancel_running=True)

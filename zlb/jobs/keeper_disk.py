@@ -3,10 +3,14 @@
 A keeper runs its submitters' functions unconfined, so this needs no further permission and no transfer of its own.
 Each function may be repeated, because a call runs again if its peer restarts.
 
-Besides the files of `folder.py` and `stored_map.py`, the keeper's folder of a job has:
+**This module's name, and those of its functions, are part of the protocol**: other releases call them. They take and
+return only built-in values, in which records travel encoded. The last two functions serve folders of format 1.
 
-    journal.db    the journal, and the tables of `SCHEMA`
-    result-N      results that are large, or that contain output files
+Besides the files of `folder.py` and `calls/stored/map_files.py`, the keeper's folder of a job has:
+
+    journal.db    the journal, and the tables of `calls/stored/result_store.py`
+    result-N      pages of deliveries, large results and output files, until they are collected
+    environment   if the job runs on the submitter's own cores: see `control.py`
     log           what its runners have printed
 """
 
@@ -17,75 +21,50 @@ import os
 import re
 import shutil
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
-from zlb.calls.map.checkpoint.journal_tables import open_to_read
+from zlb.calls.stored.result_store import JOURNAL, read_pages
+from zlb.calls.worker.pickling import CallOnLoad
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.job_summary import Attempt, JobSummary
+from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_BYTES_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.system.durable_files import sync_file, sync_folder
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
 from zlb.jobs.folder import JobFolder, JobRecord, list_folders, prune_records
-from zlb.membership.bans import Ban
 from zlb.protocols.jobs.life import JobControl
 
 LIMIT_VARIABLE = "ZLB_KEEPER_BYTES"
-DATA_FILE = re.compile(r"plan|rows|blobs|blob-\d+|result-\w+")
-DELIVERIES_PER_PAGE = 2_000
-SCHEMA = (
-    "CREATE TABLE deliveries (position INTEGER PRIMARY KEY, record BLOB NOT NULL)",
-    # The items that have ended, and in which round: see `KeptDelivery`.
-    "CREATE TABLE items (number INTEGER PRIMARY KEY, round INTEGER, has_failed INTEGER)",
-)
-
-
-class KeptDelivery(Struct, array_like=True):
-    """What has come of one batch. Without `numbers` it is a `notice` of the runner's, or a `ban`."""
-
-    numbers: list[int]
-    round: int = 0
-    """How many times the job had been retried."""
-    failed: list[int] = []
-    """Indexes into `numbers`."""
-    peer: str = ""
-    is_packed: bool = True
-    """Whether `results` are as a worker has packed them. Otherwise they are a pickle of the values and errors."""
-    results: bytes = b""
-    results_file: str = ""
-    """Has the results instead, if they are large."""
-    has_buffers: bool = False
-    """Whether packed results are a container with buffers, rather than a pickle."""
-    files: str = ""
-    """The name of the file with the batch's output files."""
-    has_failed_files: bool = False
-    notice: str = ""
-    attempts: list[Attempt] = []
-    """For the submitter's checkpoint, without the output of those that have succeeded."""
-    shared_outputs: list[str] = []
-    """Set by the submitter: those of its files that other items write too."""
-    ban: Ban | None = None
-
-
-class DeliveryPage(NamedTuple):
-    summary: JobSummary
-    """As it was before the deliveries were read."""
-    deliveries: list[tuple[int, bytes]]
+RESULT_FILE = re.compile(r"result-\w+")
+DATA_FILE = re.compile(rf"(plan|rows)(-2)?|blobs|blob-\d+|environment|{RESULT_FILE.pattern}")
 
 
 def measure_room(state_dir: Path) -> int:
-    """Return how many more bytes this machine keeps for jobs. Raise `OSError`, or `ZlbError` for an invalid limit."""
+    """Return how many more bytes this machine keeps for jobs. Raise `OSError`, or `ZlbError` for an invalid limit.
+
+    What was collected here is the user's, and does not count towards the limit.
+    """
     text = os.environ.get(LIMIT_VARIABLE, str(KEEPER_BYTES_MAX))
     if not (text.isascii() and text.isdigit()):
         raise ZlbError(f"{LIMIT_VARIABLE} must be a number of bytes, not {text!r}", ExitCode.USAGE)
-    used = sum(folder.measure() for folder in list_folders(state_dir))
+    used = sum(_measure_kept(folder) for folder in list_folders(state_dir))
     free = shutil.disk_usage(state_dir).free
     return max(0, min(int(text) - used, free - KEEPER_FREE_BYTES_MIN))
+
+
+def _measure_kept(folder: JobFolder) -> int:
+    size = 0
+    with suppress(FileNotFoundError), os.scandir(folder.path) as entries:
+        for entry in entries:
+            with suppress(FileNotFoundError):  # it has just been collected
+                if DATA_FILE.fullmatch(entry.name):
+                    size += entry.stat().st_size
+    return size
 
 
 def explain_full(room: int) -> str:
@@ -109,7 +88,7 @@ def write_pieces(state_dir: str, job: str, pieces: list[tuple[str, int, bytes]])
     if folder.is_disk_full():  # another job has taken the room
         raise OSError(errno.ENOSPC, explain_full(0))
     for name, offset, data in pieces:
-        descriptor = os.open(_locate_data(folder, name), os.O_WRONLY | os.O_CREAT | O_BINARY, 0o600)
+        descriptor = os.open(_locate(folder, name, DATA_FILE), os.O_WRONLY | os.O_CREAT | O_BINARY, 0o600)
         try:
             pwrite(descriptor, data, offset)
             sync_file(descriptor)
@@ -117,37 +96,23 @@ def write_pieces(state_dir: str, job: str, pieces: list[tuple[str, int, bytes]])
             os.close(descriptor)
 
 
-def commit_job(state_dir: str, job: str, record: JobRecord, control: JobControl) -> None:
+def commit_records(state_dir: str, job: str, record: bytes, control: bytes) -> None:
     """Make the folder a job. From then on it survives a power failure."""
-    folder = JobFolder.locate(Path(state_dir), job)
-    if not folder.exists():
-        folder.change_control(lambda _: control)
-        folder.write_record(record)
-        sync_folder(folder.path.parent)
-        sync_folder(folder.state_dir)
+    decode = msgspec.msgpack.decode
+    commit_job(state_dir, job, decode(record, type=JobRecord), decode(control, type=JobControl))
 
 
 def discard_job(state_dir: str, job: str) -> None:
     JobFolder.locate(Path(state_dir), job).remove()
 
 
-def read_deliveries(state_dir: str, job: str, after: int) -> DeliveryPage | None:
-    """Return the next deliveries, each with its position; None if there is no such job."""
+def read_results(state_dir: str, job: str, after: int) -> tuple[bytes, list[tuple[int, str, bytes]]] | None:
+    """Return the job's summary, and the next pages as they were a moment later. Return None if there is no such job."""
     folder = JobFolder.locate(Path(state_dir), job)
     if not folder.exists():
         return None
-    page = DeliveryPage(folder.read_summary(), [])
-    if not (folder.path / "journal.db").exists():
-        return page
-    query = f"SELECT position, record FROM deliveries WHERE position > ? ORDER BY position LIMIT {DELIVERIES_PER_PAGE}"
-    size = 0
-    with open_to_read(folder.path / "journal.db") as db:
-        for position, record in db.execute(query, [after]) if db else ():
-            page.deliveries.append((position, record))
-            size += len(record)
-            if size > JOB_PIECE_BYTES:
-                break
-    return page
+    summary = msgspec.msgpack.encode(folder.read_summary())
+    return summary, [(page.position, page.name, page.data) for page in read_pages(folder.path, after)]
 
 
 def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list[tuple[bytes, bool]]:
@@ -155,7 +120,8 @@ def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list
     folder = JobFolder.locate(Path(state_dir), job)
     pieces, room = [], JOB_PIECE_BYTES
     for name in names:
-        with _locate_data(folder, name).open("rb") as file:
+        path = folder.path / name if name == JOURNAL else _locate(folder, name, DATA_FILE)
+        with path.open("rb") as file:
             file.seek(offset)
             data = file.read(room)
             pieces.append((data, not file.read(1)))
@@ -166,25 +132,66 @@ def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list
     return pieces
 
 
+def delete_results(state_dir: str, job: str, names: list[str]) -> None:
+    """Delete files that the submitter has stored durably."""
+    folder = JobFolder.locate(Path(state_dir), job)
+    for name in names:
+        _locate(folder, name, RESULT_FILE).unlink(missing_ok=True)
+
+
 def release_job(state_dir: str, job: str) -> None:
     """Delete all but the record of a job whose items have all succeeded and were collected, and end its grant."""
     folder = JobFolder.locate(Path(state_dir), job)
-    for path in folder.path.iterdir():
-        if DATA_FILE.fullmatch(path.name):
-            with suppress(PermissionError):  # Windows: its runner has not quite exited
-                path.unlink(missing_ok=True)
-    # Last, because a full disk has no room for it before.
+    names = [name for name in os.listdir(folder.path) if DATA_FILE.fullmatch(name)]
+    is_format_1 = folder.read_record().store_format == 1
+    if not (is_format_1 or folder.is_collected_here()):
+        names += JOURNAL, "log"  # the journal has the end of each item's output, and the submitter has a copy
+    for name in names:
+        with suppress(PermissionError):  # Windows: its runner has not quite exited
+            (folder.path / name).unlink(missing_ok=True)
+    # Last, because a full disk has no room for these before.
+    if is_format_1:
+        from zlb.jobs.format_1 import delete_deliveries
+
+        delete_deliveries(folder.path)
     folder.change_control(lambda control: replace(control, grant=None, is_released=True))
 
 
-def decode_delivery(record: bytes) -> KeptDelivery:
-    return _decoder.decode(record)
-
-
-_decoder = msgspec.msgpack.Decoder(KeptDelivery)
-
-
-def _locate_data(folder: JobFolder, name: str) -> Path:
-    if not DATA_FILE.fullmatch(name):
+def _locate(folder: JobFolder, name: str, allowed: re.Pattern[str]) -> Path:
+    if not allowed.fullmatch(name):
         raise ValueError(f"{name!r} is not one of a job's files")
     return folder.path / name
+
+
+# -- the calls of release 0.4.0, which pickle classes
+
+
+def commit_job(state_dir: str, job: str, record: JobRecord, control: JobControl) -> None:
+    folder = JobFolder.locate(Path(state_dir), job)
+    if not folder.exists():
+        folder.change_control(lambda _: control)
+        folder.write_record(record)
+        sync_folder(folder.path.parent)
+        sync_folder(folder.state_dir)
+
+
+class DeliveryPage(NamedTuple):
+    """What `read_deliveries` returns."""
+
+    summary: JobSummary
+    deliveries: list[tuple[int, bytes]]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle would pass all of the summary's fields to a class that may have fewer."""
+        decode = partial(msgspec.msgpack.decode, type=JobSummary)
+        return DeliveryPage, (CallOnLoad(decode, msgspec.msgpack.encode(self.summary)), self.deliveries)
+
+
+def read_deliveries(state_dir: str, job: str, after: int) -> DeliveryPage | None:
+    """Return the next deliveries in format 1, each with its position; None if there is no such job."""
+    from zlb.jobs.format_1 import list_deliveries
+
+    folder = JobFolder.locate(Path(state_dir), job)
+    if not folder.exists():
+        return None
+    return DeliveryPage(folder.read_summary(), list_deliveries(folder.path, after))

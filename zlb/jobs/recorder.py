@@ -23,6 +23,7 @@ from zlb.core.humanize import clip
 from zlb.core.job_phase import Paused, Running, Waiting
 from zlb.core.job_summary import JobKind, JobSummary
 from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTES_MAX
+from zlb.core.timers import Backoff
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import JobFolder, JobRecord, prune_records
@@ -31,20 +32,26 @@ from zlb.protocols.jobs.life import JobControl, find_ending
 if TYPE_CHECKING:
     from zlb.calls.map.map_calls import MapCalls
 
-TICK_S = 0.5
+FIRST_TICK_S, TICK_S = 0.03, 0.5
 PRUNE_EVERY = 16
 
 log = logging.getLogger("zlb")
 
 
-def describe_new_job(kind: JobKind, name: str, keeper: str = "") -> JobSummary:
+def describe_new_job(kind: JobKind, name: str, keeper: str = "", given_name: str = "") -> JobSummary:
     job = draw_job_id(RUN_PREFIX)
     progress = CallProgress(
         clip(name), "running", None, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
     )
     progress = replace(progress, is_detached=bool(keeper))
     return JobSummary(
-        job, kind, progress, script=clip(name_script()), submitter=read_host_name(), keeper=keeper
+        job,
+        kind,
+        progress,
+        script=clip(name_script()),
+        submitter=read_host_name(),
+        keeper=keeper,
+        name=clip(given_name),
     )
 
 
@@ -55,7 +62,16 @@ class JobRecorder:
     is worth more than its record. The journal then ends, but status and control return once there is room.
     """
 
-    def __init__(self, folder: JobFolder, journal: Journal, calls: MapCalls, writes_journal: bool) -> None:
+    def __init__(
+        self,
+        folder: JobFolder,
+        journal: Journal,
+        calls: MapCalls,
+        writes_journal: bool,
+        has_room: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._has_room = has_room
+        """For a keeper. While there is no room for results, no call starts."""
         self._folder, self._journal, self._calls = folder, journal, calls
         self._writes_journal = writes_journal
         self._db: sqlite3.Connection | None = None
@@ -79,7 +95,9 @@ class JobRecorder:
         try:
             if self._record:
                 self._has_lost_journal = not self._attempt(self._create)
-            while not self._has_ended.wait(TICK_S):
+            # The submitter of a detached job is waiting to see it start.
+            ticks = Backoff(TICK_S if self._record else FIRST_TICK_S, TICK_S)
+            while not self._has_ended.wait(ticks.take()):
                 self._save()
                 self._attempt(self._follow_control)
             self._save()
@@ -123,7 +141,9 @@ class JobRecorder:
         elif self._writes_journal and self._journal.has_news:
             self._has_lost_journal = not self._attempt(self._write_journal)
         summary = self._journal.summarize()
-        if isinstance(summary.phase, Running) and (reason := self._calls.queue.explain_wait()):
+        if isinstance(summary.phase, Running) and self._calls.is_paused:
+            summary = summary.in_phase(Waiting("room"))
+        elif isinstance(summary.phase, Running) and (reason := self._calls.queue.explain_wait()):
             summary = summary.in_phase(Waiting("machine", clip(f"calls are waiting for {reason}")))
         if summary.is_open or is_stored:  # whoever sees the end expects all results to be committed
             self._attempt(lambda: self._folder.write_summary(summary))
@@ -139,10 +159,13 @@ class JobRecorder:
         self._control = control
         if control.wanted != earlier.wanted:
             apply_wish(self._calls, self._journal, control)
+        must_pause = control.wanted == "paused" or not self._has_room()
+        if must_pause != self._calls.is_paused and not self._journal.has_ended:
+            self._calls.set_paused(must_pause)
 
 
 def apply_wish(calls: MapCalls, journal: Journal, control: JobControl) -> None:
-    """Pause, resume or cancel a map. Calls that have started finish during a pause."""
+    """Cancel a map, or note that it is paused or resumed."""
     if journal.has_ended:
         return
     if control.wanted == "cancelled":
@@ -151,10 +174,8 @@ def apply_wish(calls: MapCalls, journal: Journal, control: JobControl) -> None:
     elif control.wanted == "paused":
         log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
         journal.phase = Paused()
-        calls.set_paused(True)
     else:
         journal.phase = Running()
-        calls.set_paused(False)
 
 
 def _drop_oldest(db: sqlite3.Connection) -> None:

@@ -236,8 +236,9 @@ def _keep_jobs(
     from zlb.jobs.keeper.service import KeeperService
 
     assert isinstance(reactor.node, Peer)
-    stays_on = not (options.lending.idle_only or options.lending.quiet) and options.idle_ns_max is None
-    return KeeperService(reactor.node, reactor, state.path, owners, stays_on)
+    stays_on = not (options.lending.idle_only or options.lending.quiet)
+    exits_when_idle = options.idle_ns_max is not None
+    return KeeperService(reactor.node, reactor, state.path, owners, stays_on, exits_when_idle)
 
 
 def _announce_functions(

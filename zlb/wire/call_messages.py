@@ -294,6 +294,13 @@ class RunOpen(Message, frozen=True):
     """Whether the submitter moves batches that stay frozen. If not, a pause interrupts them."""
     grant: JobGrant | None = None
     """From a keeper, which runs a job in its submitter's place."""
+    takes_any_python: bool = False
+    """Whether the run's pickles only name zlb's own code, as those of commands do, and so load in every version."""
+
+    @property
+    def needed_python(self) -> str:
+        """The version that the run's workers must have. It is empty if any will do."""
+        return "" if self.takes_any_python else self.python
 
     @property
     def submitter_key(self) -> bytes:

@@ -70,6 +70,8 @@ class AskToKeep(JobAsk, frozen=True, tag=4):
 
     key: PublicKey
     python: Annotated[str, Meta(max_length=16)]
+    store_format: Count = 1
+    """The newest format of a job folder that the submitter writes."""
 
 
 class OrderProgram(JobAsk, frozen=True, tag=5):

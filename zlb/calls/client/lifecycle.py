@@ -34,7 +34,7 @@ from concurrent.futures import CancelledError, Future
 from enum import Enum, auto
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard
 
 from zlb.calls.client.call_queue import CallQueue, Options
 from zlb.calls.client.map_delivery import MapDelivery
@@ -72,6 +72,8 @@ from zlb.wire.call_messages import PEER_LEFT, Died, NotRun, Recalled
 if TYPE_CHECKING:  # most programs need none of what these import
     from zlb.calls.client.answer_comparison import PeerAnswer
     from zlb.calls.client.verification import Poll
+    from zlb.calls.program.function_cache import FunctionCache
+    from zlb.calls.program.program_tracker import ProgramTracker
 
 GIB = 1 << 30
 LAST_LINES = 5
@@ -83,7 +85,7 @@ NO_SNAPSHOTS: Mapping[int, ResultSnapshot] = MappingProxyType({})
 
 
 class DiskFull(JobFailed):
-    """The submitter has no room for output files."""
+    """This process has no room for output files or results."""
 
 
 class CallState(Enum):
@@ -118,8 +120,22 @@ class CallSpec(NamedTuple):
     """The files that the function holds, and the outputs of `options`."""
 
 
+class CallPacking(Protocol):
+    """What pickles the functions of one program: its `CallQueue`, or the packer of a stored map."""
+
+    program: ProgramTracker
+    functions: FunctionCache
+    is_remote: bool
+
+    def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
+        """Return the state of the program for new calls."""
+
+
 def pack_spec(
-    queue: CallQueue, options: Options, function: Callable[..., Any], arguments: PackedArguments | None = None
+    queue: CallPacking,
+    options: Options,
+    function: Callable[..., Any],
+    arguments: PackedArguments | None = None,
 ) -> CallSpec:
     """Take a snapshot of the function and the program."""
     places = queue.program.places

@@ -74,3 +74,10 @@ class HaltingCalls(MapCalls):
         super().deliver(first, delivery, *files)
         if halts:
             self.cancel(self._rule.kills)
+
+
+def make_map(rule: HaltRule | None, jobs: int | None, *arguments: Any) -> MapCalls:
+    """Return the map for the `arguments` of `MapCalls`. At most `jobs` of its calls run at once."""
+    if rule is None:
+        return MapCalls(*arguments)
+    return HaltingCalls(rule, jobs, *arguments)

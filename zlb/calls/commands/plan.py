@@ -8,10 +8,10 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.execution import (
     IMPLIED_VARIABLES,
     OPTIONLESS_BUILT_INS,
@@ -35,6 +35,7 @@ from zlb.calls.commands.transfers import Transfers, is_moved, place_values
 from zlb.calls.input_files import OutputPatterns
 from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.resources import WORKER_VARIABLES
+from zlb.drivers.system.private_files import read_umask
 
 TEMPORARY = "..."
 """As in GNU parallel, the `--workdir` that stands for a temporary directory on each machine."""
@@ -81,7 +82,7 @@ class CommandPlan:
         self._variables = list_variables(
             " ".join([line.text, *(name for name in line.env if "=" not in name)])
         )
-        self._umask = _read_umask()
+        self._umask = read_umask()
         self._variants: dict[int, _Variant] = {}
         self._needed_width = self._find_needed_width()
         self._width = max(self._needed_width, 1) if line.width is None else line.width
@@ -90,6 +91,7 @@ class CommandPlan:
         """The words that may be files which all commands read."""
         self._check()
         scripts = list_scripts(self.command, self.directory)
+        self.script_paths = list(scripts.values())
         self._scripts = {word: hash_file(path) for word, path in scripts.items()}
         for word, path in scripts.items():
             if path == os.path.join(self.directory, word):  # not a tool on the PATH
@@ -165,8 +167,11 @@ class CommandPlan:
         return None if code == self._variants[self._width].code else code
 
     def show(self, item: Item, number: int) -> str:
-        template = self.find_template(item)
-        return template.show(template.read(item, number))
+        return self.describe().show(item, number)
+
+    def describe(self) -> RunDisplay:
+        """Return what printing its commands takes, without the options of a run."""
+        return RunDisplay(self.line.text, self.line.syntax, bool(self._width), self.transfers.is_used)
 
     def make_function(self, settings: CommandSettings, shares_variables: bool = True) -> ShellCommand:
         """Add the shell and the variables to `settings`. Without `shares_variables`, only those of --env travel."""
@@ -267,13 +272,6 @@ class CommandPlan:
 def _hide(value: object) -> bytes:
     """A variable may be a secret, and a checkpoint would store a short value as it is."""
     return hashlib.sha256(ascii(value).encode()).digest()
-
-
-def _read_umask() -> int:
-    """Windows has none, and reports 0."""
-    umask = os.umask(0o077)
-    os.umask(umask)
-    return -1 if sys.platform == "win32" else umask
 
 
 def _choose_directory(workdir: str, has_transfers: bool) -> str:

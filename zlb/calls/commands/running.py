@@ -7,6 +7,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.execution import NO_ITEM_SETTINGS, CommandSettings, ItemSettings, ShellCommand
 from zlb.calls.commands.halting import HaltRule
 from zlb.calls.commands.placeholders import Item
@@ -49,6 +52,19 @@ class CommandRun(NamedTuple):
     items: Iterable[Item]
     options: RunOptions
 
+    def describe(self, prints_json: bool) -> RunDisplay:
+        options = self.options
+        return replace(
+            self.plan.describe(),
+            checkpoint=os.fspath(options.checkpoint or ""),
+            keeps_order=options.keeps_order,
+            is_live=options.is_live,
+            tags_lines=options.tags_lines,
+            uses_volunteers=options.volunteers,
+            halts_on_success=options.halt is not None and not options.halt.counts_failures,
+            prints_json=prints_json,
+        )
+
 
 def make_tag(item: Item) -> bytes:
     return os.fsencode(" ".join(item)) + b"\t"
@@ -62,6 +78,9 @@ class CommandRows:
         self._require_directory = require_directory
         self.pending: dict[int, Item] = {}
         """The items that were read, by the number of their call. The consumer removes them."""
+        self.problem_count = 0
+        self.first_problem = ""
+        """Of the items that cannot run at all, such as those whose input is missing."""
         self._finders: dict[int, PathFinder] = {}
         """By the width of the item."""
         self._needs_directory = False
@@ -114,6 +133,9 @@ class CommandRows:
             self.pending[index] = item
             arguments = plan.make_arguments(item, index + 1)
             will_run = not arguments[1]
+            if not will_run:
+                self.problem_count += 1
+                self.first_problem = self.first_problem or arguments[1]
             directory: Any = self._choose_directory(item, arguments[0]) if is_placed and will_run else ""
             own = ItemSettings(directory, plan.find_own_code(item), make_tag(item) if has_tags else b"")
             yield arguments if own == NO_ITEM_SETTINGS else (*arguments, own)

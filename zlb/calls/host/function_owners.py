@@ -86,7 +86,7 @@ class FunctionOwners:
             return "the signature is wrong"
         if why := explain_replacement():
             return why
-        mismatch = _explain_mismatch(request.python)
+        mismatch = _explain_mismatch(request.needed_python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
 
     def explain_void_grant(self, grant: JobGrant, wall_ns: int) -> str:
@@ -132,4 +132,8 @@ class FunctionOwners:
 
 
 def _explain_mismatch(python: str) -> str:
-    return "" if python == PYTHON else f"it has Python {PYTHON}, and the functions come from Python {python}"
+    return (
+        ""
+        if python in ("", PYTHON)
+        else f"it has Python {PYTHON}, and the functions come from Python {python}"
+    )

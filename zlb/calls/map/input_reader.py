@@ -91,6 +91,7 @@ class StoredResult(NamedTuple):
 
     value: Any
     size: int
+    key: bytes
 
 
 FindStored = Callable[[int, Sequence[PlainRow]], Sequence[StoredResult | None]]
@@ -110,6 +111,8 @@ class BlockingInput:
 class MapInput:
     """The rows of `zip(*iterables)`. One thread at a time may read."""
 
+    is_packed = False
+    """Whether another process has pickled the rows, and has added the modules that they need to the program."""
     note_row: Callable[[int, PlainRow], None] | None = None
     """For a journal: is told the number and the arguments of each call that has to run, as soon as it is read."""
 
@@ -170,6 +173,8 @@ class MapInput:
 
 class PackedInput(MapInput):
     """`size` rows that are ready to be sent, as a keeper has them."""
+
+    is_packed = True
 
     def __init__(self, rows: Iterator[Row], size: int) -> None:
         super().__init__((), "", None)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.client.call_queue import CallQueue, Options
-from zlb.calls.client.lifecycle import Call, CallSpec, DiskFull, may_prefetch, pack_spec
+from zlb.calls.client.lifecycle import Call, CallPacking, CallSpec, DiskFull, may_prefetch, pack_spec
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
 from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
@@ -34,8 +33,8 @@ if TYPE_CHECKING:
 NO_OUTPUTS = Written()
 
 
-def pack_map(queue: CallQueue, options: Options, function: Callable[..., Any]) -> CallSpec:
-    spec = pack_spec(queue, options, function)
+def pack_map(packing: CallPacking, options: Options, function: Callable[..., Any]) -> CallSpec:
+    spec = pack_spec(packing, options, function)
     return spec._replace(function=spec.function._replace(key=spec.function.key | IS_MAP))
 
 
@@ -63,14 +62,12 @@ class MapCalls:
             queue.open_output_writer()
         tally = queue.tallies.add_map(self.spec.name, source.size)
         self.mapping = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
-        self._is_queued = self._is_paused = False
+        self._is_queued = False
+        self.is_paused = False
         self._calls: dict[_MapCall, None] = {}
         """Those that have left the mapping and have not ended."""
         self._ready: deque[_MapCall] = deque()
         """Of these, the ones that wait for a slot. They go before new rows."""
-        self._written: set[str] = set()
-        """The output files so far. Only the thread that writes them uses this."""
-        self._has_shared_outputs = False
         self._cancels_running: bool | None = None
         """The argument of `cancel`, once that was called."""
         self._failure: BaseException | None = None
@@ -130,7 +127,7 @@ class MapCalls:
 
     def take(self) -> Batch | None:
         self._is_queued = False
-        while not self._is_paused:
+        while not self.is_paused:
             if self._ready:
                 call = self._ready.popleft()
                 if batch := call.make_batch(self.mapping.call_ns * call.count):
@@ -150,7 +147,7 @@ class MapCalls:
 
     def set_paused(self, is_paused: bool) -> None:
         """No calls start during a pause."""
-        self._is_paused = self.mapping.tally.is_paused = is_paused
+        self.is_paused = self.mapping.tally.is_paused = is_paused
         for call in list(self._calls):
             if batch := call.batch:
                 batch.is_paused = is_paused
@@ -198,7 +195,7 @@ class MapCalls:
         self.cancel(running=True)
 
     def deliver(self, first: int, delivery: MapDelivery, outputs: Written = NO_OUTPUTS) -> None:
-        shared = self._find_shared(outputs) if outputs.names else ()
+        shared = self._expected.find_shared(first, outputs) if outputs.names else ()
         if self.options.outputs and not (delivery.failed or isinstance(delivery.results, BaseException)):
             self._expected.add(outputs.names)
         if self._checkpoint:
@@ -210,16 +207,6 @@ class MapCalls:
             if not isinstance(delivery.results, BaseException):
                 delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
         self.mapping.deliver(first, delivery)
-
-    def _find_shared(self, outputs: Written) -> Sequence[str]:
-        """Return the outputs of a call that other calls write too."""
-        shared = [name for name in outputs.names if name in self._written and name not in outputs.extended]
-        self._written.update(outputs.names)
-        if shared and not self._has_shared_outputs:
-            self._has_shared_outputs = True
-            text = "several calls have written %r, and only the last version is kept: give each call its own file"
-            logging.getLogger("zlb").warning(text, shared[0])
-        return [*shared, *outputs.extended]
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)
@@ -285,9 +272,10 @@ class _MapCall(Call):
 
     def __init__(self, owner: MapCalls, rows: CallRows, history: History) -> None:
         arguments, inputs = pack_rows(rows.rows, owner.spec.name, owner.source.has_only_scalars)
-        program = owner.queue.program.extend(owner.spec.program, arguments)
-        if program is not owner.spec.program:
-            owner.spec = owner.spec._replace(program=program)
+        if not owner.source.is_packed:
+            program = owner.queue.program.extend(owner.spec.program, arguments)
+            if program is not owner.spec.program:
+                owner.spec = owner.spec._replace(program=program)
         super().__init__(owner.queue, owner.spec, arguments, inputs)
         self._owner, self._rows, self.count, self.history = owner, rows, len(rows.rows), history
         owner.queue.recent.keep(self._arguments.buffers)

@@ -1,8 +1,9 @@
-"""Warns of an output pattern that no successful call has written a file for."""
+"""Warns of an output pattern that no successful call has written a file for, and of a file that several have."""
 
 from __future__ import annotations
 
 import glob
+import logging
 import os
 import stat
 import time
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from zlb.calls.packing.file_memory import FINE_NS
+from zlb.calls.packing.output_files import Written
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.worker.file_patterns import matches
 
@@ -21,11 +23,33 @@ _matched: set[tuple[str, str]] = set()
 class ExpectedOutputs:
     """The patterns of one `map` or `submit` of the function `name`."""
 
-    def __init__(self, patterns: Sequence[str], directory: str, name: str, is_map: bool = False) -> None:
+    def __init__(
+        self, patterns: Sequence[str], directory: str, name: str, is_map: bool = False, began_wall_ns: int = 0
+    ) -> None:
         self._missing = [pattern for pattern in patterns if is_map or (name, pattern) not in _matched]
         self._directory, self._name = directory, name
-        self._began_ns = time.time_ns() - FINE_NS
+        self._began_ns = (began_wall_ns or time.time_ns()) - FINE_NS
         self._has_succeeded = False
+        self._writers: dict[str, int] = {}
+        """The number of the latest call that has written each file. One thread at a time may use this."""
+        self._has_warned_of_shared = False
+
+    def note_writer(self, number: int, names: Sequence[str]) -> None:
+        self._writers.update(dict.fromkeys(names, number))
+
+    def find_shared(self, number: int, written: Written) -> list[str]:
+        """Return the outputs of a call that other calls write too."""
+        replaced = [
+            name
+            for name in written.names
+            if self._writers.get(name, number) != number and name not in written.extended
+        ]
+        self.note_writer(number, written.names)
+        if replaced and not self._has_warned_of_shared:
+            self._has_warned_of_shared = True
+            text = "several calls have written %r, and only the last version is kept: give each call its own file"
+            logging.getLogger("zlb").warning(text, replaced[0])
+        return [*replaced, *written.extended]
 
     def add(self, delivered: Sequence[str]) -> None:
         """Note the files of a call that has succeeded."""

@@ -11,6 +11,7 @@ unknown, the file is replaced, but its earlier version is saved.
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import json
 import os
@@ -71,8 +72,11 @@ class Written(NamedTuple):
 class LateDelivery(Protocol):
     """What decides about files that arrive long after the call was made, and again after an interruption."""
 
-    def choose_suffix(self, draft: Path, target: Path) -> str:
-        """Return a suffix if `draft` has to be stored beside the existing `target`, instead of replacing it."""
+    suffix: str
+    """For a file that has to be stored beside the existing one."""
+
+    def may_replace(self, target: Path) -> bool:
+        """Return whether the existing `target` is not a change of the user's."""
 
     def begin_append(self, target: Path, size: int) -> int:
         """Return the size that `target` had at the first try to append this call's lines. It has `size` now."""
@@ -111,7 +115,7 @@ def write_outputs(
                 target = _prepare_spooled(results, output, spool)
             else:
                 target = prepare_target(directory, row.name, patterns, row.writing is Writing.APPENDED)
-            draft = target.with_name(decode_name(partial_name()))
+            draft = _name_draft(target, row, late)
             drafts[draft] = target, row
             _write_draft(results, output, draft, target)
         for draft, (target, row) in drafts.items() if is_wanted() else ():
@@ -131,6 +135,15 @@ def write_outputs(
         for draft in drafts:
             draft.unlink(missing_ok=True)
     return _join(results, parts), Written(names, extended, spooled)
+
+
+def _name_draft(target: Path, row: _Row, late: LateDelivery | None) -> Path:
+    """A late delivery is repeated after a crash, and then removes the draft that it has left."""
+    if late is None:
+        return target.with_name(decode_name(partial_name()))
+    draft = target.with_name(decode_name(partial_name(row.name + late.suffix)))
+    draft.unlink(missing_ok=True)
+    return draft
 
 
 def _prepare_spooled(results: Blob, output: _Output, spool: Spool) -> Path:
@@ -156,13 +169,20 @@ def _was_sent(existing: os.stat_result, row: _Row) -> bool:
 def _put_in_place(draft: Path, target: Path, row: _Row, has_failed: bool, late: LateDelivery | None) -> str:
     """Store a whole file. Return the suffix that it has got if the existing one had to stay."""
     if has_failed:
-        return _put_failed(draft, target)
-    suffix = late.choose_suffix(draft, target) if late and os.path.lexists(target) else ""
-    if suffix:
-        move_into_place(draft, target.with_name(target.name + suffix))
-    else:
-        _replace(draft, target, row)
-    return suffix
+        return _put_failed(draft, target, may_be_repeated=late is not None)
+    if (
+        late
+        and os.path.lexists(target)
+        and not (_has_same_contents(draft, target) or late.may_replace(target))
+    ):
+        move_into_place(draft, target.with_name(target.name + late.suffix))
+        return late.suffix
+    _replace(draft, target, row)
+    return ""
+
+
+def _has_same_contents(draft: Path, target: Path) -> bool:
+    return not target.is_symlink() and filecmp.cmp(draft, target, shallow=False)
 
 
 def _replace(draft: Path, target: Path, row: _Row) -> None:
@@ -202,14 +222,22 @@ def _append(draft: Path, target: Path, row: _Row, late: LateDelivery | None) -> 
     warn_once("appended outputs", f"calls append to {to_local(row.name)}: {rule}")
 
 
-def _put_failed(draft: Path, target: Path) -> str:
+def _put_failed(draft: Path, target: Path, may_be_repeated: bool) -> str:
     """Store a file of a failed call, but replace only what another failure has left. Return the suffix it needed."""
     is_taken = os.path.lexists(target) and not recall((FAILED_SUFFIX, sign_file(target.lstat())))
+    if (
+        is_taken and may_be_repeated and _is_same_version(draft, target)
+    ):  # an interrupted try has put it there
+        is_taken = False
     suffix = FAILED_SUFFIX if is_taken else ""
     target = target.with_name(target.name + suffix)
     move_into_place(draft, target)
     remember((FAILED_SUFFIX, sign_file(target.lstat())))
     return suffix
+
+
+def _is_same_version(draft: Path, target: Path) -> bool:
+    return draft.stat().st_mtime_ns == target.lstat().st_mtime_ns and _has_same_contents(draft, target)
 
 
 def split_outputs(container: Blob) -> tuple[Blob, dict[str, slice]]:

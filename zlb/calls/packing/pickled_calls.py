@@ -19,7 +19,7 @@ import operator
 import os
 import pickle
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import EnumType
@@ -31,6 +31,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from zlb.calls.packing import script_classes
 from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.deferred_values import read_annotations, reduce_deferred, settle_annotations
 from zlb.calls.packing.manager_proxies import is_proxy, reduce_proxy
@@ -62,11 +63,6 @@ Reducers = dict[Any, Callable[[Any], Any]]
 
 _by_value = {b"__main__"}
 """Modules that another process cannot import: what they define travels whole, not by its name."""
-
-_sent: WeakValueDictionary[str, type] = WeakValueDictionary()
-"""Classes that other processes have copies of, by cloudpickle's name for each."""
-if hasattr(os, "register_at_fork"):  # a fork's classes are copies
-    os.register_at_fork(after_in_child=_sent.clear)
 
 _warned: set[str] = set()
 report_receivers: WeakValueDictionary[str, Any] = WeakValueDictionary()
@@ -100,7 +96,7 @@ class _FutureBuffer(bytearray):
 
 def was_sent(name: str) -> bool:
     """Return whether this process has pickled the class that cloudpickle knows under this name."""
-    return name in _sent
+    return name in script_classes.sent
 
 
 def travels_by_value(module: str) -> bool:
@@ -228,7 +224,7 @@ def _load_pickler() -> type[pickle.Pickler]:
                 # it travels by its name, or a newer cloudpickle does it in another way
                 with suppress(TypeError, ValueError):
                     _, (_, _, bases, attributes, *_, name, _), (state, _), *_ = reduced
-                    _sent[name] = value
+                    script_classes.sent[name] = value
                     self.classes.append(value)
                     if vars(value).get("__annotate_func__"):
                         state["__annotations__"] = read_annotations(value)
@@ -256,8 +252,11 @@ class _ResultUnpickler(pickle.Unpickler):
         return partial(self._set_class_state, found) if name == "_class_setstate" else found
 
     def _make_class(self, make: Callable[..., type], *given: Any) -> type:
-        if (ours := _sent.get(given[-2])) is None:
-            return make(*given)
+        class_id = given[-2]
+        if (ours := script_classes.find_own(class_id)) is None:
+            copy = make(*given)
+            script_classes.copies[class_id] = copy
+            return copy
         self._ours.add(ours)
         return ours
 
@@ -582,14 +581,20 @@ def unpack_results(
     Exceptions say `where` they were raised, if that is a peer. `warns` logs the worker's notices.
     """
     values, errors, each, *notices = _unpack(packed)
-    for topic, text in notices:
-        if not pass_on_report(text, where) and warns:
-            warn_once(topic, f"{where}: {text}" if where else text)
+    if notices:
+        relay_notices(notices, where, warns)
     if each:
         values = [value if value is None else _unpack(value) for value in values]
     return values, errors and {
         index: _revive(error, trace, where) for index, (error, trace) in errors.items()
     }
+
+
+def relay_notices(notices: Iterable[tuple[str, str]], where: str, warns: bool) -> None:
+    """Give the reports among a worker's notices to their grid. With `warns`, log the others."""
+    for topic, text in notices:
+        if not pass_on_report(text, where) and warns:
+            warn_once(topic, f"{where}: {text}" if where else text)
 
 
 def pass_on_report(notice: str, where: str) -> bool:

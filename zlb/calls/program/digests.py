@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import os
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import cached_property, partialmethod, singledispatchmethod
@@ -68,11 +68,14 @@ class RowDigest(NamedTuple):
         """Of the values, and of the contents of the files among them."""
         if not self.files:
             return self.values
-        return sha256(self.values + digest_files(self.files)).digest()[:KEY_BYTES]
+        return combine_key(self.values, [snapshot.digest for _, snapshot in self.files])
 
-    def after(self, outputs: Collection[str]) -> RowDigest:
-        """Return what the next run will see, if the call has changed its input or written into an input directory."""
-        return self._replace(files=tuple((file, file.renew(old, outputs)) for file, old in self.files))
+
+def combine_key(values: bytes, file_digests: Sequence[bytes]) -> bytes:
+    """Return the key of arguments with these `RowDigest.values`, whose files have these digests."""
+    if not file_digests:
+        return values
+    return sha256(values + b"".join(sorted(set(file_digests)))).digest()[:KEY_BYTES]
 
 
 def digest_files(files: Iterable[tuple[File, FileSnapshot]]) -> bytes:

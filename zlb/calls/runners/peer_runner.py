@@ -127,6 +127,8 @@ class Delegation(NamedTuple):
     banned: frozenset[str]
     is_resumed: bool
     """Whether an earlier runner was cut off. The peers that suited the job then may still be booting."""
+    python: str
+    """The version that has made the job's pickles."""
 
 
 class PeerRunner:
@@ -151,6 +153,7 @@ class PeerRunner:
         delegation: Delegation | None = None,
         wait_s: float = 0,
         follow_order: Callable[[RunOrder], None] = lambda order: None,
+        takes_any_python: bool = False,
     ) -> None:
         self._prepare(feed, on_output)
         self._key, self._state_dir = own_key(state_dir), state_dir
@@ -168,9 +171,10 @@ class PeerRunner:
         name = draw_node_id("g")
         self._context = zmq.Context()
         bus = self._open_bus(name, endpoints)
-        self._me, signer = bus.me, RunSigner(self._key.public, self._key.sign, PYTHON)
+        self._me = bus.me
+        signer = RunSigner(self._key.public, self._key.sign, PYTHON, takes_any_python=takes_any_python)
         if delegation:
-            signer = signer._replace(read_grant=delegation.read_grant)
+            signer = signer._replace(read_grant=delegation.read_grant, python=delegation.python)
             banned |= delegation.banned
             self._awaits_peers = delegation.is_resumed
         self.grid_name = find_machine(bus.me) if bus.keys and find_machine(bus.me) != bus.me else ""

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
 from zlb.cli.options import command as shared
 from zlb.core import humanize
@@ -58,10 +59,13 @@ def _print_commands(
     from zlb.core.grid_errors import JobFailed
     from zlb.core.job_phase import Cancelled, Failed, Halted
 
-    request, wants_json = pickle.loads(collection.note.report)
-    report = RunReport(ctx, request, wants_json or ctx.params["json"], ctx.params["quiet"])
+    display = collection.note.display
+    assert display is not None
+    if ctx.params["json"]:
+        display = replace(display, prints_json=True)
+    report = RunReport(ctx, display, ctx.params["quiet"])
     report.job, report.keeper = collection.summary.job, collection.summary.keeper
-    with closing(collection.follow(request.options.keeps_order, waits, deadline)) as items:
+    with closing(collection.follow(display.keeps_order, waits, deadline)) as items:
         for item, outcome in items:
             report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)
     if bar:

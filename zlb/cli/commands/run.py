@@ -189,7 +189,10 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--keeper",
     heading=WHERE,
     metavar="NAME",
-    help="The machine that keeps a detached run. By default another one that stays on.",
+    help="The machine that keeps a detached run. By default the one that is most likely to stay on.",
+)
+@shared.option(
+    "--name", heading=WHERE, metavar="TEXT", help="A name that the job commands accept in place of the id."
 )
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
 @shared.peer_option(WHERE, "A peer to run on; the others are discovered. Repeatable.")
@@ -240,7 +243,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
     if target and target.engine is None:
         ctx.params["engine"] = None  # another option has overridden ZLB_ENGINE
     request = read_run(ctx)
-    report = RunReport(ctx, request, flags["json"], flags["quiet"])
+    report = RunReport(ctx, request.describe(flags["json"]), flags["quiet"])
     with _explain_change(flags["checkpoint"]):
         if flags["dry_run"]:
             _show_commands(request, report)
@@ -268,9 +271,17 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     click.echo(
         shared.as_json({"event": "submitted", "job": job, "keeper": keeper.host}) if flags["json"] else job
     )
-    if not flags["quiet"]:
-        where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
-        shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")
+    has_answered = submission.follow_start()
+    if flags["quiet"]:
+        return
+    where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
+    shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")
+    if not keeper.node:
+        shared.complain(ctx, "this machine must stay on until the job has ended")
+    elif has_answered:
+        shared.complain(ctx, "this machine may be switched off")
+    else:
+        shared.complain(ctx, f"do not leave before zlb status {job} shows that it runs")
 
 
 def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:
@@ -305,7 +316,8 @@ def _open_grid(target: GridTarget, request: CommandRun) -> CommandGrid:
     from zlb.cli.output.run_report import write_bytes
 
     try:
-        return CommandGrid(target, request, write_bytes if request.options.is_live else None)
+        name = click.get_current_context().params["name"] or ""
+        return CommandGrid(target, request, write_bytes if request.options.is_live else None, name)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
 
@@ -315,7 +327,7 @@ def _explain_change(checkpoint: Path | None) -> Iterator[None]:
     try:
         yield
     except ZlbError as error:
-        from zlb.calls.map.checkpoint.map_checkpoint import CodeChanged
+        from zlb.calls.map.checkpoint.code_versions import CodeChanged
         from zlb.calls.program.digests import FUNCTION
 
         if not isinstance(error, CodeChanged):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from zlb.calls.commands.endings import CommandEnding, read_ending
-from zlb.calls.commands.running import CommandRun, make_tag
+from zlb.calls.commands.running import make_tag
 from zlb.calls.worker.file_patterns import ROOT
 from zlb.cli.options import command as shared
 from zlb.core import humanize
@@ -24,21 +24,24 @@ from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
     from zlb.calls.commands.capture import Output
+    from zlb.calls.commands.display import RunDisplay
     from zlb.calls.commands.placeholders import Item
     from zlb.calls.map.result_iterator import CallOutcome
     from zlb.calls.packing.spool import Spool
 
 
 class RunReport:
-    def __init__(self, ctx: click.Context, run: CommandRun, as_json: bool, quiet: bool) -> None:
-        self._ctx, self._as_json, self._quiet = ctx, as_json, quiet
-        self._plan, self._options = run.plan, run.options
+    def __init__(self, ctx: click.Context, display: RunDisplay, quiet: bool) -> None:
+        self._ctx = ctx
+        self._display = display
+        self._as_json = display.prints_json
+        self._quiet = quiet
         self._done = self._resumed = 0
         self._failures: list[tuple[int, str]] = []
         self.failure: ZlbError | None = None
         """Why the run has ended before all items were tried."""
         self.has_halted = False
-        self._watches_paths = self._plan.transfers.is_used
+        self._watches_paths = display.transfers_files
         self.job = self.keeper = ""
         """The keeper's name is empty if the run is attached."""
 
@@ -47,11 +50,11 @@ class RunReport:
             if self._as_json:
                 self._write_json("command", self._describe(item, number))
             else:
-                self._write(1, item, [os.fsencode(self._plan.show(item, number)) + b"\n"])
+                self._write(1, item, [os.fsencode(self._display.show(item, number)) + b"\n"])
 
     def add(self, item: Item, outcome: CallOutcome, spool: Spool) -> None:
         number, ending = outcome.number + 1, read_ending(outcome.value, outcome.error)
-        is_stored = self._options.checkpoint is not None and not ending.error
+        is_stored = bool(self._display.checkpoint) and not ending.error
         try:
             stdout, stderr = (_open(spool, output, is_stored) for output in (ending.stdout, ending.stderr))
         except ValueError as error:
@@ -69,7 +72,7 @@ class RunReport:
             fields |= {"peer": outcome.where or None, "resumed": outcome.is_resumed}
             fields["duration_s"] = ending.duration_s and round(ending.duration_s, 6)
             _write_pieces(1, _encode_json(fields, {"stdout": stdout, "stderr": stderr}))
-        elif outcome.is_resumed or not self._options.is_live:
+        elif outcome.is_resumed or not self._display.is_live:
             self._write(1, item, stdout)
             self._write(2, item, stderr)
         elif not is_stored:  # it was shown already, and reading it deletes its files
@@ -84,13 +87,13 @@ class RunReport:
         here = "" if ending.exit_code is None else f", on {self.keeper or 'this machine'}"
         where = f", on {outcome.where}" if outcome.where else here
         # The line names the command already, and calls are numbered from 0 but items from 1.
-        error = ending.error.replace(f"call {outcome.number} of {self._plan.command.text}", "the command")
+        error = ending.error.replace(f"call {outcome.number} of {self._display.name}", "the command")
         number = outcome.number + 1
-        self._failures.append((number, f"{self._plan.show(item, number)}: {error}{where}"))
+        self._failures.append((number, f"{self._display.show(item, number)}: {error}{where}"))
 
     def finish(self, repeated: int, lost_ns: int, is_interrupted: bool) -> ExitCode:
-        failed, rule = len(self._failures), self._options.halt
-        has_found = self.has_halted and rule is not None and not rule.counts_failures
+        failed = len(self._failures)
+        has_found = self.has_halted and self._display.halts_on_success
         code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
         if is_interrupted:
             code = ExitCode.INTERRUPTED
@@ -116,7 +119,7 @@ class RunReport:
         return code
 
     def _give_hints(self, is_unfinished: bool) -> None:
-        checkpoint = self._options.checkpoint
+        checkpoint = self._display.checkpoint
         if self._resumed:
             source = checkpoint or "an earlier job"
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")
@@ -127,7 +130,7 @@ class RunReport:
             shared.complain(self._ctx, hint)
 
     def _describe(self, item: Item, number: int) -> dict[str, object]:
-        return {"number": number, "item": list(item), "command": self._plan.show(item, number)}
+        return {"number": number, "item": list(item), "command": self._display.show(item, number)}
 
     def _write_json(self, event: str, fields: dict[str, object]) -> None:
         write_bytes(1, shared.as_json({"event": event} | fields).encode() + b"\n")
@@ -136,10 +139,10 @@ class RunReport:
         if not pieces:
             return
         # Volunteers are strangers, who must not control the terminal.
-        if self._options.volunteers and (sys.stdout if stream == 1 else sys.stderr).isatty():
+        if self._display.uses_volunteers and (sys.stdout if stream == 1 else sys.stderr).isatty():
             texts = codecs.iterdecode(pieces, "utf-8", "backslashreplace")
             pieces = (humanize.escape_controls(text).encode() for text in texts)
-        _write_pieces(stream, _add_tags(make_tag(item), pieces) if self._options.tags_lines else pieces)
+        _write_pieces(stream, _add_tags(make_tag(item), pieces) if self._display.tags_lines else pieces)
 
 
 def _open(spool: Spool, output: Output, is_stored: bool) -> Iterable[bytes]:

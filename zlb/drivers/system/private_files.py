@@ -82,3 +82,10 @@ def find_exposure(path: Path) -> Exposure | None:
     from zlb.drivers.system.shell import join_command
 
     return Exposure(cause, join_command(*fix))
+
+
+def read_umask() -> int:
+    """Return -1 on Windows, which has none."""
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return -1 if sys.platform == "win32" else umask

@@ -24,7 +24,7 @@ from zlb.core.limits import JOBS_LISTED_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import control_job, start_child_runner
-from zlb.jobs.folder import JobFolder, list_folders
+from zlb.jobs.folder import FORMAT, JobFolder, list_folders
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
@@ -49,6 +49,8 @@ from zlb.wire.job_messages import (
     ReadAttempts,
 )
 
+PLANS = "plan-2", "plan"
+"""A folder with one of these files has a job that this machine keeps."""
 REACTOR_S = 5.0
 """Bounds a wait for the reactor's thread, which may have stopped."""
 
@@ -56,11 +58,21 @@ log = logging.getLogger("zlb")
 
 
 class KeeperService:
-    """`stays_on` says whether the peer is set up to run without a break."""
+    """The keeper of a peer. `stays_on` says whether that is set up to run without a break.
+
+    A peer that `exits_when_idle` takes no new jobs: it would leave as soon as one has ended, with the results.
+    """
 
     def __init__(
-        self, peer: Peer, reactor: Reactor, state_dir: Path, owners: FunctionOwners, stays_on: bool
+        self,
+        peer: Peer,
+        reactor: Reactor,
+        state_dir: Path,
+        owners: FunctionOwners,
+        stays_on: bool,
+        exits_when_idle: bool = False,
     ) -> None:
+        self._exits_when_idle = exits_when_idle
         self._peer, self._reactor, self._state_dir = peer, reactor, state_dir.absolute()
         self._owners, self._stays_on = owners, stays_on
         self._events: SimpleQueue[KeeperEvent | None] = SimpleQueue()
@@ -119,7 +131,7 @@ class KeeperService:
         jobs = []
         for folder in list_folders(self._state_dir):
             try:
-                if (folder.path / "plan").exists() and folder.exists():
+                if folder.exists() and any((folder.path / name).exists() for name in PLANS):
                     jobs.append(self._describe(folder))
             except FileNotFoundError:  # it is being forgotten
                 continue
@@ -225,11 +237,21 @@ class KeeperService:
         from zlb.jobs.keeper_disk import measure_room
 
         key = own_key(self._state_dir).public
-        if refusal := self._owners.explain_refusal(ask.key, ask.python):
+        # A submitter that knows only format 1 does not record its version of Python in the job.
+        refusal = self._owners.explain_refusal(ask.key, ask.python if ask.store_format == 1 else "")
+        if self._exits_when_idle:
+            refusal = refusal or "it exits when it is idle"
+        if refusal:
             return KeeperOffer(read_host_name(), key, humanize.clip(refusal), False, 0, "")
         stays_on = self._stays_on and not _has_battery()
         return KeeperOffer(
-            read_host_name(), key, "", stays_on, measure_room(self._state_dir), str(self._state_dir)
+            read_host_name(),
+            key,
+            "",
+            stays_on,
+            measure_room(self._state_dir),
+            str(self._state_dir),
+            FORMAT.version,
         )
 
 

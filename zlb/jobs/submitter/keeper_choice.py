@@ -1,4 +1,4 @@
-"""Chooses the machine that keeps a detached job."""
+"""Asks the peers who would keep a detached job. `protocols/jobs/choice.py` ranks them."""
 
 from __future__ import annotations
 
@@ -11,18 +11,20 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import NodeId, find_machine
 from zlb.drivers.system.host_name import read_host_name
+from zlb.jobs.folder import FORMAT
 from zlb.jobs.job_peers import JobPeers
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
+from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
-
-Offers = dict[NodeId, KeeperOffer]
 
 log = logging.getLogger("zlb")
 
 
 class KeeperChoice(NamedTuple):
+    """The machine that keeps a job, and what was learnt of the grid while it was chosen."""
+
     host: str
     node: NodeId | None = None
     offer: KeeperOffer | None = None
@@ -30,8 +32,35 @@ class KeeperChoice(NamedTuple):
     has_peers: bool = False
     submitter: str = ""
     """This machine's fingerprint, if the job runs on its grid."""
-    answered: frozenset[str] = frozenset()
-    """The machines that were found."""
+    answered: frozenset[str] | None = None
+    """The machines that were found. None if none was asked."""
+
+
+class _Offers:
+    """What the peers have answered."""
+
+    def __init__(self, peers: JobPeers, key: bytes) -> None:
+        replies = peers.ask_each(peers.discover(), AskToKeep(key, PYTHON, FORMAT.version))
+        self.all = {
+            node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
+            for node, reply in replies.items()
+        }
+        self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
+        self._refusals = explain_refusals(self.others)
+        self.ranks = {
+            node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
+            for node, offer in self.others.items()
+            if node not in self._refusals
+        }
+        own = [offer for node, offer in self.all.items() if node not in self.others]
+        self.stays_on_here = any(offer.stays_on and offer.host == read_host_name() for offer in own)
+
+    def name(self, node: NodeId) -> str:
+        return humanize.text(self.all[node].host) or node.partition(".")[0]
+
+    def list_refusals(self, nodes: list[NodeId]) -> str:
+        refused = [node for node in nodes if node in self._refusals]
+        return "; ".join(f"{self.name(node)}: {humanize.text(self._refusals[node])}" for node in refused)
 
 
 def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
@@ -44,38 +73,37 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
             raise ZlbError(f"{name} cannot keep the job, because {why}", ExitCode.USAGE)
         return KeeperChoice(here, has_peers=bool(target.endpoints))
     with JobPeers(target.endpoints, target.state_dir) as peers:
-        replies = peers.ask_each(peers.discover(), AskToKeep(own_key(target.state_dir).public, PYTHON))
-    offers = {
-        node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
-        for node, reply in replies.items()
-    }
-    has_peers = target.is_named or bool(offers)
-    local = KeeperChoice(here, None, None, has_peers, peers.machine, frozenset(map(find_machine, offers)))
-    others = {node: offer for node, offer in offers.items() if find_machine(node) != peers.machine}
-    chosen = _choose_best(others) if name is None else _find_named(others, name, is_here)
+        offers = _Offers(peers, own_key(target.state_dir).public)
+    has_peers = target.is_named or bool(offers.all)
+    local = KeeperChoice(here, None, None, has_peers, peers.machine, frozenset(map(find_machine, offers.all)))
+    chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, is_here)
     if chosen is None:
         return local
-    return local._replace(host=_name(chosen, others[chosen]), node=chosen, offer=others[chosen])
+    return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
 
 
-def _choose_best(offers: Offers) -> NodeId | None:
-    """Return None if this machine has to keep the job."""
-    node = _find_willing(offers)
+def _choose_unnamed(offers: _Offers) -> NodeId | None:
+    """Return None if this machine keeps the job."""
+    node = choose_best(offers.ranks, offers.stays_on_here)
     if node is None:
-        reasons = _list_refusals(offers) or "none answers"
-        log.warning("this machine keeps the job and must stay on, because no other can (%s)", reasons)
-    elif not offers[node].stays_on:
-        log.warning(
-            "%s may not stay on, and the job waits while its keeper is off", _name(node, offers[node])
-        )
+        reasons = offers.list_refusals(list(offers.others))
+        if not offers.ranks and (reasons or not offers.stays_on_here):
+            text = "this machine keeps the job and must stay on, because no other can (%s)"
+            log.warning(text, reasons or "none answers")
+        return None
+    if not offers.ranks[node].stays_on:
+        log.warning("%s may not stay on, and the job waits while its keeper is off", offers.name(node))
+    if not offers.ranks[node].is_owners:
+        text = "%s is not one of the owner's machines, and acts with your rights until the job has ended"
+        log.warning(text, offers.name(node))
     return node
 
 
-def _find_named(offers: Offers, name: str, is_here: bool) -> NodeId | None:
+def _find_named(offers: _Offers, name: str, is_here: bool) -> NodeId | None:
     """Return None if `name` means this machine."""
-    named = {
-        node: offer for node, offer in offers.items() if name in (offer.host, node.partition(".")[0], node)
-    }
+    named = [
+        node for node, offer in offers.others.items() if name in (offer.host, node.partition(".")[0], node)
+    ]
     if len(set(map(find_machine, named))) + is_here > 1:
         raise ZlbError(
             f"several machines are called {name}: use the name that zlb peers shows", ExitCode.USAGE
@@ -84,23 +112,7 @@ def _find_named(offers: Offers, name: str, is_here: bool) -> NodeId | None:
         return None
     if not named:
         raise Unreachable(f"no peer called {name} answers, or it has a zlb before 0.4.0, or is a volunteer")
-    node = _find_willing(named)
-    if node is None:
-        raise Refused(f"a keeper must run your functions unconfined. {_list_refusals(named)}")
-    return node
-
-
-def _find_willing(offers: Offers) -> NodeId | None:
-    """Prefer a machine that stays on, and then the one with the most room."""
-    willing = [node for node, offer in offers.items() if not offer.refusal]
-    return max(willing, key=lambda node: (offers[node].stays_on, offers[node].free_bytes), default=None)
-
-
-def _list_refusals(offers: Offers) -> str:
-    return "; ".join(
-        f"{_name(node, offer)}: {humanize.text(offer.refusal)}" for node, offer in offers.items()
-    )
-
-
-def _name(node: NodeId, offer: KeeperOffer) -> str:
-    return humanize.text(offer.host) or node.partition(".")[0]
+    willing = [node for node in named if node in offers.ranks]
+    if not willing:
+        raise Refused(f"a keeper must stay, and run your functions unconfined. {offers.list_refusals(named)}")
+    return max(willing, key=offers.ranks.__getitem__)

@@ -2,119 +2,107 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 import sqlite3
-import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, cast
-from weakref import WeakSet
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.calls.client.call_queue import CallQueue, Options, Runner
+from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.shared_directory import (
     DirectoryNotShared,
     DirectoryProof,
     DirectoryToken,
     check_proof,
 )
-from zlb.calls.input_files import FileSnapshot
 from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
-from zlb.calls.map.input_reader import CHUNK_ROWS, MapInput, PackedRow, Row, StoredResult
-from zlb.calls.map.journal import ItemNote, NoteItem, note_arguments
-from zlb.calls.map.map_calls import pack_map
-from zlb.calls.packing.pickled_calls import name_of
-from zlb.calls.program.program_tracker import ProgramTracker
-from zlb.calls.shared import Shared
+from zlb.calls.map.checkpoint.map_keys import MapCode, MapKeys
+from zlb.calls.stored.formats import RunRules
+from zlb.calls.stored.map_files import MapWriter
+from zlb.calls.stored.packer import MapPacker, MapRequest
+from zlb.calls.stored.receiver import ResultReceiver
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.grid_errors import JobFailed
+from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import find_machine
-from zlb.core.job_summary import JobKind
-from zlb.core.limits import JOB_PIECE_BYTES
+from zlb.core.job_summary import JobKind, JobSummary
 from zlb.jobs import keeper_disk
-from zlb.jobs.control import sign_grant, start_runner
-from zlb.jobs.folder import JobFolder, JobRecord, list_folders
-from zlb.jobs.job_peers import JobPeers, KeeperCalls, RemoteKeeperCalls
+from zlb.jobs.control import ENVIRONMENT, capture_environment, sign_grant, start_runner
+from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, list_folders
+from zlb.jobs.job_peers import JobPeers
 from zlb.jobs.recorder import describe_new_job
-from zlb.jobs.stored_map import MapWriter, RunRules
-from zlb.jobs.submitter.checkpoint_export import LaterKey, export_results
-from zlb.jobs.submitter.collected import Collected, SubmissionNote, SubmittedItem, find_uncollected
+from zlb.jobs.records import SubmissionNote
+from zlb.jobs.submitter.checkpoint_export import export_results
+from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing
+from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
+from zlb.jobs.submitter.keeper_link import KeeperCalls, RemoteKeeperCalls, open_link
+from zlb.jobs.submitter.start_report import follow_start
+from zlb.jobs.submitter.upload import JobUpload
+from zlb.jobs.submitter.user_files import SubmissionLedger
 from zlb.membership.bans import list_bans, read_bans
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.life import JobControl
-from zlb.wire.job_messages import ControlRun
-
-PIECES_IN_FLIGHT = 3
-PIECES_PER_CALL = 256
-_NOT_COPIED = "check", "spool", "hold_files", "outputs", "verify"
-"""The fields of `Options` that are objects of this process, or that take effect at the submission."""
 
 log = logging.getLogger("zlb")
 
 
 class DetachedMap(NamedTuple):
-    """The arguments of a map, and what differs for one of commands."""
+    """A map, and what its job needs besides."""
 
-    function: Callable[..., Any]
-    iterables: tuple[Iterable[Any], ...]
-    options: Options
-    program: ProgramTracker
-    rules: RunRules
+    request: MapRequest
+    describe_code: Callable[[], MapCode]
     checkpoint: Path | None
     if_changed: str
-    open_checkpoint: Callable[[Path, str], AbstractContextManager[MapCheckpoint | None]]
-    """Takes a path and `if_changed`."""
-    numbers: Sequence[int] | None = None
-    """The position of each row in the user's input, if they were sorted by cost."""
     return_exceptions: bool = False
-    note_item: NoteItem = note_arguments
-    report: bytes = b""
+    display: RunDisplay | None = None
+    scripts: Sequence[str] = ()
+    """The paths of the scripts that commands read in place."""
 
 
 class Submission:
-    """Chooses a keeper. `submit` must follow within the `with` block; otherwise nothing is left of the job."""
+    """A map on its way to a keeper. `submit` must follow within the `with` block; otherwise nothing is left of it."""
 
-    def __init__(self, target: GridTarget, keeper: str | None, kind: JobKind) -> None:
+    def __init__(self, target: GridTarget, keeper: str | None, kind: JobKind, name: str = "") -> None:
         if target.engine is not None:
             raise ValueError("a job cannot be detached on an engine, which has no keeper")
-        self._target, self._began_wall_ns = target, time.time_ns()
+        self._target = target
         self.keeper = choose_keeper(target, keeper)
-        self._summary = describe_new_job(kind, "", keeper=self.keeper.host)
+        self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name)
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers
         """Whether the calls run on this machine's cores."""
-        self.token = ""
+        self._token = ""
         node, offer = self.keeper.node, self.keeper.offer
-        self._keeper_state_dir = offer.state_dir if offer else os.fspath(self.folder.state_dir)
-        place = self._keeper_state_dir, self.folder.job
-        self.calls = (
-            RemoteKeeperCalls(*place, find_machine(node), target.endpoints, target.state_dir)
-            if node
-            else KeeperCalls(*place)
-        )
-        self._has_begun = self._is_stored = self._has_adopted = False
+        if node and offer:
+            calls: KeeperCalls = RemoteKeeperCalls(find_machine(node), target.endpoints, target.state_dir)
+            self._keeper_state_dir = offer.state_dir
+            self._store_format = min(offer.store_format, FORMAT.version)
+        else:
+            calls = KeeperCalls()
+            self._keeper_state_dir = os.fspath(self.folder.state_dir)
+            self._store_format = FORMAT.version
+        self._link = open_link(calls, self._keeper_state_dir, self.folder.job, self._store_format)
+        self._has_begun = False
+        self._is_stored = False
 
     def __enter__(self) -> Submission:
         return self
 
     def __exit__(self, *error: object) -> None:
-        with closing(self.calls):
+        with closing(self._link):
             if self._is_stored:
                 return
             self.folder.remove()
-            if self.token:
+            if self._token:
                 with suppress(OSError):
-                    os.rmdir(self.token)
+                    os.rmdir(self._token)
             if self._has_begun and self.keeper.node:
                 with suppress(Exception):  # the keeper also deletes unfinished jobs, after a day
-                    self.calls.submit(keeper_disk.discard_job).result(timeout=5)
+                    self._link.submit(keeper_disk.discard_job).result(timeout=5)
 
     def require_directory(self, directory: str, reason: str) -> DirectoryProof | None:
         """See `running.RequireDirectory`. The token stays in the directory until the job is collected or forgotten."""
@@ -126,143 +114,144 @@ class Submission:
             self.is_local_only = True
             return None
         token = DirectoryToken(directory, outlives_us=True)
-        self.token = token.path
+        self._token = token.path
         try:
-            self.calls.submit_plain(check_proof, *token.proof).result()
+            self._link.calls.submit(check_proof, *token.proof).result()
         except DirectoryNotShared:
             text = f"commands need {directory}, because {reason}, but the keeper {self.keeper.host} lacks it"
             raise ZlbError(f"{text}. {remedy}, or keep the job here with --local", ExitCode.USAGE) from None
         return token.proof
 
     def submit(self, detached: DetachedMap) -> None:
-        """Raise `ZlbError`, and whatever the input or pickling it raises."""
+        """Store the job. `follow_start` must follow. Raise `ZlbError`, and whatever the input or pickling it raises."""
+        if detached.checkpoint:
+            collect_for_writing(self._target.state_dir, detached.checkpoint)
         with self._explain_errors():
             self.folder.make()
             self._has_begun = True
-            upload = _JobUpload(
-                self.calls, self.calls.submit(keeper_disk.begin_job).result(), self._explain_errors
-            )
-        with ExitStack() as stack:
-            collected = stack.enter_context(closing(Collected(self.folder, is_new=True)))
-            checkpoint = stack.enter_context(self._open_checkpoint(detached))
-            queue = stack.enter_context(_open_queue(detached.program))
-            # Keys are a third of the work. Nothing looks them up if there is neither a checkpoint nor a keeper to lose.
-            needs_keys = bool(detached.checkpoint or self.keeper.node) or self._has_adopted
-            packer = _Packer(
-                queue, detached, MapWriter(upload.append), collected, checkpoint if needs_keys else None
-            )
-            packer.pack_rows()
-            packer.pack_plan(self._complete_rules(detached.rules))
-            upload.finish()
-            collected.write_note(self._make_note(detached, checkpoint, queue.program), 0)
-            collected.commit()
-        counts = {"total": packer.total, "done": packer.resumed, "resumed": packer.resumed}
-        progress = replace(self._summary.progress, name=packer.name, **counts)
-        record = JobRecord(
-            replace(self._summary, progress=progress),
-            self.keeper.submitter,
-            bool(self.keeper.submitter) and not self.is_local_only,
-            os.fspath(detached.checkpoint.absolute()) if detached.checkpoint else "",
-        )
-        with self._explain_errors():
-            self._commit(record)
+            room = self._link.submit(keeper_disk.begin_job).result()
+        upload = JobUpload(self._link, room, self._explain_errors)
+        with closing(Collected(self.folder, is_new=True)) as collected, self._open_keys(detached) as keys:
+            summary = self._pack(detached, collected, keys, upload)
+            with self._explain_errors():
+                self._commit(summary, detached.checkpoint)
+            if detached.checkpoint and isinstance(keys, MapCheckpoint):
+                keys.hand_to_job(summary)
+        if not self.keeper.node:
+            with self._explain_errors():
+                start_runner(self.folder)
 
-    def _commit(self, record: JobRecord) -> None:
-        node, offer = self.keeper.node, self.keeper.offer
-        if not (node and offer):
-            self.calls.submit(keeper_disk.commit_job, record, JobControl())
-            self._is_stored = True
-            start_runner(self.folder)
-            return
-        control = JobControl(grant=sign_grant(self.folder, offer.key))
-        self.folder.change_control(lambda _: control)
-        named = () if self._target.follows_grid else self._target.endpoints
-        self.folder.write_record(replace(record, keeper=find_machine(node), endpoints=named))
-        self.calls.submit(keeper_disk.commit_job, replace(record, checkpoint=""), control).result()
-        self._is_stored = True
+    def follow_start(self) -> bool:
+        """Start the job on its keeper, and log what keeps it from running. Return whether the keeper has answered."""
+        if not self.keeper.node:
+            follow_start(self.folder.read_summary)
+            return True
+        job = self.folder.job
         try:
             with JobPeers(self._target.endpoints, self._target.state_dir) as peers:
-                (node, *_) = peers.discover(find_machine(node)) or [node]
-                peers.ask(node, ControlRun(self.folder.job, "resume"))
-        except ZlbError as error:
-            if error.exit_code is ExitCode.UNREACHABLE:  # any other answer means that it has already ended
-                log.warning(
-                    "%s is stored, but starts only with zlb resume, or with its keeper: %s",
-                    self.folder.job,
-                    error,
-                )
+                node = peers.wake(find_machine(self.keeper.node), job)
+                follow_start(lambda: peers.read_summary(node, job))
+        except Unreachable as error:
+            log.warning("%s is stored, but may start only with zlb wait, or with its keeper: %s", job, error)
+            return False
+        return True
+
+    def _pack(
+        self, detached: DetachedMap, collected: Collected, keys: MapKeys | None, upload: JobUpload
+    ) -> JobSummary:
+        """Write the map to the keeper and its items to `collected`. Return the job's first summary."""
+        writer = MapWriter(upload.append, self._link.codec)
+        packer = MapPacker(detached.request, writer, SubmissionLedger(collected, os.getcwd()), keys)
+        packer.pack_items()
+        packer.finish(self._complete_rules(detached.request.rules))
+        if self.is_local_only:
+            upload.append(ENVIRONMENT, capture_environment())
+        upload.finish()
+        collected.add_sent([(path, os.stat(path)) for path in detached.scripts], is_copied=False)
+        spool = self.folder.path / "output"
+        if detached.checkpoint:
+            spool = Path(f"{detached.checkpoint.absolute()}.output")
+        destination = packer.describe_destination(self._summary.progress.began_wall_ns, os.fspath(spool))
+        collected.write_note(
+            SubmissionNote(
+                destination, self._keeper_state_dir, detached.return_exceptions, detached.display, self._token
+            )
+        )
+        collected.commit()
+        progress = replace(
+            self._summary.progress,
+            name=packer.name,
+            total=packer.total,
+            done=packer.resumed,
+            resumed=packer.resumed,
+        )
+        return replace(self._summary, progress=progress)
+
+    def _commit(self, summary: JobSummary, checkpoint: Path | None) -> None:
+        record = JobRecord(
+            summary,
+            self.keeper.submitter,
+            is_on_grid=bool(self.keeper.submitter) and not self.is_local_only,
+            checkpoint=os.fspath(checkpoint.absolute()) if checkpoint else "",
+            store_format=self._store_format,
+        )
+        node, offer = self.keeper.node, self.keeper.offer
+        if node and offer:
+            control = JobControl(grant=sign_grant(self.folder, offer.key))
+            self.folder.change_control(lambda _: control)
+            named = () if self._target.follows_grid else self._target.endpoints
+            self.folder.write_record(replace(record, keeper=find_machine(node), endpoints=named))
+            self._link.commit(replace(record, checkpoint=""), control)
+        else:
+            self._link.commit(record, JobControl())
+        self._is_stored = True
 
     def _complete_rules(self, rules: RunRules) -> RunRules:
         target = self._target
+        try:
+            rules.check_rule.check_possible(has_peers=not self.is_local_only)
+        except ValueError as error:
+            raise ZlbError(str(error), ExitCode.USAGE) from None
         if self.is_local_only:
-            if rules.copies > 1:
-                raise ZlbError(
-                    f"quorum:{rules.copies} needs peers, but the job runs on this machine", ExitCode.USAGE
-                )
-            return rules._replace(endpoints=(), workers_max=rules.workers_max or target.slots)
+            return replace(rules, endpoints=(), workers_max=rules.workers_max or target.slots)
         follows_grid = self.keeper.node is not None or target.follows_grid
         bans = list_bans(target.state_dir) if rules.uses_volunteers else read_bans(target.state_dir)
-        return rules._replace(endpoints=None if follows_grid else target.endpoints, banned=tuple(bans))
-
-    def _make_note(
-        self, detached: DetachedMap, checkpoint: MapCheckpoint, program: ProgramTracker
-    ) -> SubmissionNote:
-        options = detached.options
-        spool = (
-            f"{detached.checkpoint.absolute()}.output" if detached.checkpoint else self.folder.path / "output"
-        )
-        return SubmissionNote(
-            os.getcwd(),
-            self._keeper_state_dir,
-            self._began_wall_ns,
-            checkpoint.version.encode(),
-            os.fspath(spool) if options.spool else "",
-            detached.rules.copies > 1 or detached.rules.spot_share > 0,
-            options.keeps_failed_outputs,
-            detached.return_exceptions,
-            detached.report,
-            self.token,
-            expected=program.freeze_expectations(),
-        )
+        return replace(rules, endpoints=None if follows_grid else target.endpoints, banned=tuple(bans))
 
     @contextmanager
-    def _open_checkpoint(self, detached: DetachedMap) -> Iterator[MapCheckpoint]:
-        """A job without a checkpoint of the user's still needs the keys, in case its keeper is lost."""
-        path, if_changed = detached.checkpoint, detached.if_changed
-        if path is None:
-            path, if_changed = self.folder.path / "keys.db", "restart"
-            self._adopt_lost_job(name_of(detached.function), path)
-        elif earlier := find_uncollected(self._target.state_dir, path):
-            text = "%s also uses %s, and its items that were not collected run again: see zlb status %s"
-            log.warning(text, earlier.job, path, earlier.job)
-        with detached.open_checkpoint(path, if_changed) as checkpoint:
-            assert checkpoint is not None
-            checkpoint.is_quiet = detached.checkpoint is None
-            yield checkpoint
-            checkpoint.discard()
-        if detached.checkpoint is None:
-            path.unlink()
+    def _open_keys(self, detached: DetachedMap) -> Iterator[MapKeys | None]:
+        """Without a checkpoint, keys serve only to reuse what was collected from a keeper that is lost."""
+        path = detached.checkpoint or self.folder.path / "adopted.db"
+        if detached.checkpoint or self._adopt_lost_job(detached.request.name, path):
+            if_changed = detached.if_changed if detached.checkpoint else "restart"
+            checkpoint = MapCheckpoint(path, if_changed, detached.describe_code())
+            checkpoint.is_quiet = not detached.checkpoint
+            try:
+                yield checkpoint
+            finally:
+                checkpoint.discard()
+            if not detached.checkpoint:
+                path.unlink()
+        elif self.keeper.node:
+            keys = MapKeys(detached.describe_code(), path)
+            keys.choose_version([], {}, "restart", self.folder.job)
+            yield keys
+        else:
+            yield None
 
-    def _adopt_lost_job(self, name: str, path: Path) -> None:
-        """Offer what was collected of the same job from a keeper that no longer answers."""
+    def _adopt_lost_job(self, name: str, path: Path) -> bool:
+        """Write what was collected of the same job from a silent keeper to a checkpoint. Return False if nothing."""
+        answered = self.keeper.answered
+        if answered is None:
+            return False
         for folder in reversed(list_folders(self._target.state_dir)):
             with suppress(OSError, sqlite3.Error, ZlbError):  # not a job, or not readable: nothing to reuse
                 record = folder.read_record()
-                is_lost = record.keeper and record.keeper not in self.keeper.answered
-                if (
-                    not is_lost
-                    or record.checkpoint
-                    or not name.startswith(record.first_summary.progress.name)
-                ):
-                    continue
-                with closing(Collected(folder)) as collected:
-                    note, count = collected.read_note()[0], collected.count_succeeded()
-                    if count and not note.is_complete and note.directory == os.getcwd():
-                        export_results(collected, path, folder.read_summary())
-                        text = "the keeper of %s does not answer: its %d collected results are reused where they match"
-                        log.warning(text, folder.job, count)
-                        self._has_adopted = True
-                        return
+                is_lost = record.keeper and record.keeper not in answered
+                is_same = name.startswith(record.first_summary.progress.name)
+                if is_lost and is_same and not record.checkpoint and _export_unfinished(folder, path):
+                    return True
+        return False
 
     @contextmanager
     def _explain_errors(self) -> Iterator[None]:
@@ -276,141 +265,14 @@ class Submission:
             ) from None
 
 
-class _KeeperRunner:
-    """Stands for the runner that the keeper will start. It gets no batch."""
-
-    is_remote = True
-
-    def close(self) -> None:
-        pass
-
-
-@contextmanager
-def _open_queue(given: ProgramTracker) -> Iterator[CallQueue]:
-    """One of its own, because the program's modules must be sent even if the grid's other calls are local."""
-    tracker = ProgramTracker(given.setup, given.initializer, given.files, given.env)
-    queue = CallQueue(lambda *_: cast("Runner", _KeeperRunner()), tracker)
-    try:
-        yield queue
-    finally:
-        queue.shutdown(wait=False, cancel_waiting=True)
-
-
-class _Packer:
-    """Reads the whole input. Each item goes to the keeper, unless the checkpoint has its result."""
-
-    def __init__(
-        self,
-        queue: CallQueue,
-        detached: DetachedMap,
-        writer: MapWriter,
-        collected: Collected,
-        checkpoint: MapCheckpoint | None,
-    ) -> None:
-        self._map, self._writer, self._collected, self._checkpoint = detached, writer, collected, checkpoint
-        self.name, self._directory = name_of(detached.function), os.getcwd()
-        self.total = self.resumed = 0
-        self._notes: dict[int, ItemNote] = {}
-        self._spec = pack_map(queue, detached.options, detached.function)
-        self._tracker, self._files, self._captured = queue.program, self._spec.files, self._spec.program
-        self._noted: WeakSet[FileSnapshot] = WeakSet()
-        """Many items may share one large directory."""
-
-    def pack_rows(self) -> None:
-        source = MapInput(self._map.iterables, self.name, self._find)
-        while rows := source.read(CHUNK_ROWS)[0]:
-            for row in rows:
-                self._pack(row)
-                self.total += 1
-
-    def _find(self, first: int, rows: Sequence[Sequence[Any]]) -> Sequence[StoredResult | None]:
-        found = self._checkpoint.find(first, rows) if self._checkpoint else [None] * len(rows)
-        for position, row in enumerate(rows, first):
-            self._notes[position] = self._map.note_item(position, row)
-        return found
-
-    def _pack(self, row: Row | StoredResult) -> None:
-        note = self._notes.pop(self.total)
-        number = self._map.numbers[self.total] if self._map.numbers else self.total
-        item = SubmittedItem(note.arguments)
-        if isinstance(row, StoredResult):
-            self._collected.add_resumed(number, item, row.value)
-            self.resumed += 1
-            return
-        if not isinstance(row, PackedRow) and (self._files or _holds_shared(row)):
-            row = PackedRow(row, self.name)
-        if isinstance(row, PackedRow):
-            item = item._replace(outputs=self._pack_pickled(number, note.text, row))
-        else:
-            self._writer.add_plain(number, note.text, row)
-        digest = self._checkpoint and self._checkpoint.take_digest(self.total)
-        self._collected.add_item(
-            number, item._replace(key=digest and LaterKey.from_digest(digest, self._directory))
-        )
-
-    def _pack_pickled(self, number: int, text: str, row: PackedRow) -> tuple[str, ...]:
-        """Return the patterns of its outputs."""
-        if row.error:
-            raise row.error
-        if row.inputs:
-            raise TypeError(
-                "a detached map cannot take futures, which end with this program: pass their results"
-            )
-        self._captured = self._tracker.extend(self._captured, row.arguments)
-        files = self._files.merge(row.files) if self._files else row.files
-        packed = files.pack(self._directory, self._map.options.keeps_failed_outputs) if files else ()
-        self._writer.add_packed(number, text, row.arguments, packed, files.outputs if files else ())
-        self._note_sent(files.inputs if files else ())
-        return files.outputs if files else ()
-
-    def _note_sent(self, snapshots: Iterable[FileSnapshot]) -> None:
-        for snapshot in snapshots:
-            if snapshot not in self._noted:
-                self._noted.add(snapshot)
-                self._collected.add_sent(snapshot.list_files())
-
-    def pack_plan(self, rules: RunRules) -> None:
-        common = self._tracker.files
-        self._note_sent(file.snapshot() for file in (common.files if common else ()))
-        options = {
-            name: value for name, value in self._map.options._asdict().items() if name not in _NOT_COPIED
-        }
-        self._writer.finish(self.name, self._spec.function, self._captured, options, rules)
-
-
-def _holds_shared(row: Sequence[object]) -> bool:
-    return any(type(value) is Shared or (type(value) is tuple and _holds_shared(value)) for value in row)
-
-
-class _JobUpload:
-    """Gathers what is appended to the job's files into calls, of which a few are under way at once."""
-
-    def __init__(
-        self, calls: KeeperCalls, room: int, explain_errors: Callable[[], AbstractContextManager[None]]
-    ) -> None:
-        self._calls, self._room, self._explain_errors = calls, room, explain_errors
-        self._sent: dict[str, int] = {}
-        self._waiting: dict[str, bytearray] = {}
-        self._waiting_bytes = self._total = 0
-        self._in_flight: deque[Future[None]] = deque()
-
-    def append(self, name: str, data: bytes) -> None:
-        self._waiting.setdefault(name, bytearray()).extend(data)
-        self._waiting_bytes += len(data)
-        if self._waiting_bytes >= JOB_PIECE_BYTES or len(self._waiting) >= PIECES_PER_CALL:
-            self._send(PIECES_IN_FLIGHT)
-
-    def finish(self) -> None:
-        self._send(0)
-
-    def _send(self, in_flight_max: int) -> None:
-        pieces = [(name, self._sent.get(name, 0), bytes(data)) for name, data in self._waiting.items()]
-        self._sent.update((name, offset + len(data)) for name, offset, data in pieces)
-        self._total += self._waiting_bytes
-        self._waiting, self._waiting_bytes = {}, 0
-        with self._explain_errors():
-            if self._total > self._room:
-                raise OSError(errno.ENOSPC, keeper_disk.explain_full(self._room))
-            self._in_flight.append(self._calls.submit(keeper_disk.write_pieces, pieces))
-            while len(self._in_flight) > in_flight_max:
-                self._in_flight.popleft().result()
+def _export_unfinished(folder: JobFolder, path: Path) -> bool:
+    """Return whether it is a job of this directory that has some results here, but not all."""
+    with closing(Collected(folder)) as collected:
+        note, count = collected.read_note(), collected.count_holdings().succeeded
+        if not count or note.is_complete or note.destination.directory != os.getcwd():
+            return False
+        receiver = ResultReceiver(note.destination, folder.path)
+        export_results(collected, receiver, path, folder.read_summary(), is_own=False)
+    text = "the keeper of %s does not answer: its %d collected results are reused where they match"
+    log.warning(text, folder.job, count)
+    return True

@@ -227,8 +227,9 @@ class KeptRun(PeerRun):
     def read_summary(self) -> JobSummary:
         if self._folder.read_control().is_released:
             return self._folder.read_summary()
-        self._folder.write_summary(summary := super().read_summary())
-        return summary
+        summary = super().read_summary()
+        self._folder.write_summary(summary)
+        return self._folder.add_local_warnings(summary)
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         if self._folder.find_journal().exists():  # it was copied when the job was released

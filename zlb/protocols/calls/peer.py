@@ -380,7 +380,7 @@ class CallHost(Core):
             parts = (
                 CallChannel(derive_token(token)),
                 RunAdmission(self._capacity),
-                request.python,
+                request.needed_python,
                 request.submitter_key,
                 request.keeps_results and not self.is_confined(request.submitter_key),
                 request.moves_frozen,

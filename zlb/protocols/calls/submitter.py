@@ -99,6 +99,7 @@ class RunSigner(NamedTuple):
     python: str
     read_grant: Callable[[], JobGrant | None] = lambda: None
     """For a keeper. Its submitter may renew the grant during the run."""
+    takes_any_python: bool = False
 
 
 class CallScheduler(Core):
@@ -208,9 +209,15 @@ class CallScheduler(Core):
             secret = self._rng.randbytes(TOKEN_BYTES)
             signature = self._signer.sign(describe_opening(secret, self._me, node))
             is_trusted = node not in self.volunteers
-            key, _, python, read_grant = self._signer
             request = RunOpen(
-                secret, key, python, signature, is_trusted, moves_frozen=True, grant=read_grant()
+                secret,
+                self._signer.key,
+                self._signer.python,
+                signature,
+                is_trusted,
+                moves_frozen=True,
+                grant=self._signer.read_grant(),
+                takes_any_python=self._signer.takes_any_python,
             )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return

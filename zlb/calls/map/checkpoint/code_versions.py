@@ -112,6 +112,12 @@ class CodeVersion:
         version.forms = [KeyForm(*form) for form in version.forms]
         return version
 
+    def note_shared(self, names: Iterable[str]) -> bool:
+        """Add to `shared_outputs`. Return whether any name is new."""
+        added = set(names).difference(self.shared_outputs)
+        self.shared_outputs += added
+        return bool(added)
+
     def encode(self) -> str:
         return json.dumps(asdict(self))
 

@@ -103,17 +103,25 @@ class JournalWriter:
         )
 
 
-def open_journal_file(path: Path, more_tables: Sequence[str] = ()) -> sqlite3.Connection:
+def make_durable(db: sqlite3.Connection) -> None:
+    """Let each commit survive a power failure. With a rollback journal, that takes syncing its directory too."""
+    db.execute("PRAGMA synchronous = EXTRA")
+    db.execute("PRAGMA fullfsync = ON")
+
+
+def open_journal_file(path: Path, is_durable: bool = False) -> sqlite3.Connection:
     """Open or create a journal that is no checkpoint. Raise `OSError` or `sqlite3.Error`."""
     if not path.exists():
         os.close(create_file(path, 0o600))
     db = sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False)
     try:
+        if is_durable:
+            make_durable(db)
         (version,) = db.execute("PRAGMA user_version").fetchone()
         FORMAT.check(version, path)
         if not version:
             marks = f"PRAGMA application_id = {APPLICATION_ID}", f"PRAGMA user_version = {FORMAT.version}"
-            for statement in ("BEGIN", *marks, *JOURNAL_SCHEMA, *more_tables):
+            for statement in ("BEGIN", *marks, *JOURNAL_SCHEMA):
                 db.execute(statement)
     except BaseException:
         db.close()

@@ -1,10 +1,10 @@
-"""`zlb.read_checkpoint`: the items of a checkpoint as plain records, without the script that has written it."""
+"""The items of a checkpoint as plain records, without the script that has written it."""
 
 from __future__ import annotations
 
 import io
-import os
 import pickle
+import pkgutil
 import sqlite3
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -23,14 +23,8 @@ PAGE_ROWS = 256
 _UNKNOWN = Attempt(0, "", "returned", True)
 
 
-def read_checkpoint(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
-    """Yield a dict for each stored result of the latest code, and then for each item that is still failed.
-
-    The keys are `number`, `item`, `args`, `result`, `outcome`, `error`, `peer`, `started`, `duration_s` and
-    `peak_bytes`. An instance of a class that cannot be imported becomes a namespace with its attributes. The file may
-    be in use. It holds pickles, so read only one that you trust. Raise `zlb.ZlbError`.
-    """
-    path = Path(path)
+def list_records(path: Path) -> Iterator[dict[str, Any]]:
+    """See `zlb.read_checkpoint`."""
     if path.exists() and not is_own_temporary(path.resolve()):
         raise ZlbError(
             f"{path} belongs to another user, and contains pickles: copy it if you trust them", ExitCode.USAGE
@@ -125,10 +119,17 @@ class _LenientUnpickler(pickle.Unpickler):
         try:
             return super().find_class(module, name)
         except (ImportError, AttributeError):
-            return self.persistent_load(name)
+            return _make_stand_in(name)
 
-    def persistent_load(self, name: str) -> type:
-        return type(name.rpartition(".")[2], (_StandIn,), {})
+    def persistent_load(self, name: str) -> Any:
+        try:
+            return pkgutil.resolve_name(name)
+        except (ImportError, AttributeError, ValueError):
+            return _make_stand_in(name)
+
+
+def _make_stand_in(name: str) -> type:
+    return type(name.rpartition(".")[2], (_StandIn,), {})
 
 
 def _load(data: bytes) -> Any:

@@ -36,6 +36,7 @@ from zlb.calls.map.checkpoint.journal_tables import (
     JOURNAL_SCHEMA,
     RELOCK_S,
     has_open_job,
+    make_durable,
 )
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.core.errors import ExitCode, ZlbError
@@ -164,7 +165,7 @@ class ResultStore:
     def _connect(self) -> None:
         self._db = sqlite3.connect(self.path, timeout=BUSY_S, check_same_thread=False)
         if not self.is_read_only:
-            self._db.execute("PRAGMA fullfsync = ON")
+            make_durable(self._db)
             self._db.execute("BEGIN IMMEDIATE")
             if has_open_job(self._db):  # if that is alive, we have slipped in between two of its transactions
                 self._db.rollback()
@@ -229,6 +230,11 @@ class ResultStore:
                 self._to_stored(key, *records[row]) if key and row else None
                 for key, row in zip(keys, rows, strict=True)
             ]
+
+    def claim(self, key: bytes) -> int:
+        """Like `take` for one key, but return only the id of the row; 0 if there is none."""
+        with self._using("read"):
+            return self._claim_row(key)
 
     def _claim_row(self, key: bytes) -> int:
         """Return the id of the next unused row with the tag of `key`; 0 if there is none."""

@@ -1,0 +1,39 @@
+"""What printing the results of a run takes. A detached job stores this, so fields are only appended."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from msgspec import Struct
+
+from zlb.calls.commands.placeholders import Item, PlaceholderSyntax
+from zlb.calls.commands.template import CommandTemplate
+
+_find_template = lru_cache(maxsize=16)(CommandTemplate)
+
+
+class RunDisplay(Struct, array_like=True, frozen=True):
+    """The command line of a run, and the options that decide how its output appears."""
+
+    text: str
+    syntax: PlaceholderSyntax
+    takes_values: bool
+    """False if the items only count the commands, as with `-N0`."""
+    transfers_files: bool
+    checkpoint: str = ""
+    keeps_order: bool = False
+    is_live: bool = False
+    tags_lines: bool = False
+    uses_volunteers: bool = False
+    halts_on_success: bool = False
+    prints_json: bool = False
+
+    @property
+    def name(self) -> str:
+        """What errors call the command."""
+        return _find_template(self.text, self.syntax, 0).text
+
+    def show(self, item: Item, number: int) -> str:
+        """Return an item's command as it could be typed."""
+        template = _find_template(self.text, self.syntax, len(item) if self.takes_values else 0)
+        return template.show(template.read(item, number))

@@ -1,0 +1,38 @@
+"""Calls of zlb's own functions on one machine of the grid, as a submitter makes them to its job's keeper."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from zlb.calls.client.call_queue import DEFAULT_OPTIONS, CallQueue
+from zlb.calls.client.single_call import SingleCall
+from zlb.calls.program.environment import NamedVariables
+from zlb.calls.program.program_tracker import ProgramTracker
+from zlb.calls.runners.peer_runner import PeerRunner
+from zlb.core.ids import Endpoint
+from zlb.wire.call_messages import RunSetup
+
+T = TypeVar("T")
+
+
+class MachineCalls:
+    """A run on the peers of `machine`, in their own version of Python. Its calls take slots at the nesting `depth`."""
+
+    def __init__(self, machine: str, endpoints: Sequence[Endpoint], state_dir: Path, depth: int) -> None:
+        program = ProgramTracker(RunSetup(depth=depth), None, None, NamedVariables(None, False))
+        start = partial(PeerRunner, tuple(endpoints), state_dir, only_machine=machine, takes_any_python=True)
+        self._queue = CallQueue(start, program)
+
+    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        """Raise `Unreachable` or `Refused`."""
+        future = SingleCall(self._queue, DEFAULT_OPTIONS, function, arguments, {}).future
+        # Callers report the first failure and drop the calls behind it, which must not be logged as unread.
+        future.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        return future
+
+    def close(self) -> None:
+        self._queue.shutdown(wait=True, cancel_waiting=True, cancel_running=True)

@@ -1,0 +1,184 @@
+"""The submitter's side of `keeper_disk.py`: its calls for one job, on this machine or on another."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from zlb.calls.stored.formats import Delivery, decode_page
+from zlb.calls.stored.map_files import MapCodec
+from zlb.core.errors import ZlbError
+from zlb.core.grid_errors import JobFailed, Unreachable
+from zlb.core.ids import Endpoint
+from zlb.core.job_summary import JobSummary
+from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_CALL_DEPTH
+from zlb.jobs import keeper_disk
+from zlb.jobs.folder import JobRecord
+from zlb.protocols.jobs.life import JobControl
+
+PIECES_IN_FLIGHT = 4
+
+T = TypeVar("T")
+
+
+class KeeperCalls:
+    """A way to call functions on a keeper. This class is for a keeper that is this machine."""
+
+    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        future: Future[T] = Future()
+        future.set_result(function(*arguments))
+        return future
+
+    def close(self) -> None:
+        """Stop the calls that are under way."""
+
+
+class RemoteKeeperCalls(KeeperCalls):
+    """Calls to the peers of one `machine`. They have a nesting depth of their own, and never wait behind the job's."""
+
+    def __init__(self, machine: str, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
+        from zlb.calls.runners.machine_calls import MachineCalls
+
+        self._calls = MachineCalls(machine, endpoints, state_dir, KEEPER_CALL_DEPTH)
+
+    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        """Raise `Unreachable` or `Refused`."""
+        return self._calls.submit(function, *arguments)
+
+    def close(self) -> None:
+        self._calls.close()
+
+
+class KeptPage(NamedTuple):
+    """Some deliveries from the keeper."""
+
+    position: int
+    """The next request continues behind it."""
+    deliveries: list[Delivery]
+    name: str = ""
+    """Its file on the keeper."""
+
+
+class PageReply(NamedTuple):
+    """An answer of the keeper."""
+
+    summary: JobSummary
+    """As it was before the pages were read."""
+    pages: list[KeptPage]
+
+
+class KeeperLink:
+    """The folder of one job on its keeper. Methods raise `ZlbError`, or `OSError` for the keeper's disk."""
+
+    codec = MapCodec()
+    deletes_collected = True
+    """Whether the keeper deletes what it is told to, so that reading can always begin at the start."""
+
+    def __init__(self, calls: KeeperCalls, keeper_state_dir: str, job: str) -> None:
+        self.calls = calls
+        self._state_dir = keeper_state_dir
+        self._job = job
+
+    def close(self) -> None:
+        self.calls.close()
+
+    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
+        """Call a function of `keeper_disk`, which gets the keeper's state directory and the job before `arguments`."""
+        return self.calls.submit(function, self._state_dir, self._job, *arguments)
+
+    def commit(self, record: JobRecord, control: JobControl) -> None:
+        encode = msgspec.msgpack.encode
+        self.submit(keeper_disk.commit_records, encode(record), encode(control)).result()
+
+    def read_pages(self, after: int, timeout_s: float | None) -> PageReply | None:
+        """Return None if the keeper has no such job. Raise `TimeoutError`."""
+        reply = self._await(self.submit(keeper_disk.read_results, after), timeout_s)
+        if reply is None:
+            return None
+        summary, pages = reply
+        return PageReply(
+            msgspec.msgpack.decode(summary, type=JobSummary),
+            [KeptPage(position, decode_page(data), name) for position, name, data in pages],
+        )
+
+    def delete(self, names: list[str]) -> None:
+        self._await(self.submit(keeper_disk.delete_results, names))
+
+    def release(self) -> None:
+        self._await(self.submit(keeper_disk.release_job))
+
+    def fetch_files(self, names: Sequence[str], folder: Path) -> Iterator[Path]:
+        """Yield a copy of each file in turn. Small ones share a call, and a large one has several under way."""
+        waiting = deque(names)
+        while waiting:
+            for data, is_whole in self._await(self.submit(keeper_disk.read_pieces, list(waiting), 0)):
+                name = waiting.popleft()
+                path = folder / f"collected-{name}"
+                with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
+                    file.write(data)
+                    if not is_whole:
+                        file.writelines(self._fetch_rest(name, len(data)))
+                yield path
+
+    def _fetch_rest(self, name: str, offset: int) -> Iterator[bytes]:
+        requests: deque[Future[list[tuple[bytes, bool]]]] = deque()
+        is_whole = False
+        while not is_whole:
+            while len(requests) < PIECES_IN_FLIGHT:
+                requests.append(self.submit(keeper_disk.read_pieces, [name], offset))
+                offset += JOB_PIECE_BYTES
+            ((data, is_whole),) = self._await(requests.popleft())
+            yield data
+
+    def _await(self, future: Future[T], timeout_s: float | None = None) -> T:
+        """A call that no peer of the keeper has taken fails as `JobFailed`."""
+        if timeout_s is not None and not wait([future], timeout_s).done:
+            raise TimeoutError(f"the keeper of {self._job} has not answered yet")
+        try:
+            return future.result()
+        except JobFailed as error:
+            raise Unreachable(error.reason) from None
+        except OSError as error:
+            if isinstance(error, ZlbError):
+                raise
+            raise OSError(f"the keeper reports: {error}") from None
+
+
+class Format1Link(KeeperLink):
+    """The link to a folder of format 1. Its keeper may have release 0.4.0, so it makes only calls that this knows."""
+
+    deletes_collected = False
+
+    def __init__(self, calls: KeeperCalls, keeper_state_dir: str, job: str) -> None:
+        from zlb.jobs import format_1
+
+        super().__init__(calls, keeper_state_dir, job)
+        self.codec = format_1.Format1Codec()
+
+    def commit(self, record: JobRecord, control: JobControl) -> None:
+        from zlb.jobs.format_1 import copy_for_old
+
+        old_record = copy_for_old(record, "zlb.jobs.folder:JobRecord")
+        old_control = copy_for_old(control, "zlb.jobs.folder:JobControl")
+        self.submit(keeper_disk.commit_job, old_record, old_control).result()
+
+    def read_pages(self, after: int, timeout_s: float | None) -> PageReply | None:
+        from zlb.jobs.format_1 import decode_delivery
+
+        reply = self._await(self.submit(keeper_disk.read_deliveries, after), timeout_s)
+        if reply is None:
+            return None
+        pages = [KeptPage(position, [decode_delivery(record)]) for position, record in reply.deliveries]
+        return PageReply(reply.summary, pages)
+
+
+def open_link(calls: KeeperCalls, keeper_state_dir: str, job: str, store_format: int) -> KeeperLink:
+    kind = Format1Link if store_format == 1 else KeeperLink
+    return kind(calls, keeper_state_dir, job)
