@@ -8,7 +8,7 @@ from msgspec.structs import replace as replace_field
 
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.balancing.policy_names import find_policy
-from zlb.sim.scenarios.recorded_run import RecordedRun, Replay, make_settings, measure_recorded, read_run
+from zlb.sim.scenarios.recorded_run import RecordedRun, RunReplay, make_settings, measure_recorded, read_run
 
 TASKS, LENGTH_S = 60, 6.0
 
@@ -33,8 +33,8 @@ def write_run(*, dies: bool = False) -> list[str]:
     return [json.dumps(line) for line in lines + sorted(later, key=lambda line: str(line["at_s"]))]
 
 
-def simulate(run: RecordedRun, policy: str = "two-choices+stealing") -> Replay:
-    room = Replay(run, make_settings(run, "complete", 1, MS), policy, find_policy(policy))
+def simulate(run: RecordedRun, policy: str = "two-choices+stealing") -> RunReplay:
+    room = RunReplay(run, make_settings(run, "complete", 1, MS), policy, find_policy(policy))
     room.run()
     return room
 

@@ -76,7 +76,7 @@ class _Pickled:
         self.attributes = attributes
 
 
-class _Unpickler(pickle.Unpickler):
+class _Format1Unpickler(pickle.Unpickler):
     """An unpickler that imports nothing of zlb."""
 
     def find_class(self, module: str, name: str) -> Any:
@@ -88,7 +88,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def _unpickle(data: bytes) -> Any:
-    return _Unpickler(io.BytesIO(data)).load()
+    return _Format1Unpickler(io.BytesIO(data)).load()
 
 
 def make_old(name: str, *values: object) -> CallOnLoad:
@@ -137,7 +137,7 @@ class Format1Codec(MapCodec):
     def read_items(self, file: IO[bytes]) -> Iterator[StoredItem]:
         while file.read(1):
             file.seek(-1, io.SEEK_CUR)
-            number, text, plain, head, tail, buffers, files, outputs = _Unpickler(file).load()
+            number, text, plain, head, tail, buffers, files, outputs = _Format1Unpickler(file).load()
             if plain is not None:
                 yield StoredItem(number, text, pickle.dumps(plain, 5))
             else:

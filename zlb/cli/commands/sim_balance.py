@@ -169,7 +169,7 @@ def _set_up_replay(
     ctx: click.Context, file: IO[bytes], policies: Mapping[str, Policy], given: Mapping[str, Any]
 ) -> tuple[BalancingResult, Sequence[BalancingSimulation]]:
     """Return what the recorded run came to, and a grid like that for each policy. Raise ValueError if it is none."""
-    from zlb.sim.scenarios.recorded_run import Replay, make_settings, measure_recorded, read_run
+    from zlb.sim.scenarios.recorded_run import RunReplay, make_settings, measure_recorded, read_run
 
     for name in RECORDED:
         if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE:
@@ -185,7 +185,7 @@ def _set_up_replay(
         raise InputError(source, str(error)) from None
     setting = make_settings(run, given["topology"], given["seed"], given["latency"])
     _check_neighbours(setting)
-    rooms = [Replay(run, setting, name, policy) for name, policy in policies.items()]
+    rooms = [RunReplay(run, setting, name, policy) for name, policy in policies.items()]
     return measure_recorded(run, setting), rooms
 
 

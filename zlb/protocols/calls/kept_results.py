@@ -23,7 +23,7 @@ from zlb.wire.call_messages import BlobInResult
 from zlb.wire.function_messages import name_data, write_manifest
 
 
-class KeptResults:
+class ResultCache:
     """The results on one peer. They use memory that no work has reserved, and the least recently used go first."""
 
     def __init__(self, capacity: Capacity) -> None:

@@ -35,7 +35,7 @@ from zlb.core.timers import NEVER
 from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import BlobData, CallChannel
-from zlb.protocols.calls.kept_results import KeptResults
+from zlb.protocols.calls.kept_results import ResultCache
 from zlb.protocols.calls.progress import ProgressStore
 from zlb.wire.call_messages import (
     PEER_LEFT,
@@ -187,7 +187,7 @@ class CallHost(Core):
         self.totals = 0, 0
         """Calls done and failed, for all submitters."""
         self._progress = ProgressStore()
-        self.results = KeptResults(capacity)
+        self.results = ResultCache(capacity)
         self.has_disk_room: Callable[[], bool] = lambda: True
         """Whether the temporary directory can spare the room for kept results."""
 

@@ -187,7 +187,7 @@ def measure_recorded(run: RecordedRun, setting: BalancingSettings) -> BalancingR
     return measure(setting, RECORDED, run.hosts, tasks, ended, loads)
 
 
-class Replay(BalancingSimulation):
+class RunReplay(BalancingSimulation):
     """Simulates a run: the same tasks at the same times, and peers with the same speeds and silences."""
 
     def __init__(self, run: RecordedRun, setting: BalancingSettings, name: str, policy: Policy) -> None:
