@@ -23,7 +23,7 @@ from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.private_files import read_umask
 from zlb.drivers.system.process_trees import start_detached
-from zlb.jobs.folder import JobFolder
+from zlb.jobs.folder import JobFolder, list_folders
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
@@ -82,6 +82,18 @@ def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
     return replace(
         grant, signature=key.sign(grant.signed), certificate=grid.record.certificate if grid else None
     )
+
+
+def refuse_while_granted(state_dir: Path) -> None:
+    """Raise `ZlbError` if this machine has submitted or keeps an open job, whose grant would outlive its rights."""
+    jobs = []
+    for folder in list_folders(state_dir):
+        with suppress(FileNotFoundError):  # it is being stored or deleted
+            if folder.read_control().holds_grant and folder.read_summary().is_open:
+                jobs.append(folder.job)
+    if jobs:
+        why = f"the invitation gives this machine fewer rights, but its detached jobs would keep them: {' '.join(jobs)}"
+        raise ZlbError(f"{why}. End them first with zlb wait or zlb cancel", ExitCode.FAILED)
 
 
 def forget_copy(folder: JobFolder) -> None:

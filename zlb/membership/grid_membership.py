@@ -195,12 +195,15 @@ def find_grid(state_dir: Path | None = None) -> GridMembership | None:
     return GridMembership(state_dir, record, own_curve_key(state_dir))
 
 
-def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMembership:
+def join_grid(
+    text: str, state_dir: Path, name: str | None = None, check_demotion: Callable[[], None] = lambda: None
+) -> GridMembership:
     """Join the grid that the invitation `text` is for, and return our place in it.
 
     On a member, a new invitation replaces the certificate and the owner's address. One that was used here before
     changes nothing, and needs no network. Raise `ZlbError`: USAGE if the invitation is damaged, or this machine is in
-    another grid; UNREACHABLE if nobody answers; FAILED if we are not let in.
+    another grid; UNREACHABLE if nobody answers; FAILED if we are not let in. `check_demotion` is called before an
+    invitation is used that gives a member fewer rights, and may raise.
     """
     from zlb.drivers.curve import own_curve_key
     from zlb.drivers.random_names import draw_machine_name
@@ -227,11 +230,24 @@ def join_grid(text: str, state_dir: Path, name: str | None = None) -> GridMember
         raise ZlbError(REMOVED, ExitCode.FAILED)
     elif invitation.invitation.signature not in grid.record.invitations:
         former = grid.read_membership()
+        if _is_demotion(former, invitation):
+            check_demotion()
         grid.change(_ask_to_join(grid, invitation), must_save=True)
         _warn_of_lost_rights(former, grid)
     elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:
         raise ZlbError(f"this invitation was used before, and {EXPIRED}", ExitCode.FAILED)
     return grid
+
+
+def _is_demotion(former: Membership | None, invitation: InvitationText) -> bool:
+    from zlb.membership.signing_key import is_signed
+    from zlb.protocols.membership.admission import read_payload
+    from zlb.wire.membership_messages import Invitation
+
+    offered = read_payload(invitation.invitation, Invitation, invitation.grid, is_signed)
+    if former is None or offered is None:
+        return False
+    return offered.role < former.role or (former.is_own and not offered.is_own)
 
 
 def _warn_of_lost_rights(former: Membership | None, grid: GridMembership) -> None:

@@ -30,6 +30,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
+from zlb.jobs.folder import list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRun
 from zlb.jobs.views.lookup import ListedRun, RunFinder
 from zlb.search.search_notes import SearchNotes
@@ -152,6 +153,9 @@ class Catalog:
 
         if purpose not in (*choice.READING, "retry"):
             raise ZlbError(f"name the job instead of its checkpoint; see zlb status {path}", ExitCode.USAGE)
+        jobs = list_jobs_of(self._state_dir, path)
+        if purpose == "collect" and jobs and jobs[-1].is_collected_here():  # it prints the output again
+            return self.open_run(jobs[-1].job)
         if detached := find_uncollected(self._state_dir, path):  # the file knows nothing of it yet
             return self.open_run(detached.job)
         return RunHandle(os.fspath(path), CheckpointRun(path, self._state_dir))

@@ -13,9 +13,9 @@ from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_phase import Stopping
 
-Purpose = Literal["read", "logs", "steer", "retry", "forget"]
-"""`read` is for status, wait and result. `steer` is for cancel, pause, resume and priority."""
-READING: tuple[Purpose, ...] = "read", "logs"
+Purpose = Literal["read", "collect", "logs", "steer", "retry", "forget"]
+"""`read` is for status, and `collect` for wait and result. `steer` is for cancel, pause, resume and priority."""
+READING: tuple[Purpose, ...] = "read", "collect", "logs"
 FOR_RUNS: tuple[Purpose, ...] = "logs", "retry"
 """Searches keep no journal, and repeat failed work by themselves."""
 NAMED_MAX = 10

@@ -76,12 +76,16 @@ class RunHandle(JobHandle):
         return describe_run(self.view.read_summary(), self.view.folder)
 
     def control(self, action: JobAction) -> None:
-        self.view.control(action)
-        if action == "retry" and (folder := self.collectable):
-            from zlb.jobs.submitter.collected import Collected
+        folder = self.collectable
+        if action != "retry" or folder is None:
+            self.view.control(action)
+            return
+        from zlb.jobs.submitter.collected import Collected
 
-            with closing(Collected(folder)) as collected:
-                collected.warn_of_changed_inputs()
+        with closing(Collected(folder)) as collected:
+            collected.restore_token()
+            self.view.control(action)
+            collected.warn_of_changed_inputs()
 
     def prioritise(self, priority: int) -> None:
         why = "peers share their slots equally among maps and commands. To let others go first, use zlb pause"

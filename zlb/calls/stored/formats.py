@@ -207,7 +207,7 @@ def decode(data: bytes, kind: type[T]) -> T:
     try:
         try:
             return msgspec.msgpack.decode(data, type=kind)
-        except UnicodeDecodeError:
+        except (UnicodeDecodeError, msgspec.DecodeError):  # a surrogate; damage fails again
             return msgspec.convert(msgpack.unpackb(data, unicode_errors="surrogatepass"), kind)
     except (msgspec.MsgspecError, ValueError) as error:
         raise OSError(f"a record of the job is damaged: {error}") from None

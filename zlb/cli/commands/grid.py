@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -185,10 +186,16 @@ def join(**given: Any) -> None:
     On a member, a new invitation renews the membership, sets the role and updates the owner's address.
     """
     from zlb.drivers.system.this_process import hide_argument
+    from zlb.jobs.control import refuse_while_granted
     from zlb.membership.grid_membership import join_grid
 
     hide_argument(given["invitation"])
-    joined = join_grid(given["invitation"], given["state_dir"], given["name"])
+    joined = join_grid(
+        given["invitation"],
+        given["state_dir"],
+        given["name"],
+        partial(refuse_while_granted, given["state_dir"]),
+    )
     peer.warn_of_unused_name(given["name"], joined)
     click.echo(f"this machine is now {joined.record.name}")
     click.echo(f"its role is {joined.role.name.lower()}", err=True)

@@ -204,7 +204,7 @@ def wait(
     deadline = None if timeout is None else time.monotonic() + timeout / SECOND
     with open_catalog() as catalog:
         if job is not None:
-            ctx.exit(_follow(ctx, catalog.find(job), deadline))
+            ctx.exit(_follow(ctx, catalog.find(job, "collect"), deadline))
         awaited = catalog.list_awaited(deadline, partial(shared.complain, ctx))
         if len(awaited) == 1:
             ctx.exit(_follow(ctx, catalog.open(awaited[0].job), deadline))
@@ -283,7 +283,7 @@ def result(
     from zlb.api.catalog.handles import RunHandle
 
     with open_catalog() as catalog:
-        handle = catalog.find(job)
+        handle = catalog.find(job, "collect")
         if isinstance(handle, RunHandle):
             if certificate is not None:
                 raise click.UsageError("only a search has a certificate")

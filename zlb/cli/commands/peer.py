@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -260,10 +261,11 @@ def _warn_of_running_peer(grid: GridMembership) -> None:
 
 
 def _join(invitation: str, state_dir: Path, name: str | None) -> GridMembership:
+    from zlb.jobs.control import refuse_while_granted
     from zlb.membership.grid_membership import find_grid, join_grid
 
     try:
-        return join_grid(invitation, state_dir, name)
+        return join_grid(invitation, state_dir, name, partial(refuse_while_granted, state_dir))
     except ZlbError as error:
         # Releases before 0.3.0 did not record their invitation, so this may be the same line at each start.
         grid = find_grid(state_dir)

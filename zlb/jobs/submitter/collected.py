@@ -136,6 +136,15 @@ class Collected:
     def write_note(self, note: SubmissionNote) -> None:
         self._db.execute("REPLACE INTO job (rowid, note) VALUES (1, ?)", [encode(note)])
 
+    def restore_token(self) -> None:
+        """Commands in a shared directory find it by an empty entry there, which `git clean -d` removes."""
+        note = self.read_note()
+        if note.token and not note.is_complete:
+            with suppress(
+                FileExistsError, FileNotFoundError, PermissionError
+            ):  # then its items say what is wrong
+                os.mkdir(note.token)
+
     # -- items and deliveries
 
     def add_item(self, number: int, item: SubmittedItem) -> None:

@@ -86,6 +86,8 @@ class Collection:
         self._start_runner_at = time.monotonic() + POLL_S_MAX
         self._has_said_unreachable = False
         self._has_room = True
+        self._has_seen_end = False
+        """Whether this process has collected the end of a round, which the checkpoint has to record."""
 
     def close(self) -> None:
         self._disconnect()
@@ -337,6 +339,7 @@ class Collection:
             self.summary = self.summary.in_phase(Failed(f"{missing} cannot be collected: {causes}"))
             return False
         if self.note.collected_round != self.summary.retries:
+            self._has_seen_end = True
             with keep_warnings(self._folder):
                 self._recall()
                 self._receiver.finish()
@@ -371,7 +374,7 @@ class Collection:
         keeper_disk.release_job(os.fspath(self._folder.state_dir), job)
 
     def _export(self) -> None:
-        if not (self._record.checkpoint and self._collected.list_unexported(0)):
+        if not (self._record.checkpoint and (self._has_seen_end or self._collected.list_unexported(0))):
             return
         from zlb.jobs.submitter.checkpoint_export import export_results
 
