@@ -1,0 +1,90 @@
+"""Detached jobs between release 0.4.0 and this one: as submitter, as keeper, and across an upgrade of both."""
+
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.compat.releases import CURRENT, open_releases
+from tests.support.grid_machines import GridMachines
+from tests.support.internet import Internet, explain_unavailable
+from zlb.protocols.membership.admission import GridRole
+
+pytestmark = pytest.mark.slow
+FIRST_WITH_JOBS = "d8c8262"
+MAP = """
+import zlb
+job = zlb.Grid().map(lambda n: [n] * 2, range(3), detach=True, keeper="lab")
+print(job.result())
+"""
+
+
+class Lab:
+    """A keeper, and a laptop whose functions it runs. Each has a network namespace of its own."""
+
+    def __init__(self, releases, internet, root):
+        machines = GridMachines(internet, root)
+        self._releases = releases
+        self._keeper = machines.add("lab", GridRole.OWNER)
+        self._laptop = machines.add("laptop", peers=(self._keeper.endpoint(7401),))
+
+    def _install(self, release, machine):
+        installation = self._releases.install(release, prefix=tuple(machine.host.command()))
+        installation.environment["ZLB_STATE_DIR"] = str(machine.state_dir)
+        return installation
+
+    def start_keeper(self, release):
+        keeper = self._install(release, self._keeper)
+        return keeper.serve("peer", "--functions-from", self._laptop.fingerprint, listen="tcp://*:7401")
+
+    def install_submitter(self, release):
+        return self._install(release, self._laptop)
+
+
+@pytest.fixture
+def lab(tmp_path_factory, tmp_path, monkeypatch):
+    if why := explain_unavailable():
+        pytest.skip(why)
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+    with Internet() as internet, open_releases(tmp_path_factory) as releases:
+        yield Lab(releases, internet, tmp_path / "states")
+
+
+def detach(submitter, tmp_path):
+    """The item b fails until the file `fixed` exists."""
+    for name in "ab":
+        Path(name).write_text(name)
+    command = f"test {{}} = a -o -e {tmp_path}/fixed && cp {{}} {{}}.out && echo did {{}}"
+    words = "-k", "--checkpoint", "c.db", "--send", "{}", "--return", "{}.out", command, ":::", "a", "b"
+    job = submitter.run("run", "--detach", "--keeper", "lab", *words).out.strip()
+    assert submitter.run("wait", job, code=6).out == "did a\n"
+    (tmp_path / "fixed").touch()
+    return job, words
+
+
+def finish(submitter, job, words):
+    submitter.run("retry", job)
+    assert submitter.run("wait", job).out == "did a\ndid b\n"
+    assert Path("a.out").read_text() + Path("b.out").read_text() == "ab"
+    assert "2 items came from c.db" in submitter.run("run", "--local", *words).err
+
+
+@pytest.mark.parametrize(
+    ("of_keeper", "of_submitter"), [(FIRST_WITH_JOBS, CURRENT), (CURRENT, FIRST_WITH_JOBS)]
+)
+def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
+    submitter = lab.install_submitter(of_submitter)
+    lab.start_keeper(of_keeper)
+    finish(submitter, *detach(submitter, tmp_path))
+    answer = submitter.python("-c", MAP)
+    assert answer.out == "[[0, 0], [1, 1], [2, 2]]\n", answer.err
+
+
+@pytest.mark.parametrize("of_submitter", [FIRST_WITH_JOBS, CURRENT])
+def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_submitter):
+    peer = lab.start_keeper(FIRST_WITH_JOBS)
+    job, words = detach(lab.install_submitter(of_submitter), tmp_path)
+    peer.end(signal.SIGTERM)
+    lab.start_keeper(CURRENT)
+    finish(lab.install_submitter(CURRENT), job, words)
