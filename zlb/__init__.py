@@ -5,6 +5,7 @@
 
 import sys
 
+from zlb.calls.worker.import_hooks import baseline_finder as _baseline_finder
 from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
@@ -76,6 +77,8 @@ def __dir__() -> list[str]:
     """List the public names, loaded or not."""
     return sorted({*globals(), *__all__})
 
+
+_baseline_finder.install()
 
 if getattr(sys, "frozen", False):
     from zlb.calls.pool.packaged_program import become_child

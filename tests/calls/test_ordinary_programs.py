@@ -16,7 +16,9 @@ import zlb
 from tests.calls.ordinary_programs import IDIOMS, PRELUDE, Idiom
 from tests.support.separate_peers import start_separate_peers
 from zlb.calls.packing import pickled_calls
-from zlb.calls.program import large_values
+from zlb.calls.program import large_values, module_state
+from zlb.calls.worker import module_digests
+from zlb.calls.worker.import_hooks import baseline_finder
 
 pytestmark = pytest.mark.slow
 ITEMS = [10, 20, 30]
@@ -25,14 +27,20 @@ ITEMS = [10, 20, 30]
 class Program:
     """An idiom with module names of its own, so that many can share a grid."""
 
-    def __init__(self, name, idiom, folder):
+    def __init__(self, name, idiom, folder, is_before_zlb=False):
         self.prefix, self.idiom = f"lab_{name}_", idiom
         model = f"import config\n{idiom.model}\ndef read(): return {idiom.read}"
         for module, source in (("config", idiom.config), ("model", model)):
             (folder / f"{self.prefix}{module}.py").write_text(PRELUDE + self.rename(source))
         importlib.invalidate_caches()
         self.script = ModuleType("__main__")
-        self.run(f"{PRELUDE}import config, model\ndef call(x): {idiom.call}")
+        if is_before_zlb:
+            baseline_finder.uninstall()
+        try:
+            self.run(f"{PRELUDE}import config, model\ndef call(x): {idiom.call}")
+        finally:
+            if is_before_zlb:
+                baseline_finder.install()
         self.run("def draw(x): return repr(call(x)), os.urandom(4)")
 
     def rename(self, source):
@@ -71,19 +79,29 @@ def open_grid(peers, place, **options):
     return zlb.Grid(*peers.endpoints if place == "peer" else [1], state_dir=peers.state_dir, **options)
 
 
-@pytest.fixture(scope="module", params=["local", "peer"])
-def table(request, peers):
-    """Yield a grid and the programs, each of which has changed its setting before zlb first saw its modules."""
-    place = request.param
+def open_table(peers, place, is_before_zlb):
+    """Yield a grid and the programs, each of which has changed its setting before its first call."""
+    prefix = f"{place}_early" if is_before_zlb else place
     programs = {
-        name: Program(f"{place}{n}", idiom, peers.home) for n, (name, idiom) in enumerate(IDIOMS.items())
+        name: Program(f"{prefix}{n}", idiom, peers.home, is_before_zlb)
+        for n, (name, idiom) in enumerate(IDIOMS.items())
     }
     for program in programs.values():
         program.change(2)
-    modules = [name for name in sys.modules if name.startswith(f"lab_{place}")]
     with open_grid(peers, place) as grid:
-        grid.submit(modules.count, 0).result()  # so that one fresh import serves them all
         yield grid, programs, place
+    for name in [name for name in sys.modules if name.startswith(f"lab_{prefix}")]:
+        del sys.modules[name]
+
+
+@pytest.fixture(scope="module", params=["local", "peer"])
+def table(request, peers):
+    yield from open_table(peers, request.param, is_before_zlb=False)
+
+
+@pytest.fixture(scope="module", params=["local", "peer"])
+def early_table(request, peers):
+    yield from open_table(peers, request.param, is_before_zlb=True)
 
 
 @pytest.fixture(autouse=True)
@@ -114,6 +132,24 @@ def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatc
     assert len({tuple(grid.map(program.script.draw, ITEMS, **options)) for _ in range(2)}) == 1
 
 
+@pytest.mark.parametrize("name", IDIOMS)
+def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
+    early_table, name, caplog, monkeypatch
+):
+    grid, programs, place = early_table
+    program = programs[name]
+    monkeypatch.setitem(sys.modules, "__main__", program.script)
+    answers = [repr(answer) for answer in grid.map(program.script.call, ITEMS)]
+    if program.idiom.warns:
+        assert program.rename(program.idiom.warns) in grid._calls.program.reports.differing
+        return
+    assert answers == program.expect()
+    warnings = [message for message in caplog.messages if program.prefix in message]
+    assert all(place == "peer" and "calls use yours" in warning for warning in warnings)
+    if place == "peer" and program.idiom.warns_on_peers:
+        assert f"{program.rename(program.idiom.warns_on_peers)} has another value" in caplog.text
+
+
 def test_nine_in_ten_idioms_give_the_answer():
     assert len(IDIOMS) >= 40
     assert sum(bool(idiom.warns or idiom.warns_on_peers) for idiom in IDIOMS.values()) <= len(IDIOMS) / 10
@@ -121,8 +157,9 @@ def test_nine_in_ten_idioms_give_the_answer():
 
 @pytest.fixture
 def make_program(peers, request, monkeypatch):
-    def make(*fields, **options):
-        program = Program(re.sub(r"\W", "_", request.node.name), Idiom(*fields, **options), peers.home)
+    def make(*fields, is_before_zlb=False, **options):
+        name = re.sub(r"\W", "_", request.node.name)
+        program = Program(name, Idiom(*fields, **options), peers.home, is_before_zlb)
         monkeypatch.setitem(sys.modules, "__main__", program.script)
         program.change(2)
         return program
@@ -185,7 +222,12 @@ def test_what_an_initializer_does_to_a_shared_object_lasts(make_program, prepare
 @pytest.mark.parametrize(
     ("generator", "change", "draws", "warning"),
     [
-        ("random.Random()", "", 2, "a random state of their worker's own"),
+        ("random.Random()", "", 2, None),
+        ("random.Random()", "config.rng.random()", 2, "a random state of their worker's own"),
+        ("random.Random(1)", "", 1, "the same random state"),
+        ("random; random.seed(1)", "", 1, "every worker draws the same numbers"),
+        ("random", "", 2, None),
+        ("default_rng()", "config.rng.random()", 2, None),
         ("random.Random(1)", "config.rng.seed(2)", 1, "the same random state"),
         ("default_rng()", "", 2, None),
         ("default_rng()", "config.rng = config.default_rng(1)", 1, "the same random state"),
@@ -199,14 +241,114 @@ def test_workers_keep_their_own_unseeded_generator(make_program, caplog, generat
     assert [warning in message for message in caplog.messages] == [True] * bool(warning)
 
 
-def test_a_module_is_imported_once_more_whatever_the_number_of_grids(make_program, tmp_path):
-    program = make_program(
-        f"with open({str(tmp_path / 'imports')!r}, 'a') as file: print(file=file)", "", "0"
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+@pytest.mark.parametrize(
+    ("source", "call"),
+    [
+        ("rng = random.Random(1)\ndef draw(x): rng.seed(x); return rng.random()", "return config.draw(x)"),
+        ("random.seed(1)\ndef draw(x): random.seed(x); return random.random()", "return config.draw(x)"),
+        ("rng = random.Random(1)", "config.rng.seed(x); return config.rng.random()"),
+    ],
+)
+def test_a_generator_that_calls_reseed_causes_no_warning(make_program, caplog, source, call, is_before_zlb):
+    program = make_program(source, "", "0", call=call, is_before_zlb=is_before_zlb)
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        assert [repr(answer) for answer in grid.map(program.script.call, ITEMS)] == program.expect()
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(("seeding", "warns"), [("rng.seed(x)", False), ("random.seed(x)", True)])
+def test_a_generator_of_the_script_causes_a_warning_unless_calls_reseed_it(
+    make_program, caplog, seeding, warns
+):
+    program = make_program("", "rng = random.Random(1)", "0", call=f"{seeding}; return rng.random()")
+    with zlb.Grid(1) as grid:
+        list(grid.map(program.script.call, ITEMS))
+    assert ("draws the same numbers" in caplog.text) == warns
+
+
+COUNT_IMPORTS = "with open('imports', 'a') as file: print(file=file)\nRATE = 1"
+
+
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+@pytest.mark.parametrize(("place", "count"), [("local", 2), ("peer", 1)])
+def test_a_module_runs_only_in_the_program_and_in_workers(
+    peers, make_program, monkeypatch, tmp_path, place, count, is_before_zlb
+):
+    monkeypatch.chdir(peers.home)
+    (peers.home / "imports").write_text("")
+    program = make_program(COUNT_IMPORTS, "config.RATE = v", "config.RATE", is_before_zlb=is_before_zlb)
+    with open_grid(peers, place) as grid:
+        assert list(grid.map(program.script.call, [0, 1])) == [2, 2]
+    assert (peers.home / "imports").read_text() == "\n" * count
+
+
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+def test_a_changed_module_runs_in_a_worker_only_once_a_call_imports_it(
+    make_program, monkeypatch, tmp_path, is_before_zlb
+):
+    monkeypatch.chdir(tmp_path)
+    call = "\n if x: import config as c; return c.RATE"
+    program = make_program(COUNT_IMPORTS, "config.RATE = v", "0", call=call, is_before_zlb=is_before_zlb)
+    with zlb.Grid(1) as grid:
+        for needs_it, rate in ((False, None), (True, 2)):
+            assert grid.submit(program.script.call, needs_it).result() == rate
+            assert (tmp_path / "imports").read_text() == "\n" * (1 + needs_it)
+
+
+@pytest.mark.parametrize("place", ["local", "peer"])
+def test_a_module_sees_the_changes_that_preceded_its_import(peers, make_program, caplog, place):
+    program = make_program("RATE = 1", "config.RATE = v", "get()", "def get(rate=config.RATE): return rate")
+    source = "import config\ndef twice(): return 2 * config.RATE\nTWICE = twice()"
+    (peers.home / f"lab_late_{place}.py").write_text(program.rename(source))
+    importlib.invalidate_caches()
+    program.run(f"import lab_late_{place} as late")
+    program.run("first = lambda: config.RATE\nsecond = lambda: (late.TWICE, model.read())")
+    with open_grid(peers, place) as grid:
+        assert grid.submit(program.script.first).result() == 2
+        assert grid.submit(program.script.second).result() == (4, 1)
+    assert not caplog.text
+
+
+def test_local_calls_get_what_the_import_read_although_the_file_has_changed(make_program, tmp_path, caplog):
+    (path := tmp_path / "rate").write_text("1")
+    program = make_program(f"RATE = Path({str(path)!r}).read_text()", "", "config.RATE")
+    path.write_text("2")
+    with zlb.Grid(1) as grid:
+        assert grid.submit(program.script.call, 0).result() == "1"
+    assert not caplog.text
+
+
+def test_a_peer_gets_of_an_early_module_only_what_calls_reach(peers, make_program, monkeypatch):
+    monkeypatch.setenv("LAB_SECRET", "hunter2")
+    source = "KEY, RATE = os.getenv('LAB_SECRET'), 1\nclass Item:\n def get(self): return RATE"
+    program = make_program(source, "config.RATE = v", "0", is_before_zlb=True)
+    program.run(
+        "def items(): yield from (None, config.Item())\ndef get(x): return x and x.get() or model.read()"
     )
-    for _ in range(2):
-        with zlb.Grid(1) as grid:
-            grid.submit(program.script.call, 0).result()
-    assert (tmp_path / "imports").read_text() == "\n" * 4  # here, afresh, and in two workers
+    with open_grid(peers, "peer") as grid:
+        assert list(grid.map(program.script.get, program.script.items())) == [0, 2]
+        blobs = grid._calls.program._program.blobs.values()
+        assert not [blob for blob in blobs if b"hunter2" in blob.to_bytes()]
+
+
+@pytest.mark.parametrize("change", ["", "config.TABLE[0] = v"])
+def test_a_value_that_is_too_large_to_record_is_still_right(peers, make_program, monkeypatch, caplog, change):
+    monkeypatch.setattr(module_digests, "RECORDED_ITEMS_MAX", 50)
+    program = make_program("TABLE = [0] * 100", change, "config.TABLE[0]")
+    with open_grid(peers, "peer") as grid:
+        assert repr(grid.submit(program.script.call, 0).result()) == program.expect()[0]
+        assert bool(grid._calls.program._watcher.capture()[1]) == bool(change)
+
+
+def test_a_value_that_is_too_large_to_offer_causes_a_warning_if_it_differs(make_program, monkeypatch, caplog):
+    monkeypatch.setattr(module_state, "OFFERED_BYTES_MAX", 500)
+    program = make_program(
+        "TABLE = bytearray(999)", "config.TABLE[0] = v", "config.TABLE[0]", is_before_zlb=True
+    )
+    with zlb.Grid(1) as grid:
+        grid.submit(program.script.call, 0).result()
+    assert "config.TABLE has another value in the workers, and calls use that" in caplog.text
 
 
 def test_a_module_that_only_one_run_imports_and_changes_counts(make_program, peers, tmp_path):

@@ -345,6 +345,7 @@ class CallQueue:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
                 self.is_remote = self._runner.is_remote
+                self.program.uses_engine = getattr(self._runner, "is_engine", False)
             _live[self] = True
             return self._runner
 

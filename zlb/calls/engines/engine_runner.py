@@ -25,7 +25,8 @@ from zlb.calls.packing.call_batch import Batch, NextBatch, Returned
 from zlb.calls.packing.pickled_calls import warn_once, was_sent
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.worker.loading import CallLoader
-from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
+from zlb.calls.worker.module_changes import ModuleVariables
+from zlb.calls.worker.module_variables import ModuleChanges
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.unpickling import IS_MAP
@@ -147,6 +148,7 @@ class EngineRunner:
     """
 
     is_remote = False
+    is_engine = True
 
     def __init__(self, engine: Any, slots: int | None, feed: NextBatch, runs_commands: bool = False) -> None:
         self.slots = slots or count_workers(engine)
@@ -333,7 +335,7 @@ def call_all(
         # Threads of the submitter have its modules themselves.
         if submitter is None or submitter != _identify_process():
             with _variables_lock:
-                _variables.apply(*changes)
+                _variables.apply_at_once(*changes)
         _thread.loader.load_function(hash(function) & ~IS_MAP, [function])
         began = time.perf_counter_ns()
         call, rows, keywords = _thread.loader.load_calls((), calls, buffers)

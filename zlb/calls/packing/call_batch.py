@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import astuple
 
 from zlb.calls.packing.blobs import Blob
+from zlb.calls.packing.log_lines import LogReader
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, flatten_function
 from zlb.core.capacity import Needs
 from zlb.core.limits import JOURNAL_TEXT_BYTES_MAX
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 OUTPUT_KEPT = 64 * 1024
 """The last bytes of a batch's output are kept with it."""
+_log_reader = LogReader()
 FULL_DISK_ERRORS = errno.ENOSPC, errno.EDQUOT, errno.EROFS
 
 
@@ -144,7 +146,7 @@ class Batch:
         return Needs(self.cores, self.memory, gpus=self.gpus, labels=self.labels)
 
     def keep_output(self, data: bytes) -> None:
-        self.output = (self.output + data)[-OUTPUT_KEPT:]
+        self.output = (self.output + _log_reader.to_text(data))[-OUTPUT_KEPT:]
 
     def keep_tail(self, stream: int, tail: bytes) -> None:
         tail = tail[-JOURNAL_TEXT_BYTES_MAX:]  # a sandboxed worker may send anything

@@ -10,8 +10,8 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
-from types import ModuleType
-from typing import Any
+from types import CodeType, ModuleType
+from typing import Any, NamedTuple
 
 from zlb.calls.input_files import File
 from zlb.calls.packing.own_modules import find_words
@@ -20,12 +20,38 @@ from zlb.calls.program.digests import ValueWalk, name_variable
 from zlb.calls.shared import Shared
 from zlb.calls.worker.module_digests import read_variables
 from zlb.calls.worker.module_variables import Variable
+from zlb.calls.worker.snapshots import GLOBAL_GENERATOR, list_reseeded
 
 PICKLES_MAX = 64
+LIBRARY_GENERATOR = "random", "", GLOBAL_GENERATOR
+"""Stands for the global generators of `random` and NumPy, which any code with the name `random` can reach."""
+
+
+class Doubt(NamedTuple):
+    topic: str
+    text: str
+    may_differ: bool = True
+    """Whether calls may see another value than the program has, which a checkpoint must remember."""
+    generator: str = ""
+    """The name of a random generator. There is no doubt about one that calls seed."""
 
 
 class _ReachWalk(ValueWalk):
     """Visits the same variables as a checkpoint does, without reading files or waiting for futures."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.names: set[str] = set()
+        """Those in the code that it has met."""
+        self.reseeded: set[str] = set()
+
+    def has_met(self, variable: Variable) -> bool:
+        return "random" in self.names if variable == LIBRARY_GENERATOR else super().has_met(variable)
+
+    def _digest_code(self, code: CodeType) -> bytes:
+        self.names.update(code.co_names)
+        self.reseeded |= list_reseeded(code)
+        return b""
 
     def _encode_object(self, value: Any) -> bytes:
         is_skipped = issubclass(type(value), File | Shared | Future | memoryview)
@@ -45,8 +71,8 @@ class Doubts:
         self._pickles: deque[bytes] = deque(maxlen=PICKLES_MAX)
         """The starts of the latest functions and arguments that the walk has not seen."""
         self._walk = _ReachWalk()
-        self._texts: dict[Variable, tuple[str, str]] = {}
-        """The topic and text of a warning for each variable that no call has reached yet."""
+        self._texts: dict[Variable, Doubt] = {}
+        """For each variable that no call has reached yet."""
         self._lock = threading.RLock()
 
     def note_pickle(self, start: bytes) -> None:
@@ -54,37 +80,41 @@ class Doubts:
         if self._texts:
             self._warn_about_reached()
 
-    def add(self, variable: Variable, topic: str, text: str) -> None:
+    def add(self, variable: Variable, doubt: Doubt) -> None:
         with self._lock:
-            self._texts.setdefault(variable, (topic, text))
+            self._texts.setdefault(variable, doubt)
             self._warn_about_reached(is_new=True)
 
-    def select_reached(self, variables: Collection[Variable]) -> list[Variable]:
-        with self._lock:
-            return self._find_reached(variables, is_new=True)
-
-    def _find_reached(self, variables: Collection[Variable], is_new: bool) -> list[Variable]:
+    def select_reached(self, variables: Collection[Variable], is_new: bool = True) -> list[Variable]:
         """Variables that are not new can have been reached only if the latest pickles name something new."""
-        try:
-            has_grown = self._walk_pickles()
-            return list(filter(self._walk.has_met, variables)) if has_grown or is_new else []
-        except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
-            return list(variables)
+        with self._lock:
+            try:
+                has_grown = self._walk_pickles()
+                return list(filter(self._walk.has_met, variables)) if has_grown or is_new else []
+            except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
+                return list(variables)
 
     def _warn_about_reached(self, is_new: bool = False) -> None:
         with self._lock:
-            for variable in self._find_reached(self._texts, is_new):
-                topic, text = self._texts.pop(variable)
-                warn_once(topic, text)
-                self._on_warning(topic, variable)
+            for variable in self.select_reached(self._texts, is_new):
+                doubt = self._texts.pop(variable)
+                if doubt.generator not in self._walk.reseeded:
+                    warn_once(doubt.topic, doubt.text)
+                if doubt.may_differ:
+                    self._on_warning(doubt.topic, variable)
 
     def _walk_pickles(self) -> bool:
         """Start from the variables whose names occur in the pickles. Return whether any name is new."""
         words: set[str] = set()
         while self._pickles:
-            words |= find_words(self._pickles.pop())
+            pickled = self._pickles.pop()
+            found = find_words(pickled)
+            if b"_make_function" in pickled and "seed" in found:  # the walk does not see the script's code
+                self._walk.reseeded |= found | ({GLOBAL_GENERATOR} if "random" in found else set())
+            words |= found
         script = getattr(sys.modules.get("__main__"), "__dict__", {})
-        count = len(self._walk.parts)
+        count = self.count_reached()
+        self._walk.names |= words & {"random"}
         for module in list(self._list_modules()):
             variables = read_variables(module)
             is_whole = "vars" in words and module.rpartition(".")[2] in words
@@ -98,4 +128,7 @@ class Doubts:
                     or part in self._walk.parts
                 ):
                     self._walk.add(part, value)
-        return len(self._walk.parts) > count
+        return self.count_reached() > count
+
+    def count_reached(self) -> int:
+        return len(self._walk.parts) + len(self._walk.names)

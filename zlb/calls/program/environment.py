@@ -42,8 +42,8 @@ class NamedVariables:
     def read(self) -> Values:
         return {name: os.environ.get(name) for name in self.names} | self._given
 
-    def read_differing(self) -> Values:
-        return {name: value for name, value in self._given.items() if value != os.environ.get(name)}
+    def list_differing(self) -> list[str]:
+        return [name for name, value in self._given.items() if value != os.environ.get(name)]
 
     def warn_if_too_late(self, is_remote: bool) -> None:
         """Local workers inherit this process's variables, and a command is a new process anyway."""

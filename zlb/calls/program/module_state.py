@@ -1,10 +1,15 @@
 """What the workers of one grid must know about the program's own modules.
 
-Three values of each variable are compared: the program's, that of a fresh import on this machine, and a worker's.
+A variable that differs from the record of its import is *changed*, and is sent. Of the others, a worker's import may
+compute another value. Finding that out here would mean running the module again, so such a variable is *offered*, and
+a worker takes it only where its own differs (`worker/offers.py`). These are offered:
 
-* If the first two differ, the program has changed the variable, and it is sent.
-* If only the worker's differs, its import has computed something else, such as a device or a password of that machine.
-  The worker keeps that value, and a warning names the variable if calls can reach it.
+* all data, to workers on this machine;
+* a variable without a record, because its module was imported before zlb;
+* one that its import draws from the clock or at random, or derives from a changed variable.
+
+Peers get only the offers that calls can reach. Of any other variable a peer keeps its own value, such as a device or a
+password of that machine. It reports a digest, and a warning names the variable if that differs and calls can reach it.
 
 Checking costs time at every `submit`, so only modules that calls may import are watched: those that their pickles
 name, and those that these import.
@@ -22,18 +27,21 @@ from zlb.calls.packing.own_modules import find_words, identify_import, list_own_
 from zlb.calls.packing.package_files import zip_files
 from zlb.calls.packing.pickled_calls import pack_value
 from zlb.calls.program import watched_modules
-from zlb.calls.program.baseline import import_afresh
-from zlb.calls.program.doubts import Doubts
+from zlb.calls.program.doubts import LIBRARY_GENERATOR, Doubt, Doubts
 from zlb.calls.program.environment import NamedVariables
+from zlb.calls.program.import_statements import DRAWN, ENVIRONMENT, find_derived
 from zlb.calls.program.object_graph import ObjectGraph
-from zlb.calls.program.variable_changes import SET_UP, Comparison, Keys, format_variable
-from zlb.calls.program.watched_modules import WatchedModule, is_data
-from zlb.calls.program.worker_reports import ExpectedVariable, WorkerReports, explain_variable
+from zlb.calls.program.variable_changes import PASS_SEEDS, SAME_STATE, SET_UP, Comparison, format_variable
+from zlb.calls.program.watched_modules import WatchedModule, is_code, is_data
+from zlb.calls.program.worker_reports import VARIABLES_MAX, ExpectedVariable, WorkerReports, explain_variable
 from zlb.calls.worker.imports import IMPORTED
-from zlb.calls.worker.module_digests import list_entries
-from zlb.calls.worker.module_variables import IN_PLACE, Change, ModuleChanges, Place, Variable
-from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED
+from zlb.calls.worker.module_digests import digest_entry, name_entry
+from zlb.calls.worker.module_variables import IN_PLACE, Change, Keys, ModuleChanges, Place, Variable
+from zlb.calls.worker.reports import RANDOM_MARK
+from zlb.calls.worker.snapshots import GLOBAL_GENERATOR, IMMUTABLE, UNDEFINED
 
+OFFERED_BYTES_MAX, LOCAL_BYTES_MAX = 32 << 20, 64 << 10
+"""A larger value is only compared. The second limit is for data that is offered only because workers are local."""
 LATE_CHANGE = (
     "calls that were submitted soon afterwards may have seen its earlier contents, because it is too large to compare "
     "at every submit. Assign a changed copy to the variable, or pass it as an argument."
@@ -43,20 +51,33 @@ LATE_CHANGE = (
 class ModuleWatcher:
     """The modules that the calls of one grid can reach. It must be replaced when a module is reloaded."""
 
-    def __init__(self, reports: WorkerReports) -> None:
+    def __init__(self, reports: WorkerReports, is_local: bool = False) -> None:
+        self._is_local = is_local
         self.modules: dict[str, WatchedModule] = {}
         self.places: dict[int, Place] = {}
         """Where they hold mutable objects, by id. It is replaced when that changes."""
         self.doubts = Doubts(self.modules.keys, reports.differing.__setitem__)
         self._reports = reports
         reports.on_variable = self._compare_worker
-        self._expected: dict[str, tuple[Variable, Keys, str]] = {}
-        self._with_env: dict[str, dict[str, str]] = {}
-        """By module: the entries of a fresh import with the values of `env`, which are meant to differ."""
+        self._comparisons: dict[Variable, Comparison] = {}
+        self._entries: dict[str, tuple[Comparison, Keys]] = {}
+        """The fields that workers report, by their names in a report."""
+        self._offers: dict[Variable, int] = {}
+        """With the size limit of each."""
+        self._withheld: set[Variable] = set()
+        """The offers that no call can reach so far."""
+        self._reached_count = 0
+        """`Doubts.count_reached` when they were last looked at."""
+        self.releases = 0
+        """How often calls have come to reach further offers."""
+        self._packed_offers: dict[Comparison, bytes] = {}
+        self._set_by_env: set[str] = set()
+        """The names of variables that are meant to differ, because `env` gives workers other values."""
+        self._random_states: dict[str, str] = {}
+        """By the state of a library's generator after an import: the first worker that reported it."""
         self._versions: list[int] = []
         self._late_counts: dict[str, int] = {}
         """By module: how much of `LargeValues.late` is from before this grid, or has been reported."""
-        self._changed: list[Comparison] = []
         self._has_code = False
         """Whether functions or classes travel by value. They bring the script's globals, which are not watched."""
         self._captured: ModuleChanges = {}, ()
@@ -79,8 +100,23 @@ class ModuleWatcher:
         if len(self.modules) > count:
             self._list_unwatched()
         if self.modules:
-            self.doubts.note_pickle(pickled)
+            self.note_pickle(pickled)
         return len(self.modules) > count
+
+    def note_pickle(self, start: bytes) -> None:
+        """Calls can reach the variables that this pickle names."""
+        self.doubts.note_pickle(start)
+        if self._withheld:
+            self._release(
+                self.doubts.select_reached(self._withheld, self.doubts.count_reached() > self._reached_count)
+            )
+
+    def _release(self, offers: Collection[Variable]) -> None:
+        self._reached_count = self.doubts.count_reached()
+        if offers:
+            self._withheld.difference_update(offers)
+            self._versions, self._checks = [], []
+            self.releases += 1
 
     def _may_name_new_module(self, pickled: bytes) -> bool:
         """Searching for a few names is much faster than finding all the words."""
@@ -110,9 +146,15 @@ class ModuleWatcher:
         return zip_files({IMPORTED: marshal.dumps(imported)})
 
     def extend(self, earlier: ModuleChanges) -> ModuleChanges:
-        """Add to an earlier result of `capture` the changes of the modules that it did not watch."""
+        """Add to an earlier result of `capture` the changes of the modules that it did not watch, and later offers."""
         (known, changes), (modules, present) = earlier, self.capture()
-        added = ((tuple(name for name in names if name[0] not in known), value) for names, value in present)
+        sent = {variable for variables, _ in changes for variable in variables}
+        unchanged = {variable for variable in self._offers if not self._comparisons[variable].is_changed}
+        late = unchanged - sent
+        added = (
+            (tuple(name for name in names if name[0] not in known or name in late), value)
+            for names, value in present
+        )
         return (
             {name: is_needed or known.get(name, False) for name, is_needed in modules.items()},
             (*changes, *(change for change in added if change[0])),
@@ -129,12 +171,13 @@ class ModuleWatcher:
             watched_modules.update_modules(modules)
             versions = [module.version for module in modules]
             if versions != self._versions:
-                self._versions = versions
-                comparisons = {
-                    name: known for module in modules for name, known in module.comparisons.items()
+                in_import_order = (self.modules[name] for name in list(sys.modules) if name in self.modules)
+                self._comparisons = {
+                    name: known for module in in_import_order for name, known in module.comparisons.items()
                 }
-                self._changed = _order_changes(comparisons)
-                self._review(comparisons.values())
+                self._choose_offers()
+                self._versions = versions
+                self._review()
                 self._report_late()
                 self._pack()
             elif self._has_code:
@@ -159,15 +202,37 @@ class ModuleWatcher:
         for name, module in self.modules.items():
             for variable in module.large.late[self._late_counts[name] :]:
                 text = format_variable(variable)
-                self.doubts.add(variable, text, f"you have changed {text} in place, and {LATE_CHANGE}")
+                self.doubts.add(variable, Doubt(text, f"you have changed {text} in place, and {LATE_CHANGE}"))
             self._late_counts[name] = len(module.large.late)
 
+    def _choose_offers(self) -> None:
+        variables = {name: known for name, known in self._comparisons.items() if known.kept}
+        statements = [statement for module in self.modules.values() for statement in module.statements]
+        changed = {name[2] for name, known in self._comparisons.items() if known.is_changed}
+        derived = find_derived(statements, DRAWN | changed) - find_derived(statements, ENVIRONMENT)
+        differing_env = self._reports.env.list_differing()
+        self._set_by_env = find_derived(statements, differing_env)
+        offers = {}
+        for variable, known in variables.items():
+            if variable[2] in self._set_by_env:
+                continue
+            if not known.is_recorded or variable[2] in derived:
+                offers[variable] = OFFERED_BYTES_MAX
+            elif self._is_local and not differing_env and not is_code(known.value):
+                offers[variable] = LOCAL_BYTES_MAX
+        if not self._is_local:
+            self._withheld = (self._withheld | (offers.keys() - self._offers.keys())) & offers.keys()
+        self._offers = offers
+        if self._withheld:
+            self._release(self.doubts.select_reached(self._withheld))
+
+    def _list_offered(self, known: Comparison) -> set[Keys]:
+        bytes_max = self._offers.get(known.variable)
+        return known.list_sendable(bytes_max, not self._is_local) if bytes_max else set()
+
     def _pack(self) -> None:
+        self._has_code = False
         changes = tuple(self._pack_changes())
-        self._has_code = any(
-            b"_make_function" in packed or b"_make_skeleton" in packed for _, packed in changes
-        )
-        # A module that copies a variable at its import must do so before the change, as it did here.
         names = {variable[0].rpartition(".")[2] for variables, _ in changes for variable in variables}
         self._captured = (
             {name: not names.isdisjoint(module.imports) for name, module in self.modules.items()},
@@ -182,83 +247,121 @@ class ModuleWatcher:
 
     def _pack_changes(self) -> Iterator[Change]:
         """Yield the changed variables, and after them those that refer to them."""
+        variables = self._offers.keys() - self._withheld
+        offers = {name: keys for name in variables if (keys := self._list_offered(self._comparisons[name]))}
         groups: dict[object, list[Comparison]] = {}
-        for known in self._changed:
+        for known in _order_changes(self._comparisons, offers):
             is_copied = type(known.value) not in IMMUTABLE and not (known.summary.kind or known.summary.home)
+            is_copied &= known.is_changed or is_data(known.value)
             groups.setdefault(id(known.value) if is_copied else known.variable, []).append(known)
+        packed_offers, self._packed_offers = self._packed_offers, {}
         changed: set[Variable] = set()
         earlier = sha256()
-        for first, *others in groups.values():
-            change = first.make_change(changed)
+        for group in groups.values():
+            first = next((known for known in group if known.is_changed), group[0])
             try:
-                packed = b"" if change is UNDEFINED else pack_value(change, [], sys.maxsize)
+                packed = packed_offers.get(first) or _pack_change(
+                    first, changed, offers.get(first.variable, ())
+                )
             except TypeError as error:
                 self._doubt(first.variable, f"as it is after its import: {error}. {SET_UP}")
                 continue
-            changed.update(known.variable for known in (first, *others))
+            is_unchanged_offer = first.variable in offers and not first.is_changed
+            if _has_code(packed) and (b"__main__" in packed or not is_unchanged_offer):
+                self._has_code = True
+            elif is_unchanged_offer:
+                self._packed_offers[first] = packed
+            variables = tuple(dict.fromkeys(known.variable for known in (first, *group)))
+            changed.update(variables)
             if first.targets:  # bytes after a pickle are ignored, but make workers load it again
                 packed += earlier.digest()
-            if len(groups) > 1:
+            if len(groups) > 1 and not is_unchanged_offer:
                 earlier.update(packed)
-            variables = tuple(known.variable for known in (first, *others))
+            if first.variable in offers:
+                packed += first.make_offer().pack()
             yield variables, packed + IN_PLACE if first.is_in_place else packed
 
-    def _review(self, comparisons: Collection[Comparison]) -> None:
+    def _review(self) -> None:
         """Note the doubts, what workers should report, and the objects that a function may share."""
         places: dict[int, Place] = {}
-        expected: dict[str, tuple[Variable, Keys, str]] = {}
-        for known in comparisons:
+        entries: dict[str, tuple[Comparison, Keys]] = {}
+        for known in self._comparisons.values():
             variable, kind = known.variable, type(known.value)
             if known.doubt:
                 self._doubt(variable, known.doubt)
-            elif (failure := self.modules[variable[0]].failure) and not callable(known.value):
-                self._doubt(
-                    variable, f"without your earlier changes, if any, as a fresh import failed: {failure}"
-                )
-            if self._reports.compares_modules:
-                expected |= known.expected
+            elif known.shares_generator:
+                self._doubt_generator(variable, ())
+            entries |= {
+                name_entry(variable, keys): (known, keys) for keys in (*known.kept, *known.generators)
+            }
             if is_data(known.value) and kind.__hash__ in (None, object.__hash__):
                 earlier = places.get(id(known.value))
                 aliases = earlier[0] if earlier and not earlier[1] else ()
                 places[id(known.value)] = (*aliases, variable), ()
             for keys, field in known.objects:
                 places.setdefault(id(field), ((variable,), keys))
-        self._expected = expected
+        self._entries = entries
         if places != self.places:
             self.places = places
 
     def _doubt(self, variable: Variable, how: str) -> None:
         name = format_variable(variable)
-        self.doubts.add(variable, name, f"calls see {name} {how}")
+        self.doubts.add(variable, Doubt(name, f"calls see {name} {how}"))
+
+    def _doubt_generator(self, variable: Variable, keys: Keys) -> None:
+        name = format_variable(variable, keys)
+        generator = name.rpartition(".")[2]
+        self.doubts.add(variable, Doubt(name, f"calls see {name} {SAME_STATE}", False, generator))
 
     def _compare_worker(self, entry: str, digest: str, where: str) -> None:
-        variable, keys, expected = self._expected.get(entry, (None, (), digest))
-        if variable is None or digest == expected or digest == self._expect_with_env(variable[0]).get(entry):
+        if entry.startswith(RANDOM_MARK):
+            self._compare_random_state(digest)
+        if (found := self._entries.get(entry)) is None:
             return
-        name = format_variable(variable, keys)
-        self.doubts.add(variable, name, explain_variable(name, where))
+        known, keys = found
+        if keys in known.generators:
+            if digest == digest_entry(known.generators[keys]):
+                self._doubt_generator(known.variable, keys)
+        elif digest != digest_entry(known.kept[keys]) and (expected := self._expect(known, keys)):
+            text = explain_variable(expected, where)
+            self.doubts.add(known.variable, Doubt(expected.name, text, may_differ=not expected.is_sent))
+
+    def _compare_random_state(self, report: str) -> None:
+        state, _, worker = report.partition("/")
+        if (
+            len(self._random_states) < VARIABLES_MAX
+            and self._random_states.setdefault(state, worker) != worker
+        ):
+            text = f"a module calls random.seed at its import, so every worker draws the same numbers. {PASS_SEEDS}"
+            self.doubts.add(LIBRARY_GENERATOR, Doubt(GLOBAL_GENERATOR, text, False, GLOBAL_GENERATOR))
+
+    def _expect(self, known: Comparison, keys: Keys) -> ExpectedVariable | None:
+        """Return None if another value in a worker is no reason for a warning."""
+        is_sent = keys in self._list_offered(known)
+        if is_sent and (known.is_recorded or self._is_local):
+            return None
+        if known.is_recorded and known.variable[2] in self._set_by_env:
+            return None
+        digest = digest_entry(known.kept[keys])
+        return ExpectedVariable(format_variable(known.variable, keys), digest, digest, is_sent)
 
     def list_expected(self) -> dict[str, ExpectedVariable]:
         """Return what workers should report for the variables that calls can reach."""
-        variables = {variable for variable, _, _ in self._expected.values()}
-        reached = set(self.doubts.select_reached(variables)) if variables else set()
+        reached = set(self.doubts.select_reached(self._comparisons)) if self._entries else set()
         return {
-            entry: ExpectedVariable(
-                format_variable(variable, keys), digest, self._expect_with_env(variable[0]).get(entry, digest)
-            )
-            for entry, (variable, keys, digest) in self._expected.items()
-            if variable in reached
+            entry: expected
+            for entry, (known, keys) in self._entries.items()
+            if known.variable in reached and keys in known.kept and (expected := self._expect(known, keys))
         }
 
-    def _expect_with_env(self, module: str) -> dict[str, str]:
-        if module not in self._with_env and (env := self._reports.env.read_differing()):
-            names = list(self.modules)
-            for name, found in import_afresh(names, watched_modules.list_sources(), env).items():
-                summaries = {} if isinstance(found, str) else found
-                self._with_env[name] = dict(
-                    entry for pair in summaries.items() for entry in list_entries(*pair)
-                )
-        return self._with_env.get(module, {})
+
+def _pack_change(known: Comparison, changed: Collection[Variable], offered: Collection[Keys]) -> bytes:
+    change = known.make_change(changed, offered)
+    return b"" if change is UNDEFINED else pack_value(change, [], sys.maxsize)
+
+
+def _has_code(packed: bytes) -> bool:
+    return b"_make_function" in packed or b"_make_skeleton" in packed
 
 
 def list_changed_variables(name: str) -> set[str]:
@@ -275,8 +378,8 @@ def list_changed_variables(name: str) -> set[str]:
     return {f"{name}.{owner.partition('.')[0] or attribute}" for _, owner, attribute in changed}
 
 
-def _order_changes(comparisons: dict[Variable, Comparison]) -> list[Comparison]:
-    """Return the changed variables and those that refer to them, each after the homes that it refers to."""
+def _order_changes(comparisons: dict[Variable, Comparison], offers: Collection[Variable]) -> list[Comparison]:
+    """Return the changed and offered variables and those that refer to them, each after the homes that it refers to."""
     is_needed: dict[Variable, bool] = {}
     ordered = []
 
@@ -284,13 +387,13 @@ def _order_changes(comparisons: dict[Variable, Comparison]) -> list[Comparison]:
         if variable not in is_needed and (known := comparisons.get(variable)):
             is_needed[variable] = False  # for cycles
             needed_targets = [target for target in sorted(known.targets) if visit(target)]
-            if known.is_changed or needed_targets:
+            if known.is_changed or needed_targets or variable in offers:
                 is_needed[variable] = True
                 ordered.append(known)
         return is_needed.get(variable, False)
 
     for variable, known in comparisons.items():
-        if known.is_changed or known.targets:
+        if known.is_changed or known.targets or variable in offers:
             visit(variable)
     return ordered
 

@@ -26,9 +26,11 @@ from zlb.calls.program.module_state import ModuleWatcher
 from zlb.calls.program.worker_reports import Expectations, WorkerReports
 from zlb.calls.worker.imports import IMPORTED, list_packages
 from zlb.calls.worker.installed import is_installed
+from zlb.calls.worker.log_records import capture_levels
 from zlb.calls.worker.module_digests import find_homes, read_variables
 from zlb.calls.worker.module_variables import ModuleChanges, Place
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
+from zlb.calls.worker.plot_settings import PlotSettingsReader
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
 from zlb.drivers.system.this_process import DirectoryReader
@@ -83,7 +85,12 @@ class ProgramTracker:
         self._lock = threading.RLock()
         self._generation = 0
         self._directory = DirectoryReader()
+        self._plots = PlotSettingsReader()
         self._modules: dict[str, Blob] = {}
+        self.uses_engine = False
+        """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
+        self._complete_settings: dict[int, int] = {}
+        """By the id of recent settings: `ModuleWatcher.releases` when they were made."""
         self._scanned: set[tuple[int, int]] = set()
 
     def capture(
@@ -122,17 +129,21 @@ class ProgramTracker:
                 sys.getrecursionlimit(),
                 capture_settings(),
                 variables,
+                capture_levels(),
+                self._plots.read(),
             )
             if state != self._state:
-                self._state = machine, directory, argv, limit, numeric, variables = state
+                self._state = machine, directory, argv, limit, numeric, variables, log_levels, plots = state
                 settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX, True)
                 settings = settings._replace(
                     numeric=prepend_variables(self._env_values, numeric),
                     variables=variables,
                     report_to=self.reports.address,
-                    reports_modules=self._is_remote,
+                    reports_modules=True,
                     own_modules=self._own,
                     versions=self._versions,
+                    log_levels=log_levels,
+                    plots=plots,
                 )
                 setup = replace(
                     self.setup,
@@ -167,7 +178,8 @@ class ProgramTracker:
             if arguments:
                 self._add_argument_modules(arguments)
             self._add_unwatched(modules)
-            if program.setup.modules == tuple(blob.id for blob in self._modules.values()):
+            has_all_offers = self._complete_settings.get(program.setup.settings, 0) == self._watcher.releases
+            if has_all_offers and program.setup.modules == tuple(blob.id for blob in self._modules.values()):
                 return program
             settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
             self._follow_variables(self._watcher.capture())
@@ -178,6 +190,9 @@ class ProgramTracker:
 
     def _complete(self, program: Program, settings: Settings) -> Program:
         pickled, modules = intern(pickle.dumps(settings._asdict())), self._modules.values()
+        if len(self._complete_settings) >= SCANNED_MAX:
+            self._complete_settings.clear()
+        self._complete_settings[pickled.id] = self._watcher.releases
         setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
         return Program(setup, program.blobs | {blob.id: blob for blob in (pickled, *modules)}, program.needs)
 
@@ -187,8 +202,11 @@ class ProgramTracker:
         self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
         self._generation += 1
         self._watcher.finish()
-        self._state, self._watcher = None, ModuleWatcher(self.reports)
-        self.reports.compares_modules = self._is_remote
+        self._state, self._watcher = (
+            None,
+            ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine)),
+        )
+        self._complete_settings.clear()
         self._modules.clear()
         self._scanned.clear()
         if self._is_remote:
@@ -201,13 +219,15 @@ class ProgramTracker:
         if (has_code := b"_make_function" in start) or self._watcher.may_be_named(start):
             self._add_modules(start, has_code)
         elif self._watcher.modules:
-            self._watcher.doubts.note_pickle(start)
+            self._watcher.note_pickle(start)
         if arguments.head and not self._watcher.watches_all:
             self._add_data_modules([arguments.join()])
 
     def _follow_variables(self, variables: ModuleChanges) -> ModuleChanges:
         """A changed variable may hold objects of further modules. Return the changes, including theirs."""
-        while self._add_data_modules(pickled for _, pickled in variables[1]):
+        while not self._watcher.watches_all and self._add_data_modules(
+            [b"".join(pickled for _, pickled in variables[1])]
+        ):
             variables = self._watcher.capture()
         self._followed = variables
         if self._watcher.places or self.places:
@@ -229,7 +249,7 @@ class ProgramTracker:
                 classes = (
                     name for name, value in read_variables(module).items() if issubclass(type(value), type)
                 )
-                self._watcher.doubts.note_pickle(" ".join(classes).encode())
+                self._watcher.note_pickle(" ".join(classes).encode())
         return len(self._watcher.modules) > count
 
     def _add_modules(self, pickled: bytes, has_code: bool) -> None:

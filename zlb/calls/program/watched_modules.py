@@ -1,33 +1,39 @@
 """Follows the variables and class attributes of the program's own modules, such as `config.RATE`.
 
 Pickle refers to an importable module by name, so a worker would see only the values from its own import. When a module
-is first needed, its variables are therefore compared with a fresh import (`baseline.py`). From then on, quick checks at
-each `submit` say which ones to compare again. All grids share this state.
+is first needed, its variables are therefore compared with the record of its import. From then on, quick checks at each
+`submit` say which ones to compare again. All grids share this state.
 """
 
 from __future__ import annotations
 
+import ast
 import io
 import operator
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
-from types import CodeType, FunctionType
+from functools import cached_property, partial
+from types import FunctionType
 from typing import Any
 
 from zlb.calls.packing.own_modules import IMPORT_LINE, find_words, identify_import
-from zlb.calls.packing.pickled_calls import travels_by_value
-from zlb.calls.program.baseline import import_afresh
+from zlb.calls.program.import_statements import (
+    UNSEEDED,
+    Statement,
+    find_derived,
+    list_assigned,
+    list_statements,
+)
 from zlb.calls.program.imported_source import read_imported
 from zlb.calls.program.large_values import LargeValues
 from zlb.calls.program.object_graph import ObjectGraph
-from zlb.calls.program.variable_changes import Comparison
+from zlb.calls.program.variable_changes import AS_IT_IS, Comparison
+from zlb.calls.worker.import_records import TOO_LARGE, digest_quickly, import_records
 from zlb.calls.worker.library_values import is_stateless
 from zlb.calls.worker.module_digests import (
     Homes,
     ModuleSummary,
-    Summary,
     VariableEncoder,
     find_homes,
     find_place,
@@ -36,7 +42,6 @@ from zlb.calls.worker.module_digests import (
     list_namespaces,
     read_function_state,
     read_variables,
-    summarize_module,
 )
 from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.snapshots import IMMUTABLE, UNDEFINED, FingerprintPickler
@@ -137,11 +142,14 @@ class _Namespace:
         return len(value) if issubclass(type(value), list | dict | set) else None  # type: ignore[arg-type]
 
 
+def is_code(value: object) -> bool:
+    kind = type(value)
+    return kind is FunctionType or issubclass(kind, type | type(sys)) or hasattr(kind, "__get__")
+
+
 def is_data(value: object) -> bool:
     """Return whether a value may be modified, and is no code."""
-    kind = type(value)
-    is_code = kind is FunctionType or issubclass(kind, type | type(sys)) or hasattr(kind, "__get__")
-    return not (kind in IMMUTABLE or is_code)
+    return not (type(value) in IMMUTABLE or is_code(value))
 
 
 def _has_state(value: object, module: str) -> bool:
@@ -161,35 +169,66 @@ class WatchedModule:
     def __init__(self, name: str) -> None:
         self.name, self.origin = name, identify_import(name)
         variables = read_variables(name)
-        source, self.imported = read_imported(variables["__spec__"], variables)
-        self.imports = find_words(b" ".join([name.encode(), *IMPORT_LINE.findall(source)]))
+        self._source, self.imported = read_imported(variables["__spec__"], variables)
+        self.imports = find_words(b" ".join([name.encode(), *IMPORT_LINE.findall(self._source)]))
         """The words in its import statements, and in its own name."""
         self.comparisons: dict[Variable, Comparison] = {}
-        self.failure = ""
-        """Why it could not be imported afresh. Its baseline is then what it was like when it was first needed."""
         self.version = 0
         """Grows with each change to `comparisons`; 0 before it has a baseline."""
         self.large = LargeValues(self._is_large_modified)
         self._namespaces: dict[str, _Namespace] = {}
         self._baseline: ModuleSummary = {}
-        self._second_baseline: ModuleSummary | None = None
+        self._unrecorded: set[Variable] = set()
+        """Their baselines are from when the module was first needed."""
         self._modified: dict[Variable, object] = {}
         """Large values that were found changed, until `find_changes` returns them."""
 
-    def start(self, baseline: ModuleSummary | str, homes: Homes) -> None:
-        if isinstance(baseline, str):
-            self.failure, baseline = baseline, summarize_module(self.name, homes)
-        self._baseline = baseline
+    @cached_property
+    def _tree(self) -> ast.Module:
+        try:
+            return ast.parse(self._source)
+        except (SyntaxError, ValueError):  # it was edited after its import
+            return ast.parse("")
+
+    @cached_property
+    def statements(self) -> list[Statement]:
+        return list(list_statements(self._tree.body))
+
+    def _is_unseeded(self, variable: Variable) -> bool:
+        return variable[2] in find_derived(self.statements, [UNSEEDED])
+
+    def start(self, homes: Homes) -> None:
         self._namespaces = {
             owner: _Namespace(self.name, owner, members) for owner, members in list_namespaces(self.name)
         }
-        # If the file was edited, a variable that only the fresh import has is a new one, and was not deleted.
-        owners = {owner for owner, _ in list_namespaces(self.name)} if self.imported else set()
-        values = dict.fromkeys((variable for variable in baseline if variable[1] in owners), UNDEFINED)
+        values: dict[Variable, object] = {}
         for namespace in self._namespaces.values():
             values |= namespace.list_values()
+        if (record := import_records.find(self.name)) is None:
+            record = self._guess_record(values)
+        for variable, summary in record.items():
+            if variable[1] not in self._namespaces:  # its class was deleted or replaced
+                continue
+            value = values.setdefault(variable, UNDEFINED)
+            is_large = summary.kind == TOO_LARGE
+            if summary is AS_IT_IS or (
+                is_large and not (summary.digest and summary.digest == digest_quickly(value))
+            ):
+                self._unrecorded.add(variable)
+            self._baseline[variable] = AS_IT_IS if is_large else summary
         self.compare(values, homes)
         self.version += 1
+
+    def _guess_record(self, values: Mapping[Variable, object]) -> ModuleSummary:
+        """For a module that was imported before zlb. The source shows only what was deleted, or was None."""
+        record = dict.fromkeys(values, AS_IT_IS)
+        for name, source in list_assigned(self._tree).items() if self.imported else ():
+            variable = self.name, "", name
+            if name not in read_variables(self.name):
+                record[variable] = AS_IT_IS
+            elif source == "None" and values.get(variable) is not None:
+                del record[variable]  # so it travels, however large it is
+        return record
 
     def compare(self, values: Mapping[Variable, object], homes: Homes) -> None:
         for variable, value in values.items():
@@ -199,17 +238,13 @@ class WatchedModule:
             )
             if is_assigned or value is UNDEFINED:
                 self._baseline.pop(variable, None)  # so workers get it, even if it is as before
-            again = partial(self._import_again, variable)
-            self.comparisons[variable] = Comparison(
-                variable, value, self._baseline.get(variable), homes, again
-            )
+            is_recorded = variable not in self._unrecorded
+            is_unseeded = partial(self._is_unseeded, variable)
+            known = Comparison(variable, value, self._baseline.get(variable), homes, is_recorded, is_unseeded)
+            self.comparisons[variable] = known
+            if known.baseline:
+                self._baseline[variable] = known.baseline
             self.version += 1
-
-    def _import_again(self, variable: Variable) -> Summary | None:
-        if self._second_baseline is None:
-            found = import_afresh([self.name], list_sources())[self.name]
-            self._second_baseline = {} if isinstance(found, str) else found
-        return self._second_baseline.get(variable)
 
     def find_changes(self) -> dict[Variable, object]:
         changes: dict[Variable, object] = {}
@@ -272,24 +307,12 @@ def _find_all_homes() -> Homes:
     return find_homes(module.name for module in _list_current())
 
 
-def list_sources() -> dict[str, bytes | CodeType]:
-    return {module.name: module.imported for module in _modules.values() if module.imported}
-
-
 def compare_new(modules: Iterable[WatchedModule]) -> None:
-    """Give a baseline to those that have none. They share one process."""
-    wanted = {module.name for module in modules if not module.version}
-    new = [module for module in _list_current() if module.name in wanted]
-    names = [module.name for module in new if _is_importable(module.name)]
-    baselines = import_afresh(names, list_sources()) if names else {}
+    """Give a baseline to those that have none."""
     homes = _find_all_homes()
-    for module in new:
-        module.start(baselines.get(module.name, ""), homes)
-
-
-def _is_importable(name: str) -> bool:
-    """One that is still being imported would run the whole program again. Others may travel by value."""
-    return not (getattr(read_variables(name)["__spec__"], "_initializing", False) or travels_by_value(name))
+    for module in modules:
+        if not module.version:
+            module.start(homes)
 
 
 def update_modules(modules: Iterable[WatchedModule]) -> None:

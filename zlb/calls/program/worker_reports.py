@@ -30,8 +30,6 @@ class WorkerReports:
         """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
         self.on_variable: Callable[[str, str, str], None] = lambda name, digest, where: None
         """Is told the digest of a module's variable in a worker."""
-        self.compares_modules = False
-        """Local workers import what a fresh import on this machine does, so only others report their variables."""
         self.sources: dict[str, ImportedFile] = {}
         """The user's files that workers have imported, by module."""
         self.env = env
@@ -65,6 +63,9 @@ class ExpectedVariable(NamedTuple):
     name: str
     digest: str
     digest_with_env: str
+    """Equals `digest`, except in a job of release 0.4.0."""
+    is_sent: bool = False
+    """Whether a worker with another value takes ours."""
 
 
 class Expectations(NamedTuple):
@@ -100,8 +101,9 @@ class LateReports:
         for entry, digest in digests.items():
             variable = self._expected.variables.get(entry)
             if variable and digest not in (variable.digest, variable.digest_with_env):
-                self.differing.add(variable.name)
-                warn_once(variable.name, explain_variable(variable.name, where))
+                if not variable.is_sent:
+                    self.differing.add(variable.name)
+                warn_once(variable.name, explain_variable(variable, where))
             elif entry.startswith(SOURCE_MARK):
                 note_source(self.sources, entry, digest, where)
             elif entry.startswith("$") and entry.isascii():
@@ -123,9 +125,15 @@ def _note_read(read: dict[str, str], name: str, digest: str, ours: str, where: s
     return digest == ours
 
 
-def explain_variable(name: str, where: str) -> str:
+def explain_variable(variable: ExpectedVariable, where: str) -> str:
+    start = f"{variable.name} has another value {f'on {where}' if where else 'in the workers'}"
+    if variable.is_sent:
+        return (
+            f"{start}, and calls use yours. Import zlb before your own modules, so that it sends only what your "
+            "program has changed."
+        )
     return (
-        f"{name} has another value on {where or 'a peer'}, and calls use that. "
+        f"{start}, and calls use that. "
         "To use yours, pass it as an argument, set it in Grid(initializer=...), or name the environment variable "
         "that it comes from in env=. If it is meant to differ, compute it in a function."
     )

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
+from zlb.calls.worker.import_hooks import ask_finders, surround_import
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.results import notices
 
@@ -65,10 +66,12 @@ class ProgramFinder:
         self.own: frozenset[str] = frozenset()
         """All top-level modules of the program, including those that were not sent."""
         self.imported: dict[str, bytes | CodeType] = {}
-        self.on_imported: Callable[[str], None] | None = None
-        """Is called when the import of one of `imported` has ended."""
-        self.around_import: Callable[[], AbstractContextManager[object]] = nullcontext
-        """Returns the context in which one of `imported` runs."""
+        self.watched: Collection[str] = ()
+        """The modules whose variables the submitter follows."""
+        self.around_import: Callable[[ModuleType], AbstractContextManager[object]] = nullcontext
+        """Returns the context in which one of `watched` runs."""
+        self.libraries: dict[str, Callable[[ModuleType], AbstractContextManager[object]]] = {}
+        """The same for the libraries whose settings travel."""
         self.foreign: set[str] = set()
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
         self._versions: Mapping[str, str] = {}
@@ -89,6 +92,13 @@ class ProgramFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        spec = self._find_own(name, path)
+        context = self.around_import if name in self.watched else self.libraries.get(name)
+        if context and (spec := spec or self.find_elsewhere(name, path)):
+            surround_import(spec, context)
+        return spec
+
+    def _find_own(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
         top = name.partition(".")[0]
         if top not in self.sent and name not in self.imported:
             if name in self.own and (spec := self.find_elsewhere(name)) and spec.origin:
@@ -101,7 +111,7 @@ class ProgramFinder:
             spec = PathFinder.find_spec(name, [self._directory]) or spec
         if spec and spec.origin and type(spec.loader) is SourceFileLoader:
             if name in self.imported:
-                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name], self)
+                spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
             elif _is_newer_than_cache(spec):
                 spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(spec.origin))
         if spec and spec.origin and name in self.own:
@@ -117,9 +127,8 @@ class ProgramFinder:
                 f"module {name}",
             )
 
-    def find_elsewhere(self, name: str) -> ModuleSpec | None:
-        others = (finder for finder in sys.meta_path if finder is not self and hasattr(finder, "find_spec"))
-        return next(filter(None, (finder.find_spec(name, None) for finder in others)), None)
+    def find_elsewhere(self, name: str, path: Sequence[str] | None = None) -> ModuleSpec | None:
+        return ask_finders((finder for finder in sys.meta_path if finder is not self), name, path)
 
     def _report_version(self, module: str) -> None:
         advice = 'so results may differ. To use your versions everywhere, pass requirements="auto" to Grid.'
@@ -135,21 +144,11 @@ def _is_newer_than_cache(spec: ModuleSpec) -> bool:
 
 
 class _ImportedLoader(SourceFileLoader):
-    """Runs the given source or code, whatever the file and its bytecode cache hold by now, with a finder's hooks."""
+    """Runs the given source or code, whatever the file and its bytecode cache hold by now."""
 
-    def __init__(
-        self, name: str, path: str, imported: bytes | CodeType, finder: ProgramFinder | None = None
-    ) -> None:
+    def __init__(self, name: str, path: str, imported: bytes | CodeType) -> None:
         super().__init__(name, path)
         self._imported = imported
-        self._on_imported = finder.on_imported if finder else None
-        self._around_import = finder.around_import if finder else nullcontext
-
-    def exec_module(self, module: ModuleType) -> None:
-        with self._around_import():
-            super().exec_module(module)
-        if self._on_imported and sys.modules.get(self.name) is module:
-            self._on_imported(self.name)
 
     def get_code(self, fullname: str) -> CodeType | None:
         if isinstance(self._imported, CodeType):

@@ -29,7 +29,13 @@ from zlb.calls.worker.buffers import SHARED_MARK, MappedFile, Source, open_sourc
 from zlb.calls.worker.initializer import InitializedState
 from zlb.calls.worker.module_variables import SHARED, Bindings, shared_objects
 from zlb.calls.worker.results import notices
-from zlb.calls.worker.snapshots import BATCH_CHECK_BYTES_MAX, CALL_CHECK_BYTES_MAX, StateSnapshot
+from zlb.calls.worker.snapshots import (
+    BATCH_CHECK_BYTES_MAX,
+    CALL_CHECK_BYTES_MAX,
+    GLOBAL_GENERATOR,
+    StateSnapshot,
+    list_reseeded,
+)
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
 
 FUNCTIONS_MAX = 32
@@ -159,7 +165,7 @@ class _Function(_Loaded):
     def check_data(self, bytes_max: int) -> None:
         if self.is_stale or not self.snapshot.is_modified(sys.maxsize if self.checks_always else bytes_max):
             return
-        if not self.checks_always and self.snapshot.has_random_generator():
+        if not self.checks_always and self.snapshot.has_random_generator() and not self._reseeds():
             notices.add(
                 "every call draws the same numbers from a random generator among its function's globals, because it "
                 "starts with their state at submit. Pass each call its own seed."
@@ -171,6 +177,11 @@ class _Function(_Loaded):
                 "change. Copy the data before you modify it."
             )
         self._make_stale()
+
+    def _reseeds(self) -> bool:
+        """Return whether the function, or a method of the objects that it holds, seeds a generator of its own."""
+        functions = [*self.functions, *self.snapshot.list_methods()]
+        return any(list_reseeded(function.__code__) - {GLOBAL_GENERATOR} for function in functions)
 
     def _make_stale(self) -> None:
         """Keep the caches whose functions have no part in the change: a cache hit would not repeat a side effect."""

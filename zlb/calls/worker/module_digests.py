@@ -1,7 +1,5 @@
 """Summarises the variables of the program's own modules, so that two processes can compare them.
 
-The submitter, a fresh import on its machine (`fresh_import.py`) and remote workers all use this.
-
 A dict or object that a module's variable holds has that variable as its *home*; of several, the one in the module
 whose import finished first. Wherever else the object occurs it counts only as a reference to its home. So a change
 shows in one place, and equal summaries also mean that the same objects are shared.
@@ -16,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import EnumType
 from hashlib import sha256
+from pickle import PickleBuffer
 from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
@@ -26,6 +25,9 @@ from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join
 
 FIELDS_MAX = 256
 """A variable is compared field by field up to this many, so that only those that have changed need to travel."""
+RECORDED_ITEMS_MAX, RECORDED_BYTES_MAX = 200_000, 256 << 20
+"""Summarising more of a variable would delay an import by over half a second."""
+ITEM_BYTES = 8
 _DESCRIPTORS = (staticmethod, classmethod, property)
 _METHODS = (FunctionType, *_DESCRIPTORS)
 
@@ -41,11 +43,23 @@ class Summary(NamedTuple):
     home: Variable | None = None
     """Set if the value counts as a reference."""
     line: int = 0
-    """Where a function is defined, which tells the branches of an `if` apart. Only workers' reports include it, as
-    a fresh import may read an edited file."""
+    """Where a function is defined, which tells the branches of an `if` apart. Only workers' reports include it."""
+    size: int = 0
+    """Roughly that of its pickle, if it has no `fields`. The following flags are set only then, too."""
+    has_generator: bool = False
+    has_own_path: bool = False
+    """Whether it has a path into the program's code, which is another one on a peer."""
 
 
 ModuleSummary = dict[Variable, Summary]
+
+
+class TooLarge(Exception):
+    """A variable exceeds the limits for recording an import."""
+
+    def __init__(self, is_worth_pickling: bool) -> None:
+        self.is_worth_pickling = is_worth_pickling
+        """True for many small objects, which pickle reads much faster. A buffer may be a huge mapped file."""
 
 
 def read_variables(module: str) -> dict[str, Any]:
@@ -133,13 +147,15 @@ def find_place(value: Any) -> tuple[str, str] | None:
 
 
 class VariableEncoder(ValueEncoder):
-    """Summarises one variable."""
+    """Summarises one variable. With `is_limited` it may raise `TooLarge`."""
 
-    def __init__(self, variable: Variable, homes: Homes) -> None:
+    def __init__(self, variable: Variable, homes: Homes, is_limited: bool = False) -> None:
         super().__init__()
+        self._is_limited = is_limited
+        self._items = self._bytes = self._own_paths = self._generators = 0
+        """How many of each it has met."""
         self.references: Homes = {}
         """The homes that the summary depends on."""
-        self.has_generator = False
         self._variable, self._homes = variable, homes
         self._roots = _find_roots(variable[0])
         self._fields_left = FIELDS_MAX
@@ -149,6 +165,8 @@ class VariableEncoder(ValueEncoder):
         self._value = value
         try:
             return self._summarize(value, is_home=self._homes.get(id(value)) == self._variable)
+        except TooLarge:
+            raise
         except Exception:  # noqa: BLE001 - it is nested too deeply, or a proxy refuses to be read
             self.opaque.append(type(value).__name__)
             return Summary(b"unreadable")
@@ -160,12 +178,36 @@ class VariableEncoder(ValueEncoder):
         name = f"{kind.__module__}.{kind.__qualname__}" if can_change_in_place(kind) else ""
         fields = list_fields(value)
         if fields is None or len(fields) >= self._fields_left:
-            digest = self._encode_contents(value) if is_home else self.encode(value)
-            is_own_function = kind is FunctionType and value.__globals__ is read_variables(self._variable[0])
-            return Summary(digest, name, line=value.__code__.co_firstlineno if is_own_function else 0)
+            return self._summarize_whole(value, name, is_home)
         self._fields_left -= len(fields)
         parts = {key: self._summarize(part) for key, part in list(fields.items())}
         return Summary(join(name + ascii(list(parts)), (part.digest for part in parts.values())), name, parts)
+
+    def _summarize_whole(self, value: Any, kind: str, is_home: bool) -> Summary:
+        size, own_paths, generators = self._measure(), self._own_paths, self._generators
+        if type(value) is bytes:
+            self._count(0, len(value))
+        digest = self._encode_contents(value) if is_home else self.encode(value)
+        is_own_function = type(value) is FunctionType and value.__globals__ is read_variables(
+            self._variable[0]
+        )
+        return Summary(
+            digest,
+            kind,
+            line=value.__code__.co_firstlineno if is_own_function else 0,
+            size=self._measure() - size,
+            has_generator=self._generators > generators or is_generator(value),
+            has_own_path=self._own_paths > own_paths,
+        )
+
+    def _measure(self) -> int:
+        return self._items * ITEM_BYTES + self._bytes
+
+    def _count(self, items: int, size: int) -> None:
+        self._items += items
+        self._bytes += size
+        if self._is_limited and (self._items > RECORDED_ITEMS_MAX or self._bytes > RECORDED_BYTES_MAX):
+            raise TooLarge(is_worth_pickling=self._bytes <= RECORDED_BYTES_MAX)
 
     def _encode_object(self, value: Any) -> bytes:
         if home := self._homes.get(id(value)):
@@ -179,15 +221,21 @@ class VariableEncoder(ValueEncoder):
         return self._encode_contents(value)
 
     def _encode_contents(self, value: Any) -> bytes:
-        self.has_generator |= is_generator(value)
+        self._generators += is_generator(value)
+        if type(value) in (list, tuple, set, frozenset):
+            self._count(len(value), 0)
+        elif type(value) in (bytearray, memoryview, PickleBuffer):
+            self._count(0, memoryview(value).nbytes)
         if type(value) is dict:  # unlike between two runs, the order counts
             return self._encode_all("dict", [list(value), list(value.values())])
         return super()._encode_object(value)
 
     def _see_text(self, text: str) -> str:
         """A path into the program's code is the same wherever that has been put."""
+        self._bytes += len(text)
         for root in self._roots:
             if text.startswith(root) and text[len(root) : len(root) + 1] in ("", os.sep):
+                self._own_paths += 1
                 return "\0" + text[len(root) :].replace(os.sep, "/")
         return text
 
@@ -257,13 +305,13 @@ def _find_roots(module: str) -> tuple[str, ...]:
 _roots: dict[str, tuple[str, ...]] = {}
 
 
-def summarize_module(module: str, homes: Homes) -> ModuleSummary:
-    return {
-        variable: VariableEncoder(variable, homes).summarize(value)
+def list_variables(module: str) -> list[tuple[Variable, object]]:
+    return [
+        (variable, value)
         for owner, members in list_namespaces(module)
         for name, value in list(members.items())
         if is_variable(variable := (module, owner, name), value)
-    }
+    ]
 
 
 def name_entry(variable: Variable, keys: tuple[str, ...]) -> str:
@@ -283,17 +331,3 @@ def list_entries(
     yield name_entry(variable, keys), digest_entry(summary)
     for key, field in (summary.fields or {}).items():
         yield from list_entries(variable, field, (*keys, key))
-
-
-class ImportRecorder:
-    """Summarises each module when its import ends, before other code can change it."""
-
-    def __init__(self) -> None:
-        self._homes: Homes = {}
-        self._kept: list[object] = []
-        """The objects that have homes, so that their ids are not used again."""
-
-    def record(self, module: str) -> ModuleSummary:
-        self._homes = find_homes([module]) | self._homes
-        self._kept += (value for value in read_variables(module).values() if id(value) in self._homes)
-        return summarize_module(module, self._homes)

@@ -1,4 +1,4 @@
-"""Gives the program's own modules the variables that the submitter has changed. See `calls/program/module_state.py`.
+"""Binds the variables of the program's own modules to values from the submitter, in a way that can be undone.
 
 Where possible the worker's own object takes on the submitter's state, because other variables and default arguments
 may hold it too. The same serves objects that a script's function shares with a module: see `SharedObjects`.
@@ -7,17 +7,15 @@ may hold it too. The same serves objects that a script's function shares with a 
 from __future__ import annotations
 
 import builtins
-import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
 from zlb.calls.worker.installed import is_installed
-from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import UNDEFINED, cache_by_type, is_written_in_python, take_fingerprint
 
 Variable = tuple[str, str, str]
@@ -25,12 +23,18 @@ Variable = tuple[str, str, str]
 Change = tuple[tuple[Variable, ...], bytes]
 """Variables that hold the same object, and its pickle. Empty bytes mean that they were deleted."""
 ModuleChanges = tuple[dict[str, bool], tuple[Change, ...]]
-"""The watched modules, each with whether it must be imported before the changes are made; and the changes."""
-Place = tuple[tuple[Variable, ...], tuple[str, ...]]
+"""The watched modules, each with whether the changes may affect it; and the changes.
+
+Engines and workers before release 0.5.0 import the affected modules first."""
+Keys = tuple[str, ...]
+"""Lead from a variable to one of its fields."""
+Place = tuple[tuple[Variable, ...], Keys]
 """Variables that hold the same object, and the keys or attributes that lead on from there."""
 
 IN_PLACE = b"in place"
 """Follows the pickle of a change if the worker should keep its own object."""
+OFFERED = b"offered"
+"""Ends the trailer of an offer, which comes before `IN_PLACE`. See `offers.py`."""
 SHARED = "zlb: shared with a module"
 """Marks such an object in a function's pickle, as `typing.cast((SHARED, place), value)`."""
 _CONTAINERS = (OrderedDict, defaultdict, Counter, dict, list, set)
@@ -76,25 +80,29 @@ def _write_state(value: Any, items: list[Any], attributes: dict[str, Any]) -> No
         vars(value).update(attributes)
 
 
-class _Binding:
+class Binding:
     """Gives a place the value from the submitter, and can take that back. `value` is what the place then holds."""
 
     def __init__(self, place: Place, value: object, is_in_place: bool) -> None:
         self.place = place
         self._copy = value  # a finalizer of the copy must not run while its state is in use
-        own = _read_place(place)
+        own = read_place(place)
         self._is_in_place = is_in_place and type(own) is type(value) and can_change_in_place(type(own))
         self.value = own if self._is_in_place else value
         self._hidden_state = _read_state(value) if self._is_in_place else ([], {})
-        self._originals = {} if place[1] else {variable: read_variable(variable) for variable in place[0]}
+        self._originals: dict[Variable, object] = {}
+        """What the variables hold while it is off. It has only those whose modules have been imported."""
 
     @property
     def is_outdated(self) -> bool:
         """Whether the object that it changes is no longer in its place."""
-        return self._is_in_place and _read_place(self.place) is not self.value
+        return self._is_in_place and read_place(self.place) is not self.value
 
     def switch_on(self) -> None:
         self._swap_state()
+        for variable in () if self.place[1] else self.place[0]:
+            if variable[0] in sys.modules:
+                self._originals.setdefault(variable, read_variable(variable))
         for variable, original in self._originals.items():
             if read_variable(variable) is original:
                 _write(variable, self.value)
@@ -117,7 +125,7 @@ class _Binding:
             self._hidden_state = state
 
 
-Bindings = list[_Binding]
+Bindings = list[Binding]
 
 
 class SharedObjects:
@@ -128,19 +136,19 @@ class SharedObjects:
     """
 
     def __init__(self) -> None:
-        self._active: Bindings = []
+        self.active: Bindings = []
         self._initialized: dict[int, tuple[object, dict[Any, object]]] = {}
         """The objects that the initializer has modified, by id, with the entries that it has assigned."""
 
     def use(self, bindings: Bindings) -> bool:
         """Switch to those of another function; `add` appends to them. Return False if it must be loaded again."""
-        if bindings is not self._active:
-            for binding in reversed(self._active):
+        if bindings is not self.active:
+            for binding in reversed(self.active):
                 binding.switch_off(keeps_assigned=False)
             if any(binding.is_outdated for binding in bindings):
-                self._active = []
+                self.active = []
                 return False
-            self._active = bindings
+            self.active = bindings
             for binding in bindings:
                 binding.renew()
                 binding.switch_on()
@@ -148,19 +156,18 @@ class SharedObjects:
 
     def add(self, place: Place, copy: object) -> tuple[object, bool]:
         """Return what the function gets for its copy, and whether that belongs to the process."""
-        for module in {variable[0] for variable in place[0]}:
-            with suppress(Exception):  # a call that needs the module will raise the same
-                import_module(module)
-        if id(own := _read_place(place)) in self._initialized:
+        with suppress(Exception):  # a call that needs the module will raise the same
+            import_module(place[0][0][0])
+        if id(own := read_place(place)) in self._initialized:
             return own, True
-        self._active.append(binding := _Binding(place, copy, is_in_place=True))
+        self.active.append(binding := Binding(place, copy, is_in_place=True))
         binding.switch_on()
         return binding.value, False
 
     @contextmanager
     def watch_initializer(self) -> Iterator[None]:
         """Keep what the initializer does to the objects of the program's modules."""
-        values = [binding.value for binding in self._active]
+        values = [binding.value for binding in self.active]
         for name, module in list(sys.modules.items()):
             path = getattr(module, "__dict__", {}).get("__file__")
             if isinstance(path, str) and not is_installed(path) and name.partition(".")[0] != "zlb":
@@ -176,7 +183,7 @@ class SharedObjects:
                 now = _list_entries(value).items()
                 assigned = {key: part for key, part in now if entries.get(key, UNDEFINED) is not part}
                 self._initialized[id(value)] = value, assigned
-        self._active = [binding for binding in self._active if id(binding.value) not in self._initialized]
+        self.active = [binding for binding in self.active if id(binding.value) not in self._initialized]
 
     def restore_initialized(self, value: object) -> None:
         """Put back the entries that the initializer has assigned in an object which the submitter has changed."""
@@ -191,43 +198,6 @@ def _list_entries(value: object) -> dict[Any, object]:
 shared_objects = SharedObjects()
 
 
-class ModuleVariables:
-    def __init__(self) -> None:
-        self._applied: dict[Change, _Binding] = {}
-
-    def apply(self, modules: dict[str, bool], changes: tuple[Change, ...]) -> None:
-        """Undo the changes of earlier calls, and make these. See `ModuleChanges`.
-
-        A variable that the initializer or a call has assigned here stays so until the submitter changes it again.
-        """
-        shared_objects.use([])
-        earlier, self._applied = self._applied, {}
-        for change, binding in reversed(earlier.items()):
-            binding.switch_off(keeps_assigned=change in changes)
-        for module in filter(modules.get, modules):
-            with suppress(Exception):  # a call that needs the module will raise the same
-                import_module(module)
-        for change in changes:
-            try:
-                binding = earlier.get(change) or _load(*change)
-            except Exception as error:  # noqa: BLE001 - most calls will not need it
-                name = ".".join(filter(None, change[0][0]))
-                notices.add(
-                    f"{name} keeps its value from the import, as yours cannot be loaded: {error!r}", name
-                )
-                continue
-            self._applied[change] = binding
-            binding.switch_on()
-            if change not in earlier:
-                shared_objects.restore_initialized(binding.value)
-
-
-def _load(variables: Sequence[Variable], packed: bytes) -> _Binding:
-    imported = tuple(variable for variable in variables if variable[0] in sys.modules)
-    value = pickle.loads(packed) if packed and imported else UNDEFINED
-    return _Binding((imported, ()), value, is_in_place=packed.endswith(IN_PLACE))
-
-
 def find_owner(module: str, kind: str) -> Any:
     """Return the module or class that the first two parts of a `Variable` name; None if it does not exist."""
     owner = sys.modules.get(module)
@@ -240,11 +210,11 @@ def read_variable(variable: Variable) -> object:
     return getattr(find_owner(*variable[:2]), "__dict__", {}).get(variable[2], UNDEFINED)
 
 
-def _read_place(place: Place) -> object:
-    value = read_variable(place[0][0]) if place[0] else UNDEFINED
+def read_place(place: Place, default: object = UNDEFINED) -> object:
+    value = read_variable(place[0][0])
     for key in place[1]:
         value = (value if type(value) is dict else getattr(value, "__dict__", {})).get(key, UNDEFINED)
-    return value
+    return default if value is UNDEFINED else value
 
 
 def _write(variable: Variable, value: object) -> None:

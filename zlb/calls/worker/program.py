@@ -9,18 +9,25 @@ import os
 import pickle
 import stat
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, chdir, nullcontext, suppress
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, chdir, contextmanager, nullcontext, suppress
+from types import ModuleType
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.import_hooks import baseline_finder
 from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
-from zlb.calls.worker.module_variables import ModuleChanges, ModuleVariables
+from zlb.calls.worker.module_changes import ModuleVariables
+from zlb.calls.worker.module_variables import ModuleChanges
 from zlb.calls.worker.numeric_settings import apply_settings
+from zlb.calls.worker.plot_settings import PlotSettingsWriter
 from zlb.calls.worker.reports import ValueReporter
 from zlb.calls.worker.results import notices, report_discarded, result_format
 from zlb.calls.worker.stray_files import SHIPPED_TIMES
 from zlb.drivers.system.workers.child import identify_machine
+
+if TYPE_CHECKING:
+    from zlb.calls.worker.log_records import LogForwarder
 
 
 class Settings(NamedTuple):
@@ -45,6 +52,9 @@ class Settings(NamedTuple):
     report_to: str = ""
     """The address for `reports.py`."""
     reports_modules: bool = False
+    log_levels: Mapping[str, int] = {}
+    """Empty if the submitter takes no log records, as before release 0.5.0."""
+    plots: Mapping[str, bytes] = {}
 
 
 def _is_valid_path(path: str) -> bool:
@@ -72,7 +82,14 @@ class WorkerProgram:
         sys.path[:] = path or sys.path
         self._finder, self._variables = ProgramFinder(self._modules), ModuleVariables()
         self._changes: ModuleChanges = {}, ()
-        self._finder.around_import = self._leave_private_directory
+        self._finder.around_import = self._import_watched
+        self._finder.libraries = dict.fromkeys(("logging", "matplotlib"), self._import_library)
+        self._log_levels: Mapping[str, int] = {}
+        self._forwarder: LogForwarder | None = None
+        self._plots = PlotSettingsWriter()
+        self._is_importing = False
+        self._reports_modules = False
+        baseline_finder.uninstall()
         sys.meta_path.insert(0, self._finder)
         self._reporter = ValueReporter()
         self._extracted: set[Source] = set()
@@ -102,8 +119,10 @@ class WorkerProgram:
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
+        self._log_levels, self._plots.wanted = settings.log_levels, settings.plots
+        self._configure_libraries()
         self._reporter.start(settings.report_to)
-        self._finder.on_imported = self._reporter.note_import if settings.reports_modules else None
+        self._finder.watched, self._reports_modules = settings.variables[0], settings.reports_modules
         self._finder.is_at_home, self._finder.own = directory == settings.directory, settings.own_modules
         self._finder.compare_versions(settings.versions)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
@@ -111,8 +130,53 @@ class WorkerProgram:
         self._changes = settings.variables
 
     def apply_variables(self) -> None:
-        """This imports modules, which may read the common files, so those must be in place."""
-        self._variables.apply(*self._changes)
+        """This may import modules, which may read the common files, so those must be in place."""
+        self._variables.apply(self._changes[1])
+
+    def _configure_libraries(self) -> None:
+        """This imports none of them, as that takes time and most calls do not need them."""
+        self._plots.apply()
+        if not (self._log_levels and hasattr(sys.modules.get("logging"), "basicConfig")):
+            return
+        if self._forwarder is None:
+            from zlb.calls.worker.log_records import LogForwarder
+
+            self._forwarder = LogForwarder(lambda: self._is_importing)
+        self._forwarder.apply(self._log_levels)
+
+    @contextmanager
+    def _import_library(self, module: ModuleType) -> Iterator[None]:
+        yield
+        self._configure_libraries()
+
+    @contextmanager
+    def _import_watched(self, module: ModuleType) -> Iterator[None]:
+        from zlb.calls.worker.import_records import import_records  # most scripts have no modules
+
+        name = object.__getattribute__(module, "__name__")  # a lazy module may be about to load
+        with self._variables.importing():
+            with self._leave_private_directory(), self._keep_settings(), import_records.recording(module):
+                yield
+            if self._reports_modules:
+                self._reporter.note_import(name)
+
+    @contextmanager
+    def _keep_settings(self) -> Iterator[None]:
+        """Undo a module's set-up of logging and matplotlib. The program has it, and may have changed it since."""
+        if self._is_importing:
+            yield
+            return
+        if self._forwarder:
+            self._forwarder.remember()
+        plots = self._plots.read()
+        self._is_importing = True
+        try:
+            yield
+        finally:
+            self._is_importing = False
+        if self._forwarder:
+            self._forwarder.restore()
+        self._plots.restore(plots)
 
     def _leave_private_directory(self) -> AbstractContextManager[object]:
         """On the submitter's machine, an import finds the files that it has found there, whichever call causes it."""

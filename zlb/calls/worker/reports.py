@@ -8,10 +8,11 @@ variable's name begins with `$`, and an imported file's with `@`.
 from __future__ import annotations
 
 import os
+import pickle
 import sys
 from collections.abc import Iterator
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_variables import read_variable
@@ -19,11 +20,10 @@ from zlb.calls.worker.results import REPORT_MARK, notices
 from zlb.calls.worker.source_reports import SourceReporter
 from zlb.drivers.system.gpus import list_assigned_variables
 
-if TYPE_CHECKING:
-    from zlb.calls.worker.module_digests import ImportRecorder
-
 REPORT_LENGTH_MAX = 400
 """Within `limits.TEXT_BYTES_MAX`, at which the notices of volunteers are cut."""
+RANDOM_MARK = "~"
+"""`~module=digest/process` is the state of a library's global random generator after an import."""
 _PLUMBING = frozenset({"os", "collections.abc", "_collections_abc", __name__})
 
 
@@ -38,7 +38,7 @@ class ValueReporter:
         self._address = ""
         self._environment: dict[str, str] = {}
         """As it was before any code of the program ran."""
-        self._recorder: ImportRecorder | None = None
+        self._process = os.urandom(4).hex()
         self._read: set[str | bytes] = set()
         self._copying: tuple[object, int] | None = None
         """The instruction that last iterated over the environment. What it reads is a copy, not a setting."""
@@ -86,10 +86,11 @@ class ValueReporter:
 
     def note_import(self, module: str) -> None:
         """Report the module's variables after this batch, except those that the initializer or a call has assigned."""
-        from zlb.calls.worker.module_digests import ImportRecorder, list_entries
+        from zlb.calls.worker.import_records import import_records
+        from zlb.calls.worker.module_digests import list_entries
 
-        self._recorder = self._recorder or ImportRecorder()
-        summaries = self._recorder.record(module)
+        self._report_random_states()
+        summaries = import_records.find(module) or {}
         values = {variable: read_variable(variable) for variable in summaries}
 
         def report() -> None:
@@ -97,6 +98,13 @@ class ValueReporter:
             self.send(dict(entry for pair in kept for entry in list_entries(*pair)))
 
         notices.before_next.append(report)
+
+    def _report_random_states(self) -> None:
+        """Two workers have the same only if an import has seeded the generator."""
+        for module, method in (("random", "getstate"), ("numpy.random", "get_state")):
+            if read_state := getattr(sys.modules.get(module), method, None):
+                digest = digest_text(pickle.dumps(read_state()).hex())
+                self.send({RANDOM_MARK + module: f"{digest}/{self._process}"})
 
     def send(self, digests: dict[str, str]) -> None:
         start = text = f"{REPORT_MARK} {self._address}"

@@ -3,8 +3,6 @@
 import os
 import sys
 
-FRESH_IMPORT = "--fresh-import"
-
 
 def main() -> None:
     if "zlb" not in sys.modules:
@@ -15,14 +13,9 @@ def main() -> None:
         assert spec is not None and spec.loader is not None
         sys.modules["zlb"] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules["zlb"])
-    if sys.argv[1:2] == [FRESH_IMPORT]:
-        from zlb.calls.worker import fresh_import
+    from zlb.calls.worker.loop import serve
 
-        fresh_import.main(sys.argv[2])
-    else:
-        from zlb.calls.worker.loop import serve
-
-        serve(sys.argv[1:])
+    serve(sys.argv[1:])
     os._exit(0)  # without waiting for threads that calls have left behind
 
 

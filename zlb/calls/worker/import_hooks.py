@@ -1,0 +1,78 @@
+"""Runs code around the import of a module. `import zlb` loads this file, so it must import next to nothing."""
+
+from __future__ import annotations
+
+import sys
+
+TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from contextlib import AbstractContextManager
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+    from typing import Any
+
+
+def surround_import(
+    spec: ModuleSpec, context: Callable[[ModuleType], AbstractContextManager[object]]
+) -> None:
+    """Make the module of a spec run in a context. It gets its true loader back before its first line runs."""
+    from copy import copy
+
+    loader: Any = spec.loader
+    if isinstance(loader, type) or not hasattr(loader, "exec_module") or not hasattr(loader, "__dict__"):
+        return
+
+    def exec_module(module: ModuleType) -> None:
+        if spec.loader is stand_in:
+            spec.loader = module.__loader__ = loader
+        with context(module):
+            loader.exec_module(module)
+
+    stand_in = copy(loader)  # one loader may serve many modules
+    stand_in.exec_module = exec_module
+    spec.loader = stand_in
+
+
+def ask_finders(
+    finders: Iterable[Any], name: str, path: Sequence[str] | None, target: ModuleType | None = None
+) -> ModuleSpec | None:
+    """Return the first spec that one of these entries of `sys.meta_path` finds."""
+    for finder in finders:
+        if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
+            return spec  # type: ignore[no-any-return]
+    return None
+
+
+class BaselineFinder:
+    """An entry of `sys.meta_path` that records what each of the program's own modules is like when its import ends."""
+
+    def install(self) -> None:
+        names = [getattr(finder, "__name__", "") for finder in sys.meta_path]
+        if "PathFinder" in names:
+            sys.meta_path.insert(names.index("PathFinder"), self)
+
+    def uninstall(self) -> None:
+        if self in sys.meta_path:
+            sys.meta_path.remove(self)
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if name.partition(".")[0] == "zlb" or self not in sys.meta_path:
+            return None
+        from zlb.calls.worker.installed import is_installed
+
+        spec = ask_finders(sys.meta_path[sys.meta_path.index(self) + 1 :], name, path, target)
+        if spec and spec.has_location and spec.origin and not is_installed(spec.origin):
+            surround_import(spec, _record_baseline)
+        return spec
+
+
+def _record_baseline(module: ModuleType) -> AbstractContextManager[object]:
+    from zlb.calls.worker.import_records import import_records
+
+    return import_records.recording(module, is_limited=True)
+
+
+baseline_finder = BaselineFinder()
