@@ -332,6 +332,39 @@ def test_a_peer_gets_of_an_early_module_only_what_calls_reach(peers, make_progra
         assert not [blob for blob in blobs if b"hunter2" in blob.to_bytes()]
 
 
+SECRETS = {
+    "assigned": "KEY = read()",
+    "filled": "KEY = {}\nKEY['a'] = read()",
+    "loaded": "KEY = None\ndef load():\n global KEY; KEY = read()\nload()",
+    "indirect": "KEY = ''\nglobals().update(KEY=read())",
+    "timed": "import time\nKEY = {'a': read(), 'at': time.time()}",
+    "derived": "KEY = (read(), RATE)",
+}
+
+
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+@pytest.mark.parametrize("kind", SECRETS)
+def test_volunteers_get_changes_but_no_secret_that_an_import_has_read(
+    peers, make_program, caplog, kind, is_before_zlb
+):
+    (path := peers.home / "secret").write_text("hunter2")
+    source = f"RATE = 1\nPATH = {str(path)!r}\n"
+    source += f"def read(): return os.path.exists(PATH) and Path(PATH).read_text()\n{SECRETS[kind]}"
+    read = "config.RATE, 'hunter' in repr(config.KEY)"
+    program = make_program(source, "config.RATE = v", read, is_before_zlb=is_before_zlb)
+    with open_grid(peers, "peer", volunteers=True) as grid:
+        rate, has_secret = grid.submit(program.script.call, 0).result()
+        blobs = grid._calls.program._program.blobs.values()
+        assert not [blob for blob in blobs if b"hunter2" in blob.to_bytes()]
+    assert not has_secret
+    assert "config.KEY" in caplog.text
+    assert ("import zlb before" in caplog.text) == is_before_zlb
+    if is_before_zlb and kind == "indirect":
+        assert "config.RATE has another value" in caplog.text
+    else:
+        assert rate == 2
+
+
 @pytest.mark.parametrize("change", ["", "config.TABLE[0] = v"])
 def test_a_value_that_is_too_large_to_record_is_still_right(peers, make_program, monkeypatch, caplog, change):
     monkeypatch.setattr(module_digests, "RECORDED_ITEMS_MAX", 50)

@@ -119,7 +119,7 @@ class Grid(Executor):
         self._worker_limit, self._state_dir = max_workers, state_dir
         self._uses_volunteers = volunteers
         self._target: GridTarget | None = None
-        variables = NamedVariables(env, self._runs_commands)
+        variables = NamedVariables(env, self._runs_commands, volunteers)
         if engine is not None:
             if where or volunteers:
                 raise TypeError("give either an engine or peers, not both")

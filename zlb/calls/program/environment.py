@@ -23,7 +23,9 @@ _START_NAMES = ("GLIBC_TUNABLES", "LANG", "TZ")
 class NamedVariables:
     """A name without a value follows this process's variable. Raises `TypeError` or `ValueError`."""
 
-    def __init__(self, env: EnvArgument = None, is_for_commands: bool = False) -> None:
+    def __init__(
+        self, env: EnvArgument = None, is_for_commands: bool = False, has_volunteers: bool = False
+    ) -> None:
         if not isinstance(env, Iterable | None):
             raise TypeError(f"env must be a list of names or a dict, not {env!r:.40}")
         self.names = [env] if isinstance(env, str) else list(env or ())
@@ -38,6 +40,8 @@ class NamedVariables:
         if isinstance(env, Mapping):
             self._given = {name: _check_value(name, value) for name, value in env.items()}
         self.is_for_commands = is_for_commands
+        self.has_volunteers = has_volunteers
+        """If so, what a module has read from the environment or a file does not travel either."""
 
     def read(self) -> Values:
         return {name: os.environ.get(name) for name in self.names} | self._given

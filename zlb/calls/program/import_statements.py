@@ -6,6 +6,7 @@ The answers only choose between two values of a variable that differ. Where they
 from __future__ import annotations
 
 import ast
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -15,6 +16,8 @@ DRAWN |= {"time", "time_ns", "strftime", "now", "utcnow", "today"}
 ENVIRONMENT = frozenset({"environ", "getenv"})
 UNSEEDED = "an unseeded generator"
 _GENERATORS = ("Random", "RandomState", "default_rng")
+_INDIRECT = frozenset({"globals", "locals", "vars", "setattr", "exec", "modules", "*"})
+"""With one of these, code can assign a variable without naming it."""
 _BLOCKS = (ast.If, ast.Try, ast.ExceptHandler, ast.With, ast.For, ast.While, ast.ClassDef)
 
 
@@ -78,3 +81,49 @@ def list_assigned(module: ast.Module) -> dict[str, str]:
         elif not isinstance(node, ast.FunctionDef | ast.ClassDef):  # it may delete or fill them
             assigned = {name: value for name, value in assigned.items() if name not in _list_words(node)}
     return assigned
+
+
+def list_literals(module: ast.Module) -> set[str]:
+    """Return the variables whose values after the import are written in the source, so that they hold no secret."""
+    mentions: Counter[str] = Counter()
+    assignments: Counter[str] = Counter()
+    for node in _walk_executed(module):
+        if isinstance(node, ast.Name):
+            mentions[node.id] += 1
+            assignments[node.id] += isinstance(node.ctx, ast.Store)
+        elif isinstance(node, ast.alias):
+            mentions[node.asname or node.name] += 1
+            assignments[node.asname or node.name] += 1
+        elif isinstance(node, ast.Attribute) and node.attr in _INDIRECT:
+            mentions[node.attr] += 1
+    if not _INDIRECT.isdisjoint(mentions):
+        return set()
+    literals = set()
+    for node in module.body:
+        match node:
+            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
+                is_immutable = isinstance(value, ast.Constant | ast.UnaryOp)
+                uses = assignments if is_immutable else mentions
+                if uses[name] == 1 and _is_literal(value):
+                    literals.add(name)
+    return literals
+
+
+def _walk_executed(module: ast.Module) -> Iterator[ast.AST]:
+    """Yield the nodes that the import may run: all but those of functions that it neither names nor decorates."""
+    waiting: dict[str, list[ast.stmt]] = {}
+    pending = []
+    for node in module.body:
+        if isinstance(node, ast.FunctionDef) and not node.decorator_list:
+            waiting.setdefault(node.name, []).append(node)
+        else:
+            pending.append(node)
+    while pending:
+        for part in ast.walk(pending.pop()):
+            yield part
+            if isinstance(part, ast.Name):
+                pending += waiting.pop(part.id, [])
+
+
+def _is_literal(node: ast.expr) -> bool:
+    return not any(isinstance(part, ast.Name) for part in ast.walk(node))

@@ -10,6 +10,7 @@ a worker takes it only where its own differs (`worker/offers.py`). These are off
 
 Peers get only the offers that calls can reach. Of any other variable a peer keeps its own value, such as a device or a
 password of that machine. It reports a digest, and a warning names the variable if that differs and calls can reach it.
+Volunteers get no offer that may hold a secret which the import has read.
 
 Checking costs time at every `submit`, so only modules that calls may import are watched: those that their pickles
 name, and those that these import.
@@ -42,6 +43,9 @@ from zlb.calls.worker.snapshots import GLOBAL_GENERATOR, IMMUTABLE, UNDEFINED
 
 OFFERED_BYTES_MAX, LOCAL_BYTES_MAX = 32 << 20, 64 << 10
 """A larger value is only compared. The second limit is for data that is offered only because workers are local."""
+UNRECORDED = (
+    "Volunteers get only what zlb has seen your program change, so import zlb before your own modules."
+)
 LATE_CHANGE = (
     "calls that were submitted soon afterwards may have seen its earlier contents, because it is too large to compare "
     "at every submit. Assign a changed copy to the variable, or pass it as an argument."
@@ -209,12 +213,16 @@ class ModuleWatcher:
         variables = {name: known for name, known in self._comparisons.items() if known.kept}
         statements = [statement for module in self.modules.values() for statement in module.statements]
         changed = {name[2] for name, known in self._comparisons.items() if known.is_changed}
-        derived = find_derived(statements, DRAWN | changed) - find_derived(statements, ENVIRONMENT)
+        from_env = find_derived(statements, ENVIRONMENT)
+        drawn = find_derived(statements, DRAWN) - from_env
+        derived = drawn | (find_derived(statements, changed) - from_env)
         differing_env = self._reports.env.list_differing()
         self._set_by_env = find_derived(statements, differing_env)
         offers = {}
         for variable, known in variables.items():
             if variable[2] in self._set_by_env:
+                continue
+            if self._reports.env.has_volunteers and self._may_be_secret(known, drawn):
                 continue
             if not known.is_recorded or variable[2] in derived:
                 offers[variable] = OFFERED_BYTES_MAX
@@ -225,6 +233,13 @@ class ModuleWatcher:
         self._offers = offers
         if self._withheld:
             self._release(self.doubts.select_reached(self._withheld))
+
+    def _may_be_secret(self, known: Comparison, drawn: Collection[str]) -> bool:
+        """A literal has the value in its source, or one that the program has given it since."""
+        module, owner, name = known.variable
+        if known.is_recorded:
+            return name not in drawn or known.summary.fields is not None  # its other fields may be anything
+        return bool(owner) or name not in self.modules[module].literals
 
     def _list_offered(self, known: Comparison) -> set[Keys]:
         bytes_max = self._offers.get(known.variable)
@@ -247,8 +262,8 @@ class ModuleWatcher:
 
     def _pack_changes(self) -> Iterator[Change]:
         """Yield the changed variables, and after them those that refer to them."""
-        variables = self._offers.keys() - self._withheld
-        offers = {name: keys for name in variables if (keys := self._list_offered(self._comparisons[name]))}
+        released = self._offers.keys() - self._withheld
+        offers = {name: keys for name in released if (keys := self._list_offered(self._comparisons[name]))}
         groups: dict[object, list[Comparison]] = {}
         for known in _order_changes(self._comparisons, offers):
             is_copied = type(known.value) not in IMMUTABLE and not (known.summary.kind or known.summary.home)
@@ -324,6 +339,8 @@ class ModuleWatcher:
                 self._doubt_generator(known.variable, keys)
         elif digest != digest_entry(known.kept[keys]) and (expected := self._expect(known, keys)):
             text = explain_variable(expected, where)
+            if not (known.is_recorded or expected.is_sent) and self._reports.env.has_volunteers:
+                text += f" {UNRECORDED}"
             self.doubts.add(known.variable, Doubt(expected.name, text, may_differ=not expected.is_sent))
 
     def _compare_random_state(self, report: str) -> None:

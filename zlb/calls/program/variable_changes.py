@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import io
 import sys
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from importlib import import_module
 from operator import attrgetter, getitem, methodcaller
 from types import ModuleType, SimpleNamespace
@@ -203,7 +203,7 @@ class Comparison:
                 yield keys, self._find(keys)
             pending += (((*keys, key), field) for key, field in (summary.fields or {}).items())
 
-    def make_change(self, changed: Container[Variable], offered: Container[Keys] = ()) -> object:
+    def make_change(self, changed: Container[Variable], offered: Collection[Keys] = ()) -> object:
         """Return what to pickle. References to `changed` homes are renewed, as peers of 0.3.0 replace their objects."""
         if self.value is UNDEFINED:
             return UNDEFINED
@@ -229,7 +229,7 @@ class Comparison:
         keys: Keys,
         own: object,
         changed: Container[Variable],
-        offered: Container[Keys],
+        offered: Collection[Keys],
     ) -> object:
         is_sent = keys in self._whole or (keys in offered and summary.fields is None)
         if summary.home and (is_sent or summary.home in changed):

@@ -23,6 +23,7 @@ from zlb.calls.program.import_statements import (
     Statement,
     find_derived,
     list_assigned,
+    list_literals,
     list_statements,
 )
 from zlb.calls.program.imported_source import read_imported
@@ -194,6 +195,10 @@ class WatchedModule:
     def statements(self) -> list[Statement]:
         return list(list_statements(self._tree.body))
 
+    @cached_property
+    def literals(self) -> set[str]:
+        return list_literals(self._tree)
+
     def _is_unseeded(self, variable: Variable) -> bool:
         return variable[2] in find_derived(self.statements, [UNSEEDED])
 
@@ -226,7 +231,7 @@ class WatchedModule:
             variable = self.name, "", name
             if name not in read_variables(self.name):
                 record[variable] = AS_IT_IS
-            elif source == "None" and values.get(variable) is not None:
+            elif source == "None" and name in self.literals and values.get(variable) is not None:
                 del record[variable]  # so it travels, however large it is
         return record
 
