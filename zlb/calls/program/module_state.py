@@ -224,7 +224,10 @@ class ModuleWatcher:
                 continue
             if self._reports.env.has_volunteers and self._may_be_secret(known, drawn):
                 continue
-            if not known.is_recorded or variable[2] in derived:
+            is_derived = variable[2] in derived
+            if is_derived and known.is_changed:  # `from config import cfg` elsewhere derives only that copy
+                is_derived = self._is_made_from(variable, DRAWN | changed | derived)
+            if not known.is_recorded or is_derived:
                 offers[variable] = OFFERED_BYTES_MAX
             elif self._is_local and not differing_env and not is_code(known.value):
                 offers[variable] = LOCAL_BYTES_MAX
@@ -233,6 +236,11 @@ class ModuleWatcher:
         self._offers = offers
         if self._withheld:
             self._release(self.doubts.select_reached(self._withheld))
+
+    def _is_made_from(self, variable: Variable, words: Collection[str]) -> bool:
+        """Return whether its own module assigns it with one of the words."""
+        statements = self.modules[variable[0]].statements
+        return any(variable[2] in one.bound and not one.words.isdisjoint(words) for one in statements)
 
     def _may_be_secret(self, known: Comparison, drawn: Collection[str]) -> bool:
         """A literal has the value in its source, or one that the program has given it since."""

@@ -14,7 +14,7 @@ from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 
-from zlb.calls.worker.module_variables import IN_PLACE, OFFERED, Binding, Change, shared_objects
+from zlb.calls.worker.module_variables import IN_PLACE, OFFERED, Binding, Change, Variable, shared_objects
 from zlb.calls.worker.results import notices
 from zlb.calls.worker.snapshots import UNDEFINED
 
@@ -52,6 +52,11 @@ class ModuleVariables:
                     with suppress(Exception):  # a call that needs the module will raise the same
                         import_module(name)
         self.apply(changes)
+
+    def list_values(self) -> dict[Variable, object]:
+        """Return the submitter's values that have been loaded here."""
+        bindings = filter(None, list(self._applied.values()))
+        return {variable: binding.value for binding in bindings for variable in binding.place[0]}
 
     @contextmanager
     def importing(self) -> Iterator[None]:

@@ -158,7 +158,7 @@ class WorkerProgram:
             with self._leave_private_directory(), self._keep_settings(), import_records.recording(module):
                 yield
             if self._reports_modules:
-                self._reporter.note_import(name)
+                self._reporter.note_import(name, self._variables.list_values)
 
     @contextmanager
     def _keep_settings(self) -> Iterator[None]:

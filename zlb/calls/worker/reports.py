@@ -10,12 +10,12 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
 from zlb.calls.worker.installed import is_installed
-from zlb.calls.worker.module_variables import read_variable
+from zlb.calls.worker.module_variables import Variable, read_variable
 from zlb.calls.worker.results import REPORT_MARK, notices
 from zlb.calls.worker.source_reports import SourceReporter
 from zlb.drivers.system.gpus import list_assigned_variables
@@ -84,8 +84,11 @@ class ValueReporter:
         if fits_report and not was_set_here:
             self.send({f"${name}": digest_text(value)})
 
-    def note_import(self, module: str) -> None:
-        """Report the module's variables after this batch, except those that the initializer or a call has assigned."""
+    def note_import(self, module: str, list_sent: Callable[[], dict[Variable, object]]) -> None:
+        """Report the module's variables after this batch, except those that the initializer or a call has assigned.
+
+        `list_sent` returns the values from the submitter, who must learn if one has replaced another of this import.
+        """
         from zlb.calls.worker.import_records import import_records
         from zlb.calls.worker.module_digests import list_entries
 
@@ -94,8 +97,13 @@ class ValueReporter:
         values = {variable: read_variable(variable) for variable in summaries}
 
         def report() -> None:
-            kept = (pair for pair in summaries.items() if read_variable(pair[0]) is values[pair[0]])
-            self.send(dict(entry for pair in kept for entry in list_entries(*pair)))
+            sent = list_sent()
+            entries: dict[str, str] = {}
+            for variable, summary in summaries.items():
+                value = read_variable(variable)
+                if value is values[variable] or (variable in sent and value is sent[variable]):
+                    entries.update(list_entries(variable, summary))
+            self.send(entries)
 
         notices.before_next.append(report)
 
