@@ -398,7 +398,7 @@ def test_a_read_only_lookup_changes_nothing(grid):
     assert Path("sweep.db").stat().st_mode & 0o077 == 0
     before = Path("sweep.db").read_bytes()
     assert look_up(abs) == [None, 2]
-    with pytest.raises(map_checkpoint.CodeChanged):
+    with pytest.raises(CodeChanged):
         look_up(int)
     assert (Path("sweep.db").read_bytes(), os.listdir()) == (before, ["sweep.db"])
 
