@@ -13,7 +13,7 @@ from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.calls.host.function_runs import FunctionRuns
 from zlb.calls.packing import legacy
 from zlb.core.ids import RunId
-from zlb.core.work import CallFunctions, Failed
+from zlb.core.work import CallFunctions, WorkFailed
 from zlb.drivers.kernel_threads import Workers
 from zlb.membership.signing_key import own_key
 from zlb.wire.function_messages import PythonCalls, SignedCalls
@@ -36,7 +36,7 @@ def test_results_beyond_the_limit_and_false_signatures_are_refused_in_a_line(
     assert done.wait(60)
     _, outcome = runs.take()
     runs.close()
-    assert isinstance(outcome, Failed)
+    assert isinstance(outcome, WorkFailed)
     too_large = (
         outcome.detail.startswith("its results take 5,0") and "at most 5,000 can be sent" in outcome.detail
     )

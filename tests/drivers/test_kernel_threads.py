@@ -8,7 +8,7 @@ import pytest
 
 from zlb.core.ids import RunId
 from zlb.core.limits import SECOND, SLICE_NS
-from zlb.core.work import Failed, Measure, Measured, Outcome, Searched, SearchRange
+from zlb.core.work import Measure, Measured, Outcome, Searched, SearchRange, WorkFailed
 from zlb.drivers import kernel_threads as module
 from zlb.drivers.kernel_threads import COMPILED_IDLE_NS_MAX, Workers
 from zlb.drivers.lending import LendingPolicy
@@ -153,7 +153,7 @@ def test_a_failure_is_paid_for(make: Make, kernel: Kernel) -> None:
     pool = make(0.5, cpu_ns=3 * SECOND)
     kernel.error = KernelError("no such puzzle")
     pool.workers.run(RunId(1), search())
-    assert pool.outcome() == (1, Failed("no such puzzle"))
+    assert pool.outcome() == (1, WorkFailed("no such puzzle"))
     assert measure_pause_s(pool) == pytest.approx(3.0)
 
 
@@ -273,7 +273,7 @@ def test_a_measurement_that_waits_is_stopped_like_any_run(
     pool.workers.run(RunId(1), MEASURE)
     pool.workers.run(RunId(2), MEASURE)
     pool.workers.stop(RunId(1))
-    assert pool.outcome() == (1, Failed("stopped"))
+    assert pool.outcome() == (1, WorkFailed("stopped"))
     pool.workers.close()
-    assert pool.outcome() == (2, Failed("stopped"))
+    assert pool.outcome() == (2, WorkFailed("stopped"))
     assert measurements == []

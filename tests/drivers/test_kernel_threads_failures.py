@@ -9,7 +9,7 @@ import pytest
 
 from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
-from zlb.core.work import Failed, Outcome, Pattern, Searched, SearchRange
+from zlb.core.work import Outcome, Pattern, Searched, SearchRange, WorkFailed
 from zlb.drivers import fault_injection, kernel_threads
 from zlb.drivers.kernel_threads import Workers
 from zlb.kernels import Found, load_kernel
@@ -105,7 +105,7 @@ def test_one_failing_integer_costs_its_own_run_only(hall: Hall) -> None:
     for at, number in enumerate(numbers):
         outcome = hall.answer(number)
         if at == 2:
-            assert outcome == Failed("integer 17 fails as asked")
+            assert outcome == WorkFailed("integer 17 fails as asked")
         else:
             assert isinstance(outcome, Searched)
             assert (outcome.stopped_at, [hit.n for hit in outcome.hits]) == (8 * at + 8, [8 * at, 8 * at + 4])
@@ -169,7 +169,7 @@ def test_whatever_a_kernel_does_costs_its_run_only(
     ]  # were a thread to die of it, the rest would wait
     for number in numbers:
         outcome = hall.answer(number)
-        assert isinstance(outcome, Failed)
+        assert isinstance(outcome, WorkFailed)
         assert outcome.detail.startswith(detail)
     assert isinstance(hall.answer(hall.ask("sleep", {})), Searched)
 
@@ -181,14 +181,14 @@ def test_what_cannot_be_prepared_is_answered(hall: Hall) -> None:
         (hall.ask("sleep", {}, 5, 4), "a range ends before it starts"),
     ):
         outcome = hall.answer(number)
-        assert isinstance(outcome, Failed)
+        assert isinstance(outcome, WorkFailed)
         assert detail in outcome.detail
 
 
 def test_an_integer_that_may_not_crash_fails(hall: Hall, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ZLB_MAY_CRASH", raising=False)
     said = "integer 3 would crash this process; set ZLB_MAY_CRASH=1 to allow that"
-    assert hall.answer(hall.ask("sleep", {"crash": 3})) == Failed(said)
+    assert hall.answer(hall.ask("sleep", {"crash": 3})) == WorkFailed(said)
 
 
 def test_a_cheating_peer_cheats(monkeypatch: pytest.MonkeyPatch) -> None:

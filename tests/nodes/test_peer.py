@@ -10,7 +10,7 @@ from zlb.core.events import Notice, Stopped
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.core.work import Failed, Measure, Measured, Rate, Searched, SearchRange, Task
+from zlb.core.work import Measure, Measured, Rate, Searched, SearchRange, Task, WorkFailed
 from zlb.nodes.peer import Peer
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.membership.load_gossip import AWAKE_NS
@@ -106,7 +106,7 @@ def test_a_peer_that_cannot_be_measured_works_all_the_same() -> None:
     node = peer("sha256")
     (run,) = [effect for effect in node.on_start(0) if isinstance(effect, Run)]
     node.on_message(0, S, ADVERT)
-    node.on_done(MS, run.run_id, Failed("no such kernel"))
+    node.on_done(MS, run.run_id, WorkFailed("no such kernel"))
     (request,) = messages(node.on_tick(MS))
     assert isinstance(request, TaskRequest) and request.rate == 0
 
@@ -117,7 +117,7 @@ def test_a_measurement_that_was_stopped_is_nothing_to_tell_of() -> None:
         (run,) = [effect for effect in node.on_start(0) if isinstance(effect, Run)]
         if stops:
             node.on_stop(1)
-        effects = node.on_done(2, run.run_id, Failed("stopped"))
+        effects = node.on_done(2, run.run_id, WorkFailed("stopped"))
         told = [effect.event for effect in effects if isinstance(effect, Emit)]
         assert any(isinstance(event, Notice) for event in told) is not stops
 

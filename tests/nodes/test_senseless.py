@@ -15,7 +15,7 @@ from zlb.core.effects import Effect, Run, Send
 from zlb.core.ids import NodeId
 from zlb.core.limits import LOAD_NS_MAX, RATE_MAX, SECOND
 from zlb.core.message import Message
-from zlb.core.work import Failed, Hit, Oracle, Searched, SearchRange, StopRule
+from zlb.core.work import Hit, Oracle, Searched, SearchRange, StopRule, WorkFailed
 from zlb.nodes.peer import Peer
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
@@ -276,7 +276,7 @@ class Laboratory:
             found = tuple(tuple(n for n in range(search.start, min(stop, search.start + 50)) if n % 9 == 3)
                           for _ in search.patterns)  # fmt: skip
             hits = (Hit(search.start, b"d"),) if search.start % 25 == 0 and stop > search.start else ()
-            outcome = Searched(stop, hits, 10**6, found) if how < 3 else Failed("boom")
+            outcome = Searched(stop, hits, 10**6, found) if how < 3 else WorkFailed("boom")
             self.do(self.peer.on_done(self.now, run_id, outcome))
 
 

@@ -43,7 +43,7 @@ from zlb.core.message import Message
 from zlb.core.node import Node
 from zlb.core.replica import Configuration, Entry, EntryKind, Saved, Vote, fold
 from zlb.core.timers import NEVER
-from zlb.core.work import Failed, Hit, Oracle, Searched, SearchJob, SearchRange, StopRule
+from zlb.core.work import Hit, Oracle, Searched, SearchJob, SearchRange, StopRule, WorkFailed
 from zlb.nodes.client import Client
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
@@ -299,7 +299,7 @@ class Stage:
         search = self.runs.pop((name, int(run)))
         stop = int(at) if at else search.stop
         found = tuple(Hit(int(n), b"\1") for n in filter(None, hits.split(",")))
-        outcome = Failed(failed) if failed else Searched(stop, found, (stop - search.start) * MS)
+        outcome = WorkFailed(failed) if failed else Searched(stop, found, (stop - search.start) * MS)
         self._perform(name, self.nodes[name].on_done(self.now, RunId(int(run)), outcome))
         self._ticks(self.now)
 

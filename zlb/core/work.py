@@ -77,13 +77,13 @@ class Called(NamedTuple):
     data: bytes = b""
 
 
-class Failed(NamedTuple):
+class WorkFailed(NamedTuple):
     """The run has failed; `detail` is a line for a person."""
 
     detail: str
 
 
-Outcome: TypeAlias = "Searched | Measured | Called | Failed | FileOutcome"
+Outcome: TypeAlias = "Searched | Measured | Called | WorkFailed | FileOutcome"
 
 
 TASK_FAMILY = "task"

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from zlb.core.limits import SECOND
-from zlb.core.work import Failed, Measure, Measured, Outcome
+from zlb.core.work import Measure, Measured, Outcome, WorkFailed
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.process_trees import start_foreground
 from zlb.wire import values
@@ -88,9 +88,9 @@ class RateMeasurement:
         if returncode == 0:
             on_done(_read_answer(answer))
         elif returncode < 0 or self._is_stopped:
-            on_done(Failed("stopped"))
+            on_done(WorkFailed("stopped"))
         else:
-            on_done(Failed(complaint))
+            on_done(WorkFailed(complaint))
 
 
 def _read_answer(answer: str) -> Outcome:
@@ -101,7 +101,7 @@ def _read_answer(answer: str) -> Outcome:
         per_s = 0.0
     if 0 < per_s < math.inf:
         return Measured(per_s)
-    return Failed(f"{answer.strip()[:SHOWN_MAX]!a} is not a rate")
+    return WorkFailed(f"{answer.strip()[:SHOWN_MAX]!a} is not a rate")
 
 
 def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from zlb.core.errors import ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import RunId
 from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX, SLICE_NS
-from zlb.core.work import Failed, Hit, Measure, Measured, Outcome, Searched, SearchRange, Work
+from zlb.core.work import Hit, Measure, Measured, Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers import fault_injection
 from zlb.drivers.benchmark import RateMeasurement
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
@@ -89,7 +89,7 @@ class Workers(RunExecutor):
             self._measurements[run_id].stop()
             return
         if self._put_off and self._put_off.pop(run_id, None):
-            self._end(run_id, Failed("stopped"))
+            self._end(run_id, WorkFailed("stopped"))
             return
         with self._lock:
             flag = self._flags.get(run_id)
@@ -186,9 +186,11 @@ class Workers(RunExecutor):
             hits = tuple(Hit(n, digest) for n, digest in found.hits)
             return Searched(found.stopped_at, hits, busy_ns, found.samples)
         except (UnknownKernel, KernelError, RemoteProtocolError) as error:
-            return Failed(_describe_error(error))
+            return WorkFailed(_describe_error(error))
         except BaseException as error:  # noqa: BLE001 - a kernel is anybody's code; its failure is the job's, not the peer's
-            return Failed(f"kernel {search.kernel} failed: {type(error).__name__}: {_describe_error(error)}")
+            return WorkFailed(
+                f"kernel {search.kernel} failed: {type(error).__name__}: {_describe_error(error)}"
+            )
 
     def _prepare(self, kernel: str, params: bytes) -> Prepared:
         with self._preparing:  # one thread compiles, the others wait for the same

@@ -42,12 +42,12 @@ from zlb.core.timers import NEVER
 from zlb.core.work import (
     Called,
     Checker,
-    Failed,
     Measure,
     Measured,
     Outcome,
     Rate,
     SearchRange,
+    WorkFailed,
     cannot_check,
 )
 from zlb.nodes.linked_node import TimedCore
@@ -551,7 +551,7 @@ class Peer(MonitoredNode):
                 self.worker.rates[kernel] = per_s
                 self._persist(Rate(kernel, per_s))
                 self._emit(Notice(f"{kernel}: {per_s / 1e6:.1f} million integers a second on each slot"))
-            case Failed(detail) if self._stop_at == NEVER and not self._stopped:  # else that is why
+            case WorkFailed(detail) if self._stop_at == NEVER and not self._stopped:  # else that is why
                 self._emit(Notice(f"rate of kernel {kernel} not measured: {detail}"))
         self._absorb(now, self.worker.on_ready(now))
 

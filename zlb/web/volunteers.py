@@ -23,7 +23,7 @@ from zlb.core import humanize, limits
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import Event, WorkerAccused
 from zlb.core.ids import NodeId, RunId
-from zlb.core.work import Failed, Outcome, Searched, SearchRange, Work
+from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.kernel import HashKernel
@@ -213,7 +213,7 @@ class VolunteerRuns(RunExecutor):
             search = _prepare_search(work.kernel, work.params)
             prepared = search.prepare_slice(work.start, work.stop, work.hits_max, work.patterns)
         except (ValueError, RemoteProtocolError) as error:  # the job is invalid
-            self._end(run_id, Failed(str(error)))
+            self._end(run_id, WorkFailed(str(error)))
             return
         self.programs[prepared.program.name] = self.programs.pop(prepared.program.name, prepared.program)
         if len(self.programs) > PROGRAMS_MAX:

@@ -11,7 +11,7 @@ from zlb.core.effects import Emit, Run, Send
 from zlb.core.events import Notice, TaskEnded
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
-from zlb.core.work import Failed, Oracle, Searched, SearchRange, Task
+from zlb.core.work import Oracle, Searched, SearchRange, Task, WorkFailed
 from zlb.kernels import UnknownKernel
 from zlb.protocols.balancing.failing_peers import LOOKUPS_MAX, PROBE_NS, RUNS_MAX, MissingKernels
 from zlb.protocols.balancing.policy_names import find_policy
@@ -56,7 +56,7 @@ class Network:
                     self.runs[name] += 1
                     if error := self.errors[name] or "bad task" * (work.start in self.bad_tasks):
                         self.pending += (
-                            (name, new) for new in self.queues[name].on_done(self.now, run, Failed(error))
+                            (name, new) for new in self.queues[name].on_done(self.now, run, WorkFailed(error))
                         )
                     else:
                         self.running.append((name, run, Searched(work.stop, (), STEP_NS)))

@@ -13,7 +13,7 @@ from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import LOAD_NS_MAX, MS, SECOND, TASK_HOPS_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
-from zlb.core.work import Called, Failed, Hit, Searched, SearchRange, Task
+from zlb.core.work import Called, Hit, Searched, SearchRange, Task, WorkFailed
 from zlb.protocols.balancing.outbox import RETRY_NS_MAX
 from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.balancing.policy_names import find_policy
@@ -93,7 +93,7 @@ def test_a_task_runs_here_and_ends_once() -> None:
 def test_a_failed_task_says_why() -> None:
     me = queue()
     (run_id,) = runs(me.submit(0, tasks(1)))
-    effects = me.on_done(5, run_id, Failed("unknown kernel"))
+    effects = me.on_done(5, run_id, WorkFailed("unknown kernel"))
     assert effects is not None and effects == [Emit(TaskEnded("t1", (), "unknown kernel", ME, 5))]
 
 

@@ -16,7 +16,7 @@ from zlb.core.limits import (
     SECOND,
 )
 from zlb.core.timers import NEVER
-from zlb.core.work import Failed
+from zlb.core.work import WorkFailed
 from zlb.protocols.worker.worker import BATCH_NS
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
@@ -250,7 +250,7 @@ def test_task_report_without_hits_max_a_full_run_is_continued() -> None:
 def test_task_report_error_says_why_a_lease_was_given_up() -> None:
     bench = Bench()
     bench.lease(LeaseGrant(0, 1000, 1))
-    bench.finish(0, outcome=Failed("no such kernel"))
+    bench.finish(0, outcome=WorkFailed("no such kernel"))
     bench.finish(1)
     (part,) = bench.report().parts
     assert (part.ended, part.error, part.done[0].span) == (True, "no such kernel", (100, 200))
@@ -259,7 +259,7 @@ def test_task_report_error_says_why_a_lease_was_given_up() -> None:
 def test_task_report_a_long_error_still_fits_the_wire() -> None:
     bench = Bench()
     bench.lease(LeaseGrant(0, 100, 1))
-    bench.finish(0, outcome=Failed("x" * 5000))
+    bench.finish(0, outcome=WorkFailed("x" * 5000))
     assert decode(encode(bench.report()))
 
 
@@ -271,7 +271,7 @@ def test_on_done_without_progress_beside_another_leases_news() -> None:
     for run_id, search in bench.out.items():
         by_lease[search.start // 1000].append(run_id)
     bench.finish(by_lease[0][0])
-    bench.finish(by_lease[1][0], outcome=Failed("broken"))
+    bench.finish(by_lease[1][0], outcome=WorkFailed("broken"))
 
 
 def test_reports_in_flight_are_bounded() -> None:
@@ -456,7 +456,7 @@ def test_a_shared_run_that_was_cut_short_is_taken_up_where_it_ended() -> None:
 def test_of_a_shared_run_that_failed_each_lease_is_tried_alone() -> None:
     bench = Bench()
     bench.lease(LeaseGrant(0, 3, 1), LeaseGrant(3, 3, 2))
-    bench.finish(0, outcome=Failed("poison"))
+    bench.finish(0, outcome=WorkFailed("poison"))
     assert (
         sorted((run.start, run.stop) for run in bench.out.values()) == [(0, 3), (3, 6)] and not bench.notices
     )

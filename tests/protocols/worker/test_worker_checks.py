@@ -8,7 +8,7 @@ from tests.support.workers import C
 from zlb.core.config import WorkerConfig
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import MS, SAMPLES_PER_PART_MAX, SECOND
-from zlb.core.work import Failed, Hit, Pattern, Searched
+from zlb.core.work import Hit, Pattern, Searched, WorkFailed
 from zlb.protocols.worker.held_leases import RTTS
 from zlb.protocols.worker.worker import Worker
 from zlb.wire.messages import (
@@ -209,7 +209,7 @@ def test_a_lease_is_not_said_to_have_ended_before_what_it_returned_is_acknowledg
 def test_a_failure_gives_back_what_is_not_begun_and_names_the_error_when_it_ends() -> None:
     bench = Bench(rate=1000.0)
     bench.lease(LeaseGrant(0, 1000, 1))
-    bench.finish(0, outcome=Failed("boom"))
+    bench.finish(0, outcome=WorkFailed("boom"))
     bench.finish(1)
     parts = bench.all_reports()
     assert returned(parts) == [(200, 1000)] and done(parts) == [(100, 200)]

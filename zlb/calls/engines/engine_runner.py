@@ -35,7 +35,7 @@ from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.errors import ZlbError
 from zlb.core.ids import RunId
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
-from zlb.core.work import Failed, Hit, Outcome, Searched, SearchRange, Work
+from zlb.core.work import Hit, Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_messages import Died, NotRun
@@ -106,7 +106,7 @@ class EngineRuns(RunExecutor):
         try:
             future = self._engine.submit(search_slice, run_id, *work[:5], tuple(map(tuple, work.patterns)))
         except Exception as error:  # noqa: BLE001 - any error of any engine
-            self._end(run_id, Failed(_describe(error)))
+            self._end(run_id, WorkFailed(_describe(error)))
             return
         self._futures[run_id] = future
         future.add_done_callback(partial(self._on_done, run_id, work, retries))
@@ -136,7 +136,7 @@ class EngineRuns(RunExecutor):
                 if retries and isinstance(error, EngineWorkerDied | CancelledError):
                     self._submit(run_id, work, retries - 1)
                     return
-                outcome = Failed(_describe(error))
+                outcome = WorkFailed(_describe(error))
         self._end(run_id, outcome)
 
 

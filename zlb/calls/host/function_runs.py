@@ -15,7 +15,7 @@ from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.core.ids import RunId
 from zlb.core.limits import WORKER_IDLE_NS
-from zlb.core.work import TASK_FAMILY, CallFunctions, Failed, Outcome, Searched, SearchRange, Work
+from zlb.core.work import TASK_FAMILY, CallFunctions, Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
@@ -99,7 +99,7 @@ class FunctionRuns(RunExecutor):
             self._end(run_id, legacy.write_end(batch, end))
 
         task = legacy.read_task(work, self._owners.explain_refusal, on_end)
-        if isinstance(task, Failed):
+        if isinstance(task, WorkFailed):
             self._end(run_id, task)
             return
         busy = {group for group, _ in list(self._batches.values())}
@@ -115,7 +115,7 @@ class FunctionRuns(RunExecutor):
         if batch.stopped or isinstance(end, Recalled) or (isinstance(end, Returned) and end.interrupted):
             self._end(run_id, Searched(work.start, (), 0))
         elif isinstance(end, NotRun):
-            self._end(run_id, Failed(end.why))
+            self._end(run_id, WorkFailed(end.why))
         elif isinstance(end, Returned):
             assert isinstance(end.results, bytes)
             try:
@@ -123,10 +123,10 @@ class FunctionRuns(RunExecutor):
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 found = f"its process sent a malformed result: {error}"
             if isinstance(found, str):
-                self._end(run_id, Failed(found))
+                self._end(run_id, WorkFailed(found))
             else:
                 self._end(run_id, Searched(*found, end.busy_ns))
         else:
             last = batch.output.decode(errors="replace").strip().rpartition("\n")[2]
             said = f" ({last})" if last else ""
-            self._end(run_id, Failed(f"{work.kernel} ended its process by {end.how}{said}"))
+            self._end(run_id, WorkFailed(f"{work.kernel} ended its process by {end.how}{said}"))

@@ -20,7 +20,7 @@ from zlb.calls.packing.package_files import zip_files
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.core.events import TaskEnded
 from zlb.core.limits import MS, TASK_DATA_BYTES_MAX, TASK_VALUE_BYTES_MAX
-from zlb.core.work import Called, CallFunctions, Failed, SearchRange, Task
+from zlb.core.work import Called, CallFunctions, SearchRange, Task, WorkFailed
 from zlb.membership.signing_key import Key, is_signed
 from zlb.nodes.legacy_submitter import LOST
 from zlb.protocols.balancing.task_queue import CANCELLED
@@ -96,19 +96,19 @@ def read_end(event: TaskEnded, batch: Batch) -> BatchEnd:
 
 def read_task(
     work: CallFunctions, explain_refusal: Callable[[bytes], str], on_end: Callable[[Batch, BatchEnd], None]
-) -> tuple[Batch, object] | Failed:
+) -> tuple[Batch, object] | WorkFailed:
     """Return the batch, and a value that is equal for batches that may share workers."""
     try:
         signed = _read(work.params, type=SignedCalls)
         calls = _read(signed.calls, type=PythonCalls)
     except msgspec.MsgspecError as error:
-        return Failed(str(error))
+        return WorkFailed(str(error))
     if why := explain_refusal(signed.key):
-        return Failed(why)
+        return WorkFailed(why)
     if not is_signed(signed.key, signed.signature, signed.calls):
-        return Failed("the signature of the functions is wrong")
+        return WorkFailed("the signature of the functions is wrong")
     if len(calls.data) != len(work.data):
-        return Failed("its arguments could not be fetched")
+        return WorkFailed("its arguments could not be fetched")
     data = list(map(intern, work.data))
     modules = {1: data.pop()} if calls.has_modules else {}
     code, rows = (data.pop(0) if part is None else Blob(part) for part in (calls.function, calls.arguments))
@@ -123,9 +123,9 @@ def read_task(
     )
 
 
-def write_end(batch: Batch, end: BatchEnd) -> Called | Failed:
+def write_end(batch: Batch, end: BatchEnd) -> Called | WorkFailed:
     if isinstance(end, NotRun):
-        return Failed(end.why)
+        return WorkFailed(end.why)
     if isinstance(end, Died):
         return Called(
             _pack(ProcessDied(end.how, batch.output, end.peak_bytes, end.memory_bytes, batch.expired)), 0
@@ -134,7 +134,7 @@ def write_end(batch: Batch, end: BatchEnd) -> Called | Failed:
     assert isinstance(results, bytes)
     size, flags = len(results), (batch.output, interrupted, batch.expired)
     if size > TASK_DATA_BYTES_MAX:
-        return Failed(f"its results take {size:,} bytes, at most {TASK_DATA_BYTES_MAX:,} can be sent")
+        return WorkFailed(f"its results take {size:,} bytes, at most {TASK_DATA_BYTES_MAX:,} can be sent")
     if size + len(batch.output) <= TASK_VALUE_BYTES_MAX - MARGIN_BYTES:
         return Called(_pack(CallsReturned(results, *flags)), busy_ns)
     manifest = write_manifest(results)

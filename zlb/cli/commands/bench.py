@@ -63,7 +63,7 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path, remember: b
     With `remember`, save the rate if every core had a thread. Raise `click.UsageError` for a kernel that does not hash,
     `ZlbError` (FAILED) if the measurement failed.
     """
-    from zlb.core.work import Failed, Measure, Measured, Outcome, Rate
+    from zlb.core.work import Measure, Measured, Outcome, Rate, WorkFailed
     from zlb.drivers.benchmark import RateMeasurement
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.runtime import count_cores
@@ -89,7 +89,7 @@ def measure(kernel: str, threads: int, aim_ns: int, state_dir: Path, remember: b
             outcome = outcomes.get()
         finally:
             measurement.stop()
-        if isinstance(outcome, Failed):
+        if isinstance(outcome, WorkFailed):
             raise ZlbError(f"kernel {kernel} was not measured: {outcome.detail}", ExitCode.FAILED)
         assert isinstance(outcome, Measured)
         if remember and threads == count_cores():

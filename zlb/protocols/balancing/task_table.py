@@ -9,7 +9,7 @@ from zlb.core.capacity import ONE_SLOT, Capacity
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
-from zlb.core.work import Called, Failed, Hit, Outcome, Searched, Task
+from zlb.core.work import Called, Hit, Outcome, Searched, Task, WorkFailed
 from zlb.protocols.balancing.failing_peers import Failure
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
@@ -144,7 +144,7 @@ class TaskRuns(Core):
                 self.pace += PACE_GAIN * (min(max(pace, PACE_MIN), PACE_MAX) - self.pace)
             case Called():
                 value, busy_ns = outcome.value, outcome.busy_ns
-            case Failed(detail):
+            case WorkFailed(detail):
                 error = detail[:ERROR_LENGTH_MAX] or "failed"
         return TaskResult(held.task.id, hits, busy_ns, error, self._me, value)
 

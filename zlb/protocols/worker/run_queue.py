@@ -18,7 +18,7 @@ from zlb.core.events import Notice
 from zlb.core.ids import JobId, NodeId, RunId, Span
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PIECES_UNREPORTED_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.work import Failed, Outcome, Searched, SearchRange, is_named_task
+from zlb.core.work import Outcome, Searched, SearchRange, WorkFailed, is_named_task
 from zlb.protocols.scheduling.chunk_size import SMOOTHING, update_rate
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease, Piece, RunPart, StartedRun
 
@@ -101,7 +101,7 @@ class RunQueue(Core):
                 self.tested += count
                 self._measure(run.job, count, busy_ns)
                 self._add_results(run, outcome)
-            case Failed(detail):
+            case WorkFailed(detail):
                 self._handle_failure(run, detail)
         return run
 

@@ -9,7 +9,7 @@ from operator import add
 
 from zlb.core.ids import RunId, Span
 from zlb.core.interval_set import count_integers
-from zlb.core.work import Failed, Hit, Measure, Measured, Outcome, Searched, SearchRange, Work
+from zlb.core.work import Hit, Measure, Measured, Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.sim.engine.cpu_speed import CpuSpeed, SteadySpeed
 from zlb.sim.engine.known_hits import KnownHits, SampleFinder, digest
 
@@ -67,7 +67,7 @@ class Cpu:
     def stop(self, now: int, run_id: RunId) -> None:
         """End a run early. Its outcome is what it has done until now."""
         if self._measuring.pop(run_id, None) is not None:
-            self._stopped[run_id] = Failed("stopped")
+            self._stopped[run_id] = WorkFailed("stopped")
         active = self._active.pop(run_id, None)
         if active is not None:
             count = self.speed.count_tests(active.started_at, now)
