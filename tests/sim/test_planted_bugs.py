@@ -53,9 +53,9 @@ def recovery_bug(failure: str) -> Callable[[Tamper], Tamper]:
 def hits_are_emitted_twice(node: Node) -> None:
     """Everything reported counts as fresh."""
 
-    def report(lease: Lease, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
+    def report(lease: Lease, spans: Iterable[Span], hits: Sequence[int] = (), *rest: object) -> LedgerUpdate:
         spans = list(spans)
-        honest(lease, spans, hits)
+        honest(lease, spans, hits, *rest)
         return LedgerUpdate(spans, spans, list(hits), [], [])
 
     if isinstance(node, Submitter):
@@ -200,8 +200,8 @@ def reports_are_not_repeated_and_leases_outlive_their_end(node: Node) -> None:
 
 @bug
 def requests_are_not_repeated(node: Node) -> None:
-    def ask(now: int, job: HeldJob, want: int) -> None:
-        honest(now, job, want)
+    def ask(now: int, job: HeldJob, *rest: object) -> None:
+        honest(now, job, *rest)
         if job.request is not None:
             job.request.resend_at = NEVER
 
@@ -257,9 +257,9 @@ def hits_are_lost_on_the_way(node: Node) -> None:
 def pieces_are_told_in_every_report(node: Node) -> None:
     """`tested` grows with each: the invariant is about `done`, the doubled part must not count."""
 
-    def report(lease: Lease, spans: Iterable[Span], hits: Sequence[int] = ()) -> LedgerUpdate:
+    def report(lease: Lease, spans: Iterable[Span], *rest: object) -> LedgerUpdate:
         lease.unreported = IntervalSet([lease.span])
-        return honest(lease, spans, hits)
+        return honest(lease, spans, *rest)
 
     if isinstance(node, Submitter):
         honest = node.coordinator.ledger.report

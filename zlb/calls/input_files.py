@@ -74,6 +74,10 @@ class File(os.PathLike[str]):
         name = place_path(name)
         return self.name in (name, *_list_parents(name)) or not (self.name or split_anchor(name)[0])
 
+    def renew(self, old: FileSnapshot, written: Collection[str]) -> FileSnapshot:
+        """Return a new snapshot if it differs from `old` only in the files `written`; otherwise `old`."""
+        return find_renewed(self, old.sign_others(()), written) or old
+
     def __fspath__(self) -> str:
         return self.path
 
@@ -94,6 +98,21 @@ class File(os.PathLike[str]):
             return object.__new__, (File,), vars(self)
         found.append(self)
         return Path, (self.name,)
+
+
+def find_renewed(
+    file: File, signatures: Sequence[tuple[str, tuple[int, ...]]], written: Collection[str]
+) -> FileSnapshot | None:
+    """Return a new snapshot if the file had these `signatures`, and has since changed only in the outputs `written`."""
+    if not any(map(file.includes, written)):
+        return None
+    try:
+        snapshot = file.snapshot()
+    except OSError:  # then it has changed in other ways too
+        return None
+    names = set(map(place_path, written))
+    others = [pair for pair in signatures if pair[0] not in names]
+    return snapshot if snapshot.sign_others(names) == others else None
 
 
 def locate_file(file: File) -> str:

@@ -221,21 +221,25 @@ def _load_pickler() -> type[pickle.Pickler]:
                     namespace[IS_MODULE] = True
                 refer_to_libraries(value, slots)
             if isinstance(value, type):
-                # it travels by its name, or a newer cloudpickle does it in another way
-                with suppress(TypeError, ValueError):
-                    _, (_, _, bases, attributes, *_, name, _), (state, _), *_ = reduced
-                    script_classes.sent[name] = value
-                    self.classes.append(value)
-                    if vars(value).get("__annotate_func__"):
-                        state["__annotations__"] = read_annotations(value)
-                    # The metaclasses of enums and named tuples set the slots themselves.
-                    if "__slots__" in vars(value) and not (
-                        isinstance(value, EnumType) or NamedTuple in bases
-                    ):
-                        attributes["__slots__"] = state.pop("__slots__", vars(value)["__slots__"])
+                _complete_class(value, reduced, self.classes)
             return reduced
 
     return Pickler
+
+
+def _complete_class(kind: type, reduced: Any, classes: list[type]) -> None:
+    """Note a class that travels by value in `classes`, and add to `reduced` what cloudpickle leaves out."""
+    with suppress(
+        TypeError, ValueError
+    ):  # it travels by its name, or a newer cloudpickle does it in another way
+        _, (_, _, bases, attributes, *_, class_id, _), (state, _), *_ = reduced
+        script_classes.sent[class_id] = kind
+        classes.append(kind)
+        if vars(kind).get("__annotate_func__"):
+            state["__annotations__"] = read_annotations(kind)
+        # The metaclasses of enums and named tuples set the slots themselves.
+        if "__slots__" in vars(kind) and not (isinstance(kind, EnumType) or NamedTuple in bases):
+            attributes["__slots__"] = state.pop("__slots__", vars(kind)["__slots__"])
 
 
 class _ResultUnpickler(pickle.Unpickler):

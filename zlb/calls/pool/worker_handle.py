@@ -60,6 +60,9 @@ def make_mark(scratch: str) -> str:
     return f"{os.getpid()}:{os.path.basename(scratch)}"
 
 
+_INTERIM_REPLIES = frozenset((loop.READY, loop.LIMITED, loop.TAIL, loop.PEAK))
+
+
 class WorkerHandle(WorkerProcess):
     """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
 
@@ -244,24 +247,8 @@ class WorkerHandle(WorkerProcess):
             end = start + (0 if flags & loop.IN_FILE else size)
             if len(received) < end:
                 break
-            if flags == loop.READY:
-                del received[:end]
-                self.is_ready, self.since = True, time.monotonic_ns()
-                continue
-            if flags == loop.LIMITED:
-                if limit := self.batches[0].memory:
-                    self._memory_watch = MemoryWatch(
-                        self.find_interpreter(), limit, bytes(received[start:end])
-                    )
-                del received[:end]
-                continue
-            if flags == loop.TAIL:
-                self.batches[0].keep_tail(done, bytes(received[start:end]))
-                del received[:end]
-                continue
-            if flags == loop.PEAK:
-                peak = 1024 * (done or failed)
-                self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak
+            if flags in _INTERIM_REPLIES:
+                self._on_interim_reply(flags, done, failed, bytes(received[start:end]))
                 del received[:end]
                 continue
             self._memory_watch = None
@@ -298,6 +285,20 @@ class WorkerHandle(WorkerProcess):
             self.since, self.kill_at = time.monotonic_ns(), NEVER
         if self.batches:
             self.batches[0].started = True
+
+    def _on_interim_reply(self, flags: int, done: int, failed: int, data: bytes) -> None:
+        """These replies end no batch, and use the two counts for values of their own."""
+        if flags == loop.READY:
+            self.is_ready = True
+            self.since = time.monotonic_ns()
+        elif flags == loop.LIMITED:
+            if limit := self.batches[0].memory:
+                self._memory_watch = MemoryWatch(self.find_interpreter(), limit, data)
+        elif flags == loop.TAIL:
+            self.batches[0].keep_tail(done, data)
+        else:
+            peak = 1024 * (done or failed)
+            self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
         return Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)

@@ -145,16 +145,20 @@ class ProgramTracker:
                     log_levels=log_levels,
                     plots=plots,
                 )
-                setup = replace(
-                    self.setup,
-                    generation=self._generation,
-                    initializer=tuple(blob.id for blob in self._initializer),
-                    files=tuple(blob.id for blob in self._file_blobs),
-                )
-                needs = self._needs or ("a changed numeric setting" if affects_results(numeric) else "")
-                blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
-                self._program = self._complete(Program(setup, blobs_by_id, needs), settings)
+                self._program = self._complete(self._begin_program(numeric), settings)
             return self._program
+
+    def _begin_program(self, numeric: bytes) -> Program:
+        """Return the program without its settings and modules."""
+        setup = replace(
+            self.setup,
+            generation=self._generation,
+            initializer=tuple(blob.id for blob in self._initializer),
+            files=tuple(blob.id for blob in self._file_blobs),
+        )
+        needs = self._needs or ("a changed numeric setting" if affects_results(numeric) else "")
+        blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
+        return Program(setup, blobs_by_id, needs)
 
     def finish(self) -> None:
         """No more calls will be submitted."""

@@ -7,10 +7,9 @@ from collections.abc import Collection, Sequence
 
 from msgspec import Struct
 
-from zlb.calls.input_files import File, FileSnapshot, locate_file, restore_file
+from zlb.calls.input_files import File, FileSnapshot, find_renewed, locate_file, restore_file
 from zlb.calls.map.checkpoint.store import NewRow
 from zlb.calls.map.checkpoint.watched_inputs import describe_files
-from zlb.calls.packing.places import place_path
 from zlb.calls.program.digests import RowDigest, combine_key
 
 
@@ -31,15 +30,8 @@ class InputFile(Struct, array_like=True):
     def digest_after(self, outputs: Collection[str]) -> bytes:
         """Return its present digest if it has changed only in the call's own `outputs`; otherwise the earlier one."""
         file = restore_file(self.path, self.name, self.is_writable)
-        if not any(map(file.includes, outputs)):
-            return self.digest
-        try:
-            snapshot = file.snapshot()
-        except OSError:  # then it has changed in other ways too
-            return self.digest
-        written = set(map(place_path, outputs))
-        others = [pair for pair in self.signatures if pair[0] not in written]
-        return snapshot.digest if snapshot.sign_others(written) == others else self.digest
+        renewed = find_renewed(file, self.signatures, outputs)
+        return renewed.digest if renewed else self.digest
 
 
 class ResultKey(Struct, array_like=True):
