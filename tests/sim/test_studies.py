@@ -284,10 +284,16 @@ def test_each_peer_is_fooled_once_by_each_bad_one_if_it_remembers() -> None:
     [("round-robin", 12, 1.0), ("least-loaded", 12, 0.5), ("peak-ewma", 60, 0.1)],
 )
 def test_a_slow_server_costs_as_many_answers_as_linkerd_has_measured(
-    policy: str, seconds: float, deviation: float
+    policy: str, seconds: float, deviation: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Linkerd has measured the policies alone, without avoiding a silent backend."""
+    monkeypatch.setattr("zlb.protocols.gateway.backend.UNANSWERED_MAX", 1 << 62)
     row = gateways.measure_slow(policy, seconds)
     assert row.within == pytest.approx(row.reference, abs=deviation)
+
+
+def test_even_round_robin_avoids_a_server_whose_clients_give_up() -> None:
+    assert gateways.measure_slow("round-robin", 12).within > 99
 
 
 @pytest.mark.parametrize(("count", "ratio"), [(1, 1.02), (4, 0.9), (16, 0.95)])
