@@ -114,7 +114,8 @@ def test_without_a_majority(cluster: Any, spawn: Callable, zlb: Callable) -> Non
     why = "no majority: a reaches 1 of 3 trackers, b, c missing"
     assert (status.code, status.err) == (5, f"zlb tracker status: {why}\n")
     jobs = cluster("jobs")
-    assert (jobs.code, jobs.out, jobs.err) == (5, "", f"zlb jobs: {why}\n")
+    assert jobs.code == 5 and jobs.err.startswith(f"zlb jobs: {why}")
+    assert [line.split()[:3] for line in jobs.out.splitlines()[1:]] == [[job, "no", "answer"]]
     delays: list[str] = []
     with Trackers(tuple(cluster.at[1::2])) as trackers:
         trackers.on_delay, trackers.unwanted = delays.append, lambda: bool(delays)

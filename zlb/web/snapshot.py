@@ -245,6 +245,9 @@ class SnapshotBuilder:
             for worker in report.status.workers
             if worker.banned
         }
+        pythons = {
+            peer.node: peer.software.python for peer in seen.peers if peer.software and peer.software.python
+        }
         for node, row in rows.items():
             report, trend = seen.nodes.get(NodeId(node)), self._trends[node]
             if node in seen.dead:
@@ -268,6 +271,7 @@ class SnapshotBuilder:
                 "speed": trend.measure(report.at, report.status.tested) if report else None,
                 "trust": self._trust.get(node),
                 "version": seen.releases.get(NodeId(node)),
+                "python": pythons.get(NodeId(node)),
                 "browser": node.startswith(BROWSER_PREFIX) and node not in seen.releases,
                 "load_history": list(trend.loads),
                 **host_fields(report.status if report else None),

@@ -173,7 +173,6 @@ class TrackedHandle(JobHandle):
     def await_request(self, deadline: float | None, say: Callable[[str], None]) -> SearchRequest:
         """The same, but wait for trackers that are down. Raise `ZlbError` (TIMEOUT) at the deadline."""
         trackers = self.connect()
-        trackers.unwanted = lambda: _has_passed(deadline)
         said = ""
         while True:
             try:
@@ -189,6 +188,8 @@ class TrackedHandle(JobHandle):
                         self.job
                     )
                     say(f"{error}. Waiting for it.{way_out}")
+            # Not for the first request: a short timeout must not make healthy trackers look silent.
+            trackers.unwanted = lambda: _has_passed(deadline)
             time.sleep(POLL_S)
 
     def control(self, action: JobAction) -> None:
