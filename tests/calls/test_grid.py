@@ -481,14 +481,15 @@ def test_nothing_is_left_of_a_script_that_is_ended(number):
     assert "KeyboardInterrupt" in errors if number == signal.SIGINT else not errors
 
 
-def test_importing_zlb_loads_nothing_else():
+def test_importing_zlb_loads_nothing_but_its_import_hook():
     script = run_script("""
-        import sys
+        import __future__, sys
         before = set(sys.modules)
         import zlb
         print(sorted(set(sys.modules) - before), "Grid" in dir(zlb))
     """)
-    assert script.communicate(timeout=DEADLINE_S) == ("['zlb', 'zlb.version'] True\n", "")
+    loaded = ["zlb", "zlb.calls", "zlb.calls.worker", "zlb.calls.worker.import_hooks", "zlb.version"]
+    assert script.communicate(timeout=DEADLINE_S) == (f"{loaded} True\n", "")
 
 
 @pytest.mark.parametrize("has_pidfd", [True, False])

@@ -128,8 +128,6 @@ def test_two_files_never_arrive_as_one(grid, folders, other):
         grid.submit(max, first, second)
     with pytest.raises(ValueError, match=clash):
         list(grid.map(lambda path: (first, path), [second]))
-    with zlb.Grid(1, files=[first]) as common, pytest.raises(ValueError, match=clash):
-        common.submit(str, second)
 
 
 @slow

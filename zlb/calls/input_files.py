@@ -12,7 +12,7 @@ import os
 import pickle
 import stat
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path, PurePath
@@ -171,7 +171,7 @@ class CallFiles(NamedTuple):
         The directories that outputs go to exist for the call if they do here.
         """
         if len(self.inputs) > 1:
-            _locate_apart(self.inputs, {})
+            _check_apart(self.inputs)
         entries: dict[str, FileEntry] = {}
         blobs: dict[Blob, int] = {}
         for snapshot in self.inputs:
@@ -195,18 +195,17 @@ class _Origin(NamedTuple):
     status: os.stat_result
 
 
-def _locate_apart(snapshots: Iterable[FileSnapshot], others: Mapping[str, _Origin]) -> dict[str, _Origin]:
-    """Return where each name comes from. Raise `ValueError` if two different files, here or in `others`, share one."""
+def _check_apart(snapshots: Iterable[FileSnapshot]) -> None:
+    """Raise `ValueError` if two different files have one name."""
     origins: dict[str, _Origin] = {}
     for snapshot in snapshots:
         for name, origin in snapshot.list_origins():
-            first = origins.setdefault(name, others.get(name, origin))
+            first = origins.setdefault(name, origin)
             if first.path != origin.path and not os.path.samestat(first.status, origin.status):
                 raise ValueError(
                     f"{first.path} and {origin.path} would both arrive as {name or os.curdir!r}: "
                     "name them from the same working directory"
                 )
-    return origins
 
 
 class FileSnapshot:
@@ -317,19 +316,14 @@ class CommonFiles:
         self.files = list(map(_open_common, paths))
         self._snapshots: list[FileSnapshot] = []
         self._blobs: tuple[Blob, ...] = ()
-        self._origins: dict[str, _Origin] = {}
 
     def pack(self) -> tuple[Blob, ...]:
         """Return equal blobs for as long as nothing changes."""
         snapshots = [file.snapshot().load() for file in self.files]
         if snapshots != self._snapshots:
-            self._origins = _locate_apart(snapshots, {})
+            _check_apart(snapshots)
             self._blobs, self._snapshots = CallFiles(tuple(snapshots)).pack(""), snapshots
         return self._blobs
-
-    def check_apart(self, files: CallFiles) -> None:
-        """Raise `ValueError` if a call's own file would take the place of a different one of these."""
-        _locate_apart(files.inputs, self._origins)
 
 
 def _open_common(path: str | os.PathLike[str]) -> File:

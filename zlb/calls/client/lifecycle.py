@@ -191,8 +191,6 @@ class Call(ABC):
 
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
-        if common := self._queue.program.files:
-            common.check_apart(files)
         self._files = files.pack(directory, self._spec.options.keeps_failed_outputs)
         self._patterns, self._directory = files.outputs, directory
         self._queue.recent.keep_files(self._files)

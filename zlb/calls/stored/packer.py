@@ -163,8 +163,6 @@ class MapPacker:
         if not files:
             self._writer.add_packed(number, text, row.arguments, (), ())
             return ()
-        if self.program.files:
-            self.program.files.check_apart(files)
         packed = files.pack(self._directory, spec.options.keeps_failed_outputs)
         self._writer.add_packed(number, text, row.arguments, packed, files.outputs)
         self._note_sent(files.inputs)
