@@ -85,6 +85,18 @@ def test_install_change_and_remove(login, call, tmp_path: Path, monkeypatch: pyt
     assert call("service", "remove").output == "not installed\n"
 
 
+@pytest.mark.parametrize("login", ["systemctl", "launchctl"], indirect=True)
+def test_the_peer_finds_the_programs_of_the_installing_terminal(login, call, monkeypatch, tmp_path) -> None:
+    expected = f"/{AWKWARD}:{tmp_path}:{os.defpath}"
+    monkeypatch.setenv("PATH", f".::/a\nb:{expected}")
+    assert call("service", "install").exit_code == 0
+    if isinstance(login, LaunchAgent):
+        assert plistlib.loads(login.path.read_bytes())["EnvironmentVariables"] == {"PATH": expected}
+    else:
+        line = login.path.read_text().partition("Environment=")[2].partition("\n")[0]
+        assert shlex.split(line % ()) == [f"PATH={expected}"]
+
+
 def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> None:
     for mistake in (("--policy", "none"), ("--join", "zlb1:a"), ("--state-dir", "a\nExecStart=b")):
         assert call("service", "install", *mistake).exit_code == 2

@@ -21,7 +21,8 @@ def test_it_is_the_unit_that_zlb_service_writes(unit: Path) -> None:
 
     _, text = unit.read_text().split("\n\n", 1)
     (command,) = re.findall("^ExecStart=(.*)", text, re.MULTILINE)
-    assert text == define_unit(command)
+    (search_path,) = re.findall('^Environment="PATH=(.*)"', text, re.MULTILINE)
+    assert text == define_unit(command, search_path)
     program, *arguments = shlex.split(command)
     with peer.make_context(Path(program).name, arguments) as context:
         assert context.info_name == "zlb-peer"

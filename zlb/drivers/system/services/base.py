@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from abc import ABC, abstractmethod
@@ -114,6 +115,15 @@ class LoginService(ABC):
             why = f"{self.path} was not written by this version of zlb service; remove it yourself first"
             raise ZlbError(why, ExitCode.USAGE)
         return content
+
+
+def read_search_path() -> str:
+    """Return this terminal's `PATH` for a definition. A manager's own lacks the tools of conda or Homebrew.
+
+    Relative entries would mean other directories in the service, and a definition cannot hold control characters.
+    """
+    entries = [entry for entry in os.get_exec_path() if os.path.isabs(entry) and entry.isprintable()]
+    return os.pathsep.join(entries) or os.defpath
 
 
 def run_manager(*command: str, check: bool = True) -> str | None:

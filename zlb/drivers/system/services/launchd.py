@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from zlb.core.errors import ZlbError
-from zlb.drivers.system.services.base import MARKER, POLL_S, LoginService, run_manager
+from zlb.drivers.system.services.base import MARKER, POLL_S, LoginService, read_search_path, run_manager
 
 LABEL = "local.zlb.peer"
 EXIT_TIMEOUT_S = 10
@@ -30,6 +30,7 @@ class LaunchAgent(LoginService):
         agent = {
             "Label": LABEL,
             "ProgramArguments": [sys.executable, "-P", "-m", "zlb", "peer", *arguments],
+            "EnvironmentVariables": {"PATH": read_search_path()},
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},
             "ExitTimeOut": EXIT_TIMEOUT_S,

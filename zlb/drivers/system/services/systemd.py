@@ -8,15 +8,15 @@ from functools import partial
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, run_manager
+from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, read_search_path, run_manager
 
 NAME = "zlb-peer.service"
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 _systemctl = partial(run_manager, "systemctl", "--user")
 
 
-def define_unit(command: str) -> str:
-    """Return the unit that runs a peer with this `ExecStart`. examples/zlb-peer.service is made from it too."""
+def define_unit(command: str, search_path: str) -> str:
+    """Return the unit of a peer with this `ExecStart` and `PATH`. examples/zlb-peer.service is made from it too."""
     return f"""\
 [Unit]
 Description={DESCRIPTION}
@@ -24,6 +24,7 @@ Description={DESCRIPTION}
 [Service]
 Type=exec
 ExecStart={command}
+Environment="PATH={search_path}"
 Restart=on-failure
 RestartSec=10
 RestartPreventExitStatus={ExitCode.USAGE:d}
@@ -71,7 +72,8 @@ class SystemdUnit(LoginService):
         # Variables are expanded in arguments, but not in the program's path.
         words = sys.executable, "-P", "-m", "zlb", "peer", *(word.replace("$", "$$") for word in arguments)
         command = " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
-        return f"# {MARKER}\n{define_unit(command)}"
+        search_path = read_search_path().translate(_ESCAPES)
+        return f"# {MARKER}\n{define_unit(command, search_path)}"
 
     def _start(self) -> None:
         _systemctl("daemon-reload")
