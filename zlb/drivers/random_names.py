@@ -23,6 +23,14 @@ RUN_PREFIX = "r-"
 """Of the ids of maps and `zlb run`."""
 
 
+def choose_machine_name() -> str:
+    """Return the name that a new member asks for: that of its host, or a random one if that says nothing."""
+    from zlb.core.machine_names import name_after_host
+    from zlb.drivers.system.host_name import read_host_name  # a local search loads no sockets
+
+    return name_after_host(read_host_name()) or draw_machine_name()
+
+
 def draw_machine_name() -> str:
     """Return one of some 3,000 names."""
     return f"{secrets.choice(ADJECTIVES.split())}-{secrets.choice(ANIMALS.split())}"
