@@ -27,6 +27,12 @@ class RunDisplay(Struct, array_like=True, frozen=True):
     uses_volunteers: bool = False
     halts_on_success: bool = False
     prints_json: bool = False
+    items_are_commands: bool = False
+    echo_stream: int = 0
+    """The stream, 1 or 2, on which each command is printed before its output; otherwise 0."""
+    job_log: bytes = b""
+    """The absolute path of `--joblog`."""
+    appends_to_log: bool = False
 
     @property
     def name(self) -> str:
@@ -35,5 +41,7 @@ class RunDisplay(Struct, array_like=True, frozen=True):
 
     def show(self, item: Item, number: int) -> str:
         """Return an item's command as it could be typed."""
+        if self.items_are_commands:
+            return " ".join(item)
         template = _find_template(self.text, self.syntax, len(item) if self.takes_values else 0)
         return template.show(template.read(item, number))

@@ -43,6 +43,11 @@ class RunOptions(NamedTuple):
     tags_lines: bool = False
     gpus: float = 0
     labels: tuple[str, ...] = ()
+    items_are_commands: bool = False
+    echo_stream: int = 0
+    job_log: bytes = b""
+    appends_to_log: bool = False
+    """See `RunDisplay` for these three."""
 
 
 class CommandRun(NamedTuple):
@@ -63,6 +68,10 @@ class CommandRun(NamedTuple):
             uses_volunteers=options.volunteers,
             halts_on_success=options.halt is not None and not options.halt.counts_failures,
             prints_json=prints_json,
+            items_are_commands=options.items_are_commands,
+            echo_stream=options.echo_stream,
+            job_log=options.job_log,
+            appends_to_log=options.appends_to_log,
         )
 
 
