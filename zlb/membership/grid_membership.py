@@ -206,7 +206,7 @@ def join_grid(
     invitation is used that gives a member fewer rights, and may raise.
     """
     from zlb.drivers.curve import own_curve_key
-    from zlb.drivers.random_names import draw_machine_name
+    from zlb.drivers.random_names import choose_machine_name
     from zlb.protocols.membership.certificate_authority import EXPIRED, REMOVED
     from zlb.protocols.membership.invitation_text import read_invitation
 
@@ -216,7 +216,7 @@ def join_grid(
         raise ZlbError(str(error), ExitCode.USAGE) from None
     grid = find_grid(state_dir)
     if grid is None:
-        record = GridRecord(invitation.grid, name or draw_machine_name(), invitation.is_open)
+        record = GridRecord(invitation.grid, name or choose_machine_name(), invitation.is_open)
         grid = GridMembership(state_dir, record, own_curve_key(state_dir))
         _ask_to_join(grid, invitation)(record)
         change_record(state_dir / GRID_FILE, GridRecord, lambda _: record)

@@ -18,7 +18,7 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
-from zlb.drivers.random_names import draw_machine_name
+from zlb.drivers.random_names import choose_machine_name
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.addresses import list_all_endpoints
 from zlb.membership.catch_up import catch_up
@@ -69,7 +69,7 @@ def create_grid(
     if (state_dir / GRID_KEY_FILE).exists():
         _check_openness(state_dir, is_open)
     key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
-    name = name or draw_machine_name()
+    name = name or choose_machine_name()
     owner = name, curve.public, signing.public, read_host_name()
     certificate = change_members(state_dir, lambda grid: grid.certify_owner(int(time.time()), *owner))
     record = GridRecord(key.public, name, is_open, certificate, listen=listen, advertise=advertise or "")
