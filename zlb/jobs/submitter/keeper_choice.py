@@ -10,6 +10,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import NodeId, find_machine
+from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT
 from zlb.jobs.job_peers import JobPeers
@@ -17,6 +18,7 @@ from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals
+from zlb.protocols.membership.admission import fingerprint_of
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 
 log = logging.getLogger("zlb")
@@ -66,9 +68,11 @@ class _Offers:
 def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
     """`name` is a host name, or the name of a machine in the grid. Raise `ZlbError`."""
     here, grid = read_host_name(), find_grid(target.state_dir)
-    is_here = name is not None and name in (here, grid and grid.record.name)
+    this = NamedMachine(here, here, here)
+    if grid is not None:
+        this = NamedMachine(fingerprint_of(grid.curve.public), grid.record.name, here)
     if not (target.endpoints and grid):
-        if name is not None and not is_here:
+        if name is not None and not this.is_called(name):
             why = "it runs on this machine only" if grid else "this machine is in no grid"
             raise ZlbError(f"{name} cannot keep the job, because {why}", ExitCode.USAGE)
         return KeeperChoice(here, has_peers=bool(target.endpoints))
@@ -76,7 +80,7 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
         offers = _Offers(peers, own_key(target.state_dir).public)
     has_peers = target.is_named or bool(offers.all)
     local = KeeperChoice(here, None, None, has_peers, peers.machine, frozenset(map(find_machine, offers.all)))
-    chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, is_here)
+    chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, this)
     if chosen is None:
         return local
     return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
@@ -99,17 +103,12 @@ def _choose_unnamed(offers: _Offers) -> NodeId | None:
     return node
 
 
-def _find_named(offers: _Offers, name: str, is_here: bool) -> NodeId | None:
+def _find_named(offers: _Offers, name: str, this: NamedMachine) -> NodeId | None:
     """Return None if `name` means this machine."""
-    named = [
-        node for node, offer in offers.others.items() if name in (offer.host, node.partition(".")[0], node)
-    ]
-    if len(set(map(find_machine, named))) + is_here > 1:
-        raise ZlbError(
-            f"several machines are called {name}: use the name that zlb peers shows", ExitCode.USAGE
-        )
-    if is_here:
+    machines = {node: NamedMachine.from_node(node, offer.host) for node, offer in offers.others.items()}
+    if resolve_machine(name, [this, *machines.values()]) == this:
         return None
+    named = [node for node, machine in machines.items() if machine.is_called(name)]
     if not named:
         raise Unreachable(f"no peer called {name} answers, or it has a zlb before 0.4.0, or is a volunteer")
     willing = [node for node in named if node in offers.ranks]
