@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.call_queue import CallQueue, Options, Runner
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.map import map_buffer
 from zlb.calls.map.input_reader import MapInput
@@ -27,8 +27,8 @@ DEADLINE_S = 60
 DIED = Died("SIGKILL")
 
 
-class ManualRunner:
-    is_remote, slots = False, 1
+class ManualRunner(Runner):
+    slots = 1
 
     def __init__(self):
         self.stopped, self.is_closed = [], False
@@ -45,8 +45,6 @@ class ManualRunner:
 
     def explain_misfit(self, needs):
         return ""
-
-    def fill_slots(self): ...
 
     def stop(self, batch, running=True):
         self.stopped.append((batch, running))

@@ -202,9 +202,10 @@ class CommandGrid(Grid):
 
         may_run_here = self._options.verify is None
         placement = DirectoryRunner(feed, start_local if may_run_here else None, bool(self._worker_limit))
-        placement.remote = runner = super()._start(placement.take_remote, on_output)
+        runner = super()._start(placement.take_remote, on_output)
         if isinstance(runner, LocalRunner):  # no peer has answered
             return runner
+        placement.attach(runner)
         self._placement = placement
         return placement
 

@@ -20,6 +20,7 @@ import math
 import os
 import sys
 import threading
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -134,34 +135,52 @@ RULES: dict[str, tuple[type, float, float, str]] = {
 """What options may be: type, least, most, and in words."""
 
 
-class Runner(Protocol):
-    """Something that runs batches: child processes of this one, or peers."""
+class Runner(ABC):
+    """Something that runs batches: child processes of this one, peers, or an engine."""
 
-    is_remote: bool
+    is_remote = False
     """Whether its workers need copies of the program's modules."""
+    is_engine = False
+    grid_name = ""
+    """This machine's fingerprint, if calls run on the peers of its grid."""
 
     @property
+    @abstractmethod
     def slots(self) -> int:
         """How many batches run at once."""
 
-    def discover(self) -> None:
+    @property
+    def referee(self) -> Referee | None:
+        """The judge of volunteers' results; None unless calls run on peers."""
+        return None
+
+    def discover(self) -> None:  # noqa: B027 - optional
         """Wait until `slots` includes the peers that are about to answer."""
 
     def holds_back(self, needs: Needs) -> bool:
         """Return whether a batch with these GPUs or labels is waiting for them. Called from within the feed."""
+        return False
 
+    def explain_wait(self) -> str:
+        """Return what calls have been waiting for, if anything."""
+        return ""
+
+    @abstractmethod
     def explain_misfit(self, needs: Needs) -> str:
         """Return why a call with these options can never run; empty if it can, or if that is not known yet."""
 
+    @abstractmethod
     def kick(self) -> None:
         """Take from the feed what there is room for."""
 
-    def fill_slots(self) -> None:
+    def fill_slots(self) -> None:  # noqa: B027 - optional
         """Start the calls that have a free local slot, before a shutdown cancels the waiting ones."""
 
+    @abstractmethod
     def stop(self, batch: Batch, running: bool = True) -> None:
         """End a batch early; one that has started only if `running`. `Batch.end` is called in any case."""
 
+    @abstractmethod
     def close(self) -> None:
         """Cut off what still runs, and release all processes and connections."""
 
@@ -226,16 +245,15 @@ class CallQueue:
 
     def find_referee(self) -> Referee | None:
         """Return None unless calls run on peers."""
-        referee: Referee | None = getattr(self._runner or self._start_runner(), "referee", None)
-        return referee
+        return (self._runner or self._start_runner()).referee
 
     def find_grid_name(self) -> str:
         """Return this machine's fingerprint if calls run on the peers of its grid; otherwise an empty text."""
-        return str(getattr(self._runner, "grid_name", ""))
+        return self._runner.grid_name if self._runner else ""
 
     def explain_wait(self) -> str:
         """Return what calls on peers have been waiting for, if anything."""
-        return str(getattr(self._runner, "explain_wait", str)())
+        return self._runner.explain_wait() if self._runner else ""
 
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None
@@ -345,7 +363,7 @@ class CallQueue:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
                 self.is_remote = self._runner.is_remote
-                self.program.uses_engine = getattr(self._runner, "is_engine", False)
+                self.program.uses_engine = self._runner.is_engine
             _live[self] = True
             return self._runner
 

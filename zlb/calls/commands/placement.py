@@ -27,6 +27,8 @@ from zlb.protocols.calls.session import Eligibility
 from zlb.wire.call_messages import Recalled
 
 if TYPE_CHECKING:
+    from zlb.calls.client.referee import Referee
+    from zlb.core.capacity import Needs
     from zlb.protocols.calls.session import PeerSession
 
 FIRST_PROOF_S = 15.0
@@ -45,7 +47,7 @@ class _OnePeer(Eligibility):
         return session.node == self.node
 
 
-class DirectoryRunner:
+class DirectoryRunner(Runner):
     """A `Runner` that passes everything to a remote one, until calls have to run on this machine instead.
 
     `start_local` is None if they must not. With `is_limited`, the two never run calls at the same time.
@@ -55,7 +57,7 @@ class DirectoryRunner:
         self, feed: NextBatch, start_local: Callable[[NextBatch], Runner] | None, is_limited: bool
     ) -> None:
         self.remote: Any = None
-        """Set by the owner, who starts it with the feed `take_remote`."""
+        """Set by `attach`."""
         self._feed, self._start_local, self._is_limited = feed, start_local, is_limited
         self._local: Runner | None = None
         self._feeding = threading.RLock()
@@ -67,15 +69,49 @@ class DirectoryRunner:
         self._token: DirectoryToken | None = None
         self._reason = ""
 
-    def __getattr__(self, name: str) -> Any:
-        """The other parts of `Runner`."""
-        return getattr(self._local or self.remote, name)
+    def attach(self, remote: Runner) -> None:
+        """Use this runner, which was started with the feed `take_remote`."""
+        self.remote = remote
+        self.is_remote = remote.is_remote
+        self.is_engine = remote.is_engine
+        self.grid_name = remote.grid_name
+
+    @property
+    def _active(self) -> Runner:
+        runner: Runner = self._local or self.remote
+        return runner
+
+    @property
+    def slots(self) -> int:
+        return self._active.slots
+
+    @property
+    def referee(self) -> Referee | None:
+        return self._active.referee
+
+    def discover(self) -> None:
+        self._active.discover()
+
+    def holds_back(self, needs: Needs) -> bool:
+        return self._active.holds_back(needs)
+
+    def explain_wait(self) -> str:
+        return self._active.explain_wait()
+
+    def explain_misfit(self, needs: Needs) -> str:
+        return self._active.explain_misfit(needs)
+
+    def kick(self) -> None:
+        self._active.kick()
+
+    def fill_slots(self) -> None:
+        self._active.fill_slots()
 
     def require_directory(self, queue: CallQueue, directory: str, reason: str) -> DirectoryProof | None:
         """Return the proof for calls that need `directory`; None if all further ones run on this machine."""
         self._reason = reason
         self._token = DirectoryToken(directory)
-        if not hasattr(self.remote, "list_peers"):  # an engine's workers cannot be asked one by one
+        if self.is_engine:  # an engine's workers cannot be asked one by one
             return self._token.proof
         self.remote.discover()
         peers = self.remote.list_peers()
@@ -128,6 +164,8 @@ class DirectoryRunner:
             if self._local is None:
                 log.warning("commands run on this machine, because %s, and %s. %s", self._reason, why, REMEDY)
                 self._local = self._start_local(self._take_local)
+                self.is_remote = False
+                self.grid_name = ""
         self._local.kick()
 
     def take_remote(self, ahead_ns: int) -> Batch | None:

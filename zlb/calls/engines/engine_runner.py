@@ -18,7 +18,7 @@ from concurrent.futures import CancelledError
 from functools import lru_cache, partial
 from typing import Any
 
-from zlb.calls.client.call_queue import DEFAULT_OPTIONS
+from zlb.calls.client.call_queue import DEFAULT_OPTIONS, Runner
 from zlb.calls.engines.adapters import Cluster, EngineWorkerDied
 from zlb.calls.engines.hosted_batches import HostedBatch, HostedEnd, run_hosted
 from zlb.calls.packing.call_batch import Batch, NextBatch, Returned
@@ -140,18 +140,17 @@ class EngineRuns(RunExecutor):
         self._end(run_id, outcome)
 
 
-class EngineRunner:
-    """Gives batches of calls to an engine, one for each of its workers; see `call_queue.Runner`.
+class EngineRunner(Runner):
+    """Gives batches of calls to an engine, one for each of its workers.
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
     the engine's own threads. Batches with files, and all with `runs_commands`, go through `engine_host`.
     """
 
-    is_remote = False
     is_engine = True
 
     def __init__(self, engine: Any, slots: int | None, feed: NextBatch, runs_commands: bool = False) -> None:
-        self.slots = slots or count_workers(engine)
+        self._slots = slots or count_workers(engine)
         self._engine, self._feed, self._limit = engine, feed, slots
         self._run, self._runs_commands = uuid.uuid4().hex, runs_commands
         self._running: dict[Batch, Any] = {}
@@ -162,15 +161,16 @@ class EngineRunner:
         self._closed = threading.Event()
         _follow_size(engine, self._closed, lambda: self._running, self._on_size)
 
+    @property
+    def slots(self) -> int:
+        return self._slots
+
     def discover(self) -> None:
-        self.slots = self._limit or count_workers(self._engine)
+        self._slots = self._limit or count_workers(self._engine)
 
     def _on_size(self, slots: int) -> None:
-        self.slots = self._limit or slots
+        self._slots = self._limit or slots
         self.kick()
-
-    def holds_back(self, needs: Needs) -> bool:
-        return False
 
     def explain_misfit(self, needs: Needs) -> str:
         if needs.slots or needs.labels:
@@ -192,9 +192,6 @@ class EngineRunner:
                 )
         except Exception:  # any error of any engine; if the cluster is gone, its tasks say so
             log.debug("cannot count the engine's GPUs", exc_info=True)
-
-    def fill_slots(self) -> None:
-        """Calls that have not reached the engine count as waiting."""
 
     def kick(self) -> None:
         """Take batches from the feed: one for each worker of the engine, and one more that waits there.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 
+from zlb.calls.client.call_queue import Runner
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.pool.account_locks import CoreLocks
@@ -16,19 +17,17 @@ from zlb.drivers.system.memory import memory_here
 from zlb.wire.call_messages import NotRun, Recalled
 
 
-class LocalRunner:
-    """See `call_queue.Runner`.
+class LocalRunner(Runner):
+    """A pool of worker processes for one program.
 
     All runners with `shares_cores` together use at most the machine's cores, or the `slots` of one that has more.
     It is meant for detached jobs, so it does not log why calls wait: their status has that from `explain_wait`.
     """
 
-    is_remote = False
-
     def __init__(
         self, slots: int, feed: NextBatch, on_output: OnOutput, *, shares_cores: bool = False
     ) -> None:
-        self.slots = slots
+        self._slots = slots
         self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data))
         if shares_cores:
             self._group.core_locks = CoreLocks(max(slots, count_cores()))
@@ -39,8 +38,9 @@ class LocalRunner:
         self._pool.submit(self._group, ())
         self._group.feed = feed
 
-    def discover(self) -> None:
-        """All slots are known from the start."""
+    @property
+    def slots(self) -> int:
+        return self._slots
 
     def holds_back(self, needs: Needs) -> bool:
         return any(batch.resources == needs for batch in self._group.deferred)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
 
+from zlb.calls.client.call_queue import Runner
 from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.packing import legacy
 from zlb.calls.packing.blobs import Blob, create_file_blob
@@ -131,8 +132,8 @@ class Delegation(NamedTuple):
     """The version that has made the job's pickles."""
 
 
-class PeerRunner:
-    """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`. See `call_queue.Runner`.
+class PeerRunner(Runner):
+    """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`.
 
     Raise `Unreachable` if none answers within `patience_s` or `wait_s`, `Refused` if none runs our functions.
     """
@@ -276,9 +277,6 @@ class PeerRunner:
         elif not self._is_kicked:
             self._is_kicked = True
             self._reactor.call(self._dispatch)
-
-    def fill_slots(self) -> None:
-        """Calls that have not been sent count as waiting."""
 
     def stop(self, batch: Batch, running: bool = True) -> None:
         def step(now: int) -> list[Effect]:
