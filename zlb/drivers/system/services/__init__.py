@@ -6,8 +6,11 @@ import sys
 from zlb.drivers.system.services.base import LoginService
 
 
-def find_login_service() -> LoginService:
-    """Return this system's kind of service, whether or not it is installed."""
+def find_login_service(instance: str = "") -> LoginService:
+    """Return this system's kind of service, whether or not it is installed.
+
+    An `instance` has a name of its own, beside the service of `zlb service`. Windows has no instances.
+    """
     if sys.platform == "win32":
         from zlb.drivers.system.services.scheduled_task import ScheduledTask
         from zlb.drivers.system.windows_acl import current_user
@@ -16,7 +19,7 @@ def find_login_service() -> LoginService:
     if sys.platform == "darwin":
         from zlb.drivers.system.services.launchd import LaunchAgent
 
-        return LaunchAgent(os.getuid())
+        return LaunchAgent(os.getuid(), instance)
     from zlb.drivers.system.services.systemd import SystemdUnit
 
-    return SystemdUnit(os.getuid())
+    return SystemdUnit(os.getuid(), instance)

@@ -33,6 +33,8 @@ class LoginService(ABC):
     log: str
     """A file, or the command that shows the peer's output."""
     encoding = "utf-8"
+    starts_at_boot = False
+    """Whether the peer starts without a login, after `prepare_unattended` has succeeded."""
 
     def install(self, arguments: Sequence[str], undo: Callable[[], None] = lambda: None) -> None:
         """Start `zlb peer ARGUMENTS` now and at each login.
@@ -68,6 +70,10 @@ class LoginService(ABC):
 
     @abstractmethod
     def is_running(self) -> bool: ...
+
+    def prepare_unattended(self) -> str:
+        """Let a service that is installed over SSH outlive that login. Return why it cannot; empty if it can."""
+        return self._advise()
 
     def find_warning(self) -> str:
         """Return why the installed peer may stop unexpectedly; empty if there is no such reason."""

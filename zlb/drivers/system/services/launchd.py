@@ -18,17 +18,19 @@ PROTECTED_FOLDERS = "Desktop", "Documents", "Downloads"
 class LaunchAgent(LoginService):
     kind = "launchd agent"
 
-    def __init__(self, uid: int) -> None:
-        self.path = Path.home() / "Library" / "LaunchAgents" / f"{LABEL}.plist"
-        self.log = str(Path.home() / "Library" / "Logs" / "zlb-peer.log")
-        self._domain, self._target = f"gui/{uid}", f"gui/{uid}/{LABEL}"
+    def __init__(self, uid: int, instance: str = "") -> None:
+        suffix = f"-{instance}" if instance else ""
+        self._label = LABEL + suffix
+        self.path = Path.home() / "Library" / "LaunchAgents" / f"{self._label}.plist"
+        self.log = str(Path.home() / "Library" / "Logs" / f"zlb-peer{suffix}.log")
+        self._domain, self._target = f"gui/{uid}", f"gui/{uid}/{self._label}"
 
     def is_running(self) -> bool:
         return "state = running" in (self._describe() or "")
 
     def _define(self, arguments: Sequence[str]) -> str:
         agent = {
-            "Label": LABEL,
+            "Label": self._label,
             "ProgramArguments": [sys.executable, "-P", "-m", "zlb", "peer", *arguments],
             "EnvironmentVariables": {"PATH": read_search_path()},
             "RunAtLoad": True,

@@ -1,6 +1,7 @@
 """A systemd user unit, on Linux."""
 
 import os
+import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -44,16 +45,34 @@ WantedBy=default.target
 
 class SystemdUnit(LoginService):
     kind = "systemd user unit"
-    log = f"journalctl --user -u {NAME}"
+    starts_at_boot = True
 
-    def __init__(self, uid: int) -> None:
+    def __init__(self, uid: int, instance: str = "") -> None:
         self._uid = uid
+        self._name = NAME
+        self._header = f"# {MARKER}"
+        if instance:
+            self._name = f"zlb-peer-{instance}.service"
+            # All hosts that share this home directory read the unit.
+            self._header += f"\n[Unit]\nConditionHost={socket.gethostname()}\n"
+        self.log = f"journalctl --user -u {self._name}"
         self.path = Path(
-            os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", NAME
+            os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", self._name
         )
 
     def is_running(self) -> bool:
-        return _systemctl("is-active", NAME, check=False) is not None
+        return _systemctl("is-active", self._name, check=False) is not None
+
+    def prepare_unattended(self) -> str:
+        try:
+            _systemctl("show", "--property=Version")
+        except ZlbError:
+            return "systemd runs no services for this account"
+        if self.find_warning():
+            run_manager("loginctl", "--no-ask-password", "enable-linger", check=False)
+        if self.find_warning():
+            return f"a service needs an administrator to run: loginctl enable-linger {self._uid}"
+        return ""
 
     def find_warning(self) -> str:
         with suppress(ZlbError):  # without loginctl there is no logind to stop the user's units
@@ -65,7 +84,7 @@ class SystemdUnit(LoginService):
     def _read_log(self) -> str:
         with suppress(ZlbError):  # the error names the log anyway
             options = "--user", "--quiet", "--lines=1", "--output=cat"
-            return run_manager("journalctl", *options, f"_SYSTEMD_USER_UNIT={NAME}", check=False) or ""
+            return run_manager("journalctl", *options, f"_SYSTEMD_USER_UNIT={self._name}", check=False) or ""
         return ""
 
     def _define(self, arguments: Sequence[str]) -> str:
@@ -73,12 +92,12 @@ class SystemdUnit(LoginService):
         words = sys.executable, "-P", "-m", "zlb", "peer", *(word.replace("$", "$$") for word in arguments)
         command = " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
         search_path = read_search_path().translate(_ESCAPES)
-        return f"# {MARKER}\n{define_unit(command, search_path)}"
+        return f"{self._header}\n{define_unit(command, search_path)}"
 
     def _start(self) -> None:
         _systemctl("daemon-reload")
-        _systemctl("enable", NAME)
-        _systemctl("restart", NAME)
+        _systemctl("enable", self._name)
+        _systemctl("restart", self._name)
 
     def _stop(self) -> None:
-        _systemctl("disable", "--now", NAME)
+        _systemctl("disable", "--now", self._name)
