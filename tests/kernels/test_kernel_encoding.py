@@ -1,12 +1,15 @@
 """Encodings against Python's own conversions, and where numbers grow by a digit."""
 
+import hashlib
 from collections.abc import Callable
 from itertools import product
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zlb.kernels import load_kernel
 from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
 from zlb.kernels.interface import KernelError
 
@@ -105,3 +108,29 @@ def test_segments_are_cut_where_numbers_grow(
     name: str, start: int, stop: int, pieces: list[tuple[int, int]]
 ) -> None:
     assert list(ENCODINGS[name].segments(start, stop)) == pieces
+
+
+def test_a_length_range_has_each_word_once_and_the_shortest_first() -> None:
+    encoding = read_encoding("[a-c]:2-4")
+    words = [bytes(word) for length in (2, 3, 4) for word in product(b"abc", repeat=length)]
+    assert [encoding.encode(n) for n in range(encoding.capacity)] == words
+    assert list(encoding.segments(5, 100)) == [(5, 9), (9, 36), (36, 100)]
+
+
+@pytest.mark.parametrize(
+    ("text", "why"), [("dec:4-1", "write 1-4"), ("dec:0-4", "not 0"), ("dec:1-65", "not 65")]
+)
+def test_a_wrong_length_range_is_refused(text: str, why: str) -> None:
+    with pytest.raises(KernelError, match=why):
+        read_encoding(text)
+
+
+@pytest.mark.parametrize(("text", "start"), [("[a-z]:1-4", 0), ("[a-z]:1-20", 2**64 - 20_000)])
+def test_compiled_loops_search_a_length_range(text: str, start: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    search = load_kernel("md5").prepare({"encoding": text, "difficulty": 4})
+    monkeypatch.setattr(search, "_few", 0)
+    integers, encode = range(start, start + 20_000), read_encoding(text).encode
+    found = search.search(integers.start, integers.stop, np.zeros(1, np.uint8), 4_000)
+    assert [hit.n for hit in found.hits] == [
+        n for n in integers if hashlib.md5(encode(n)).digest()[-1] % 16 == 0
+    ]

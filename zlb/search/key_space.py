@@ -48,8 +48,7 @@ def find_left_out(request: SearchRequest) -> LeftOut | None:
 
 
 def _find_missing_strings(encoding: Encoding, searched: int) -> LeftOut | None:
-    assert encoding.width is not None
-    total = encoding.base**encoding.width
+    total = encoding.count_words()
     if searched >= total or (total, searched) == (INTEGERS_MAX, INTEGERS_MAX - 1):  # see `fit_to_trackers`
         return None
     share = f"{humanize.share(total - searched, total)} of the {total:,} strings of {encoding.name}"

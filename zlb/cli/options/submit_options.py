@@ -151,7 +151,7 @@ class SubmitFlags:
         type=puzzle_types.EncodingType(),
         show_default="dec",
         help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 is zero-padded, "
-        "[a-z0-9]:4 gives strings of four such characters.",
+        "[a-z0-9]:4 gives strings of four such characters, [a-z]:1-4 of one to four.",
     )
     prefix: bytes | None = flag(
         type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE."

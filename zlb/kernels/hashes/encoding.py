@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from types import MappingProxyType
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.kernels.interface import KernelError
 
@@ -30,6 +31,8 @@ class Encoding(Struct, frozen=True):
     """One more than the largest integer that can be encoded."""
     little: bool = False
     """Whether the least significant digit comes first."""
+    width_min: int | None = None
+    """If set, words have from this many digits up to `width`. They are numbered by length, the shortest first."""
 
     @property
     def base(self) -> int:
@@ -38,8 +41,25 @@ class Encoding(Struct, frozen=True):
 
     @property
     def is_padded_text(self) -> bool:
-        """Whether integers are encoded as text, all of the same length."""
+        """Whether integers are encoded as text of a given length, or range of lengths."""
         return self.width is not None and self.digits != _ALL_BYTES
+
+    def count_shorter(self, width: int) -> int:
+        """Count the words of a length range that come before the first with `width` digits; 0 for other encodings."""
+        if self.width_min is None:
+            return 0
+        return sum(self.base**shorter for shorter in range(self.width_min, width))
+
+    def count_words(self) -> int:
+        """Count the words of a padded encoding, including those beyond `capacity`."""
+        assert self.width is not None
+        return self.count_shorter(self.width) + int(self.base**self.width)
+
+    def select_width(self, width: int) -> "Encoding":
+        """Return the words of a length range that have `width` digits, numbered from 0. Other encodings stay."""
+        if self.width_min is None:
+            return self
+        return Encoding(self.name, self.digits, width, min(INTEGERS, self.base**width))
 
     def encode(self, n: int) -> bytes:
         """Return the bytes for `n`, which must be in [0, capacity)."""
@@ -47,21 +67,26 @@ class Encoding(Struct, frozen=True):
             return b"%d" % n if self.base == 10 else b"%x" % n
         if self.digits == _ALL_BYTES:
             return n.to_bytes(self.width, "little" if self.little else "big")
-        text = bytearray(self.width)
-        for at in reversed(range(self.width)):
+        width = self.width_min or self.width
+        while width < self.width and n >= self.base**width:
+            n -= self.base**width
+            width += 1
+        text = bytearray(width)
+        for at in reversed(range(width)):
             n, digit = divmod(n, self.base)
             text[at] = self.digits[digit]
         return bytes(text)
 
     def segments(self, start: int, stop: int) -> Iterator[tuple[int, int]]:
         """Split [start, stop) where the number of digits changes. Yield the first integer and the end of each part."""
-        if self.width is not None:
+        if self.width is not None and self.width_min is None:
             if start < stop:
                 yield start, stop
             return
         first = start
         while first < stop:
-            end = min(stop, self.base ** len(self.encode(first)))
+            width = len(self.encode(first))
+            end = min(stop, self.count_shorter(width) + self.base**width)
             yield first, end
             first = end
 
@@ -82,8 +107,8 @@ ENCODINGS = MappingProxyType(
     }
 )
 
-_PADDED = re.compile(r"(dec|hex|\[(.{1,256})\]):([0-9]{1,3})", re.DOTALL)
-_HELP = "encoding must be one of dec, hex, u32le, u32be, u64le, u64be, dec:6, hex:8 or [a-z0-9]:4"
+_PADDED = re.compile(r"(dec|hex|\[(.{1,256})\]):([0-9]{1,3})(?:-([0-9]{1,3}))?", re.DOTALL)
+_HELP = "encoding must be one of dec, hex, u32le, u32be, u64le, u64be, dec:6, hex:8, [a-z]:1-4 or [a-z0-9]:4"
 _FOREIGN_SYNTAX = (
     (r"\\d|(?<![^[])\?d|\[:digit:\]", "for digits, write 0-9"),
     (r"\\w", "for word characters, write a-zA-Z0-9_"),
@@ -107,6 +132,7 @@ def read_encoding(text: object) -> Encoding:
 
     `dec:6` pads numbers with zeros to six digits. `[a-z0-9]:4` encodes them as words of four of these characters, in
     the order in the brackets: 0 is `aaaa`, 1 is `aaab`. `a-z` stands for all characters from `a` to `z`.
+    `[a-z]:1-4` has all words of one to four letters: 25 is `z`, and 26 is `aa`.
     """
     if isinstance(text, str) and text in ENCODINGS:
         return ENCODINGS[text]
@@ -123,11 +149,17 @@ def _read_padded(text: str) -> Encoding:
     found = _PADDED.fullmatch(text)
     if found is None:
         raise KernelError(_HELP)
-    name, characters, width = found[1], found[2], int(found[3])
-    if not 1 <= width <= WIDTH_MAX:
-        raise KernelError(f"the width of an encoding must be 1 to {WIDTH_MAX}, not {width}")
+    name, characters = found[1], found[2]
+    shortest, longest = int(found[3]), int(found[4] or found[3])
+    for width in (shortest, longest):
+        if not 1 <= width <= WIDTH_MAX:
+            raise KernelError(f"the width of an encoding must be 1 to {WIDTH_MAX}, not {width}")
+    if shortest > longest:
+        raise KernelError(f"the length range {shortest}-{longest} is reversed; write {longest}-{shortest}")
     digits = ENCODINGS[name].digits if characters is None else _read_alphabet(characters)
-    return Encoding(found[0], digits, width, min(INTEGERS, len(digits) ** width))
+    width_min = shortest if shortest < longest else None
+    encoding = Encoding(found[0], digits, longest, INTEGERS, width_min=width_min)
+    return replace(encoding, capacity=min(INTEGERS, encoding.count_words()))
 
 
 def _read_alphabet(characters: str) -> bytes:

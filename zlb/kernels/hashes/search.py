@@ -253,7 +253,9 @@ class HashSearch:
         puzzle = self._puzzle
         if puzzle.versions is None:
             for first, end in puzzle.encoding.segments(start, stop):
-                yield Segment(len(puzzle.encoding.encode(first)), first, end, 0)
+                digits = len(puzzle.encoding.encode(first))
+                base = puzzle.encoding.count_shorter(digits)
+                yield Segment(digits, first - base, end - base, base)
             return
         shared = puzzle.versions.shared
         size = NONCES * shared
@@ -279,6 +281,7 @@ class HashSearch:
             first = segment.key * self._prefix_count
             prefixes = [puzzle.versions.prefix(first + number) for number in range(self._prefix_count)]
             digits = encoding.width or 0
+        encoding = encoding.select_width(digits)
         return Layout(self._function, prefixes, encoding, digits, puzzle.suffix, may_look_up)
 
     def _make_finder(self, segment: Segment) -> LoopTiers:
