@@ -11,6 +11,7 @@ from tests.simulated import (
     feeds,
     founders,
     grid,
+    jobs,
     lost_disks,
     mixed_work,
     night,
@@ -35,6 +36,7 @@ SCENARIOS = {
     "calls": calls,
     "mixed": mixed_work,
     "night": night,
+    "jobs": jobs,
 }
 GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 
@@ -59,8 +61,8 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
     """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
-    trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, or a night of long calls.
-    Each seed has other faults."""
+    trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, a night of long calls, or a
+    detached job. Each seed has other faults."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     options = {} if faults == "seed" else {"faults": GRID_FAULTS[faults]}

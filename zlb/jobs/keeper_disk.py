@@ -69,7 +69,8 @@ def _measure_kept(folder: JobFolder) -> int:
 
 def explain_full(room: int) -> str:
     left = f"its keeper has only {humanize.number(room)} bytes left for jobs"
-    return f"{left}: make room on its disk, or with zlb forget"
+    reserve = f"it keeps {KEEPER_FREE_BYTES_MIN >> 20} MiB of its disk free"
+    return f"{left} ({reserve}): make room on its disk, or with zlb forget"
 
 
 def begin_job(state_dir: str, job: str) -> int:

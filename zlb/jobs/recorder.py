@@ -68,7 +68,7 @@ class JobRecorder:
         journal: Journal,
         calls: MapCalls,
         writes_journal: bool,
-        has_room: Callable[[], bool] = lambda: True,
+        has_room: Callable[[], bool] | None = None,
     ) -> None:
         self._has_room = has_room
         """For a keeper. While there is no room for results, no call starts."""
@@ -159,9 +159,15 @@ class JobRecorder:
         self._control = control
         if control.wanted != earlier.wanted:
             apply_wish(self._calls, self._journal, control)
-        must_pause = control.wanted == "paused" or not self._has_room()
+        must_pause = control.wanted == "paused" or self._lacks_room()
         if must_pause != self._calls.is_paused and not self._journal.has_ended:
             self._calls.set_paused(must_pause)
+
+    def _lacks_room(self) -> bool:
+        """`has_room` counts what jobs store. It is slow to notice that something else has filled the disk."""
+        if self._has_room is None:
+            return False
+        return self._folder.is_disk_full() or not self._has_room()
 
 
 def apply_wish(calls: MapCalls, journal: Journal, control: JobControl) -> None:

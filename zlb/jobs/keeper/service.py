@@ -37,7 +37,7 @@ from zlb.protocols.jobs.keeper import (
     ScanJobs,
     StartRunner,
 )
-from zlb.protocols.jobs.life import JobControl, end_grant, fail_job
+from zlb.protocols.jobs.life import end_unused_grant, fail_job
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AskToKeep,
@@ -114,7 +114,8 @@ class KeeperService:
                 folder.change_control(partial(fail_job, why=why))
             case EndGrant(job):
                 folder = JobFolder.locate(self._state_dir, job)
-                folder.change_control(partial(_end_grant_unless_retried, folder))
+                # The summary is read under the folder's lock, which a retry takes too.
+                folder.change_control(lambda control: end_unused_grant(folder.read_summary(), control))
             case AnswerRequest():
                 reply = self._answer(event)
                 self._reactor.call(lambda now: [Send(event.asker, reply)])
@@ -141,15 +142,7 @@ class KeeperService:
 
     def _describe(self, folder: JobFolder) -> tuple[KeptJob, JobGrant | None]:
         summary, control = folder.read_summary(), folder.read_control()
-        is_open = summary.is_open and control.wanted != "cancelled"
-        job = KeptJob(
-            folder.job,
-            is_open,
-            has_runner=is_open and folder.has_runner(),
-            done=summary.progress.done,
-            has_room=not folder.is_disk_full(),
-            holds_grant=control.holds_grant,
-        )
+        job = KeptJob.describe(summary, control, folder.has_runner(), not folder.is_disk_full())
         return job, control.grant
 
     def _on_scanned(self, found: list[tuple[KeptJob, JobGrant | None]], now: int) -> list[Effect]:
@@ -253,11 +246,6 @@ class KeeperService:
             str(self._state_dir),
             FORMAT.version,
         )
-
-
-def _end_grant_unless_retried(folder: JobFolder, control: JobControl) -> JobControl:
-    """Runs under the folder's lock, which a retry takes too."""
-    return control if folder.read_summary().is_open else end_grant(control)
 
 
 def _has_battery() -> bool:

@@ -24,9 +24,11 @@ from typing import NamedTuple
 from zlb.core.effects import Effect
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
+from zlb.core.job_summary import JobSummary
 from zlb.core.limits import RUNNER_CRASHES_MAX, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
+from zlb.protocols.jobs.life import JobControl
 from zlb.protocols.membership.permissions import Role
 from zlb.wire.job_messages import JobRequest
 from zlb.wire.status_messages import ProgramStatus
@@ -49,6 +51,19 @@ class KeptJob(NamedTuple):
     has_room: bool = True
     """Whether the disk has room for results. Until it has, the job waits without a runner."""
     holds_grant: bool = False
+
+    @classmethod
+    def describe(cls, current: JobSummary, control: JobControl, has_runner: bool, has_room: bool) -> KeptJob:
+        """A job that is being stopped needs no further runner, so it does not count as open."""
+        is_open = current.is_open and control.wanted != "cancelled"
+        return cls(
+            current.job,
+            is_open,
+            is_open and has_runner,
+            current.progress.done,
+            has_room=has_room,
+            holds_grant=control.holds_grant,
+        )
 
 
 class KeeperEvent(CallEvent, frozen=True):

@@ -43,7 +43,9 @@ def find_current(written: JobSummary, control: JobControl, has_runner: bool, has
     if not written.is_open and written.retries == control.retries:
         return written
     current = replace(written, retries=control.retries)
-    if not has_runner:
+    # On a disk that is really full, a runner can write neither that it waits nor that its items have ended.
+    is_outdated = not has_room and written.phase != Waiting("room")
+    if is_outdated or not has_runner:
         current = replace(current, running=())
     return current.in_phase(_find_phase(written, control, has_runner, has_room))
 
@@ -53,8 +55,10 @@ def _find_phase(written: JobSummary, control: JobControl, has_runner: bool, has_
         return Stopping() if has_runner else find_ending(control)
     if control.wanted == "paused":
         return Paused()
+    if not has_room:
+        return Waiting("room")
     if not has_runner:
-        return Waiting("runner" if has_room else "room")
+        return Waiting("runner")
     if isinstance(written.phase, Running | Waiting):
         return written.phase
     return Running()  # the runner has not yet noticed a resume or a retry
@@ -122,6 +126,11 @@ def end_grant(control: JobControl) -> JobControl:
     if control.grant is None:
         return control
     return replace(control, grant=replace(control.grant, signature=b"", certificate=None))
+
+
+def end_unused_grant(current: JobSummary, control: JobControl) -> JobControl:
+    """End the grant of a job that was seen to have ended, unless it has been retried since."""
+    return control if current.is_open else end_grant(control)
 
 
 def _renews(control: JobControl, grant: JobGrant | None) -> bool:
