@@ -1,7 +1,8 @@
 """Runs examples/slurm.sh under a real Slurm with one node, and checks what its comment promises.
 
 A map and a `zlb run` start before the first allocation, which ends at its time limit. The second is drained, and the
-third finishes the work. It needs root and Debian's slurm-wlm, and takes about two minutes:
+third finishes the work. A further run is detached during the second, and collected when all have ended.
+It needs root and Debian's slurm-wlm, and takes about two minutes:
 
     unshare --net sh -c 'ip link set lo up && ip address add 127.0.0.2/8 dev lo && python bench/slurm.py'
 
@@ -39,6 +40,8 @@ ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 MpiDefault=none
 ReturnToService=2
+WaitTime=1
+KillOnBadExit=1
 CommunicationParameters=NoInAddrAny
 SlurmdParameters=config_overrides
 NodeName={host} NodeAddr=127.0.0.1 CPUs=2
@@ -133,6 +136,8 @@ def run_programs(stack: ExitStack, home: Path) -> None:
     wait_for_end(first, "TIMEOUT")
 
     second = allocate("--time=60")
+    detach = "zlb", "run", "--detach", "--label", "slurm", "--joblog", "detached.tsv"
+    detached = call(*detach, "sh item.sh {}", ":::", *range(ITEMS)).strip()  # in the shared directory
     call("scancel", "--batch", "--signal=USR1", second)
     wait_until("the peer drains", lambda: any("is finishing" in log.read_text() for log in logs))
     Path(f"go-{second}").touch()
@@ -148,6 +153,12 @@ def run_programs(stack: ExitStack, home: Path) -> None:
         check(f"the {name} has all its results, from the jobs {' '.join(results)}", len(results) == ITEMS)
         jobs += results
     check("every allocation has contributed", set(jobs) == {first, second, third})
+    results = call("zlb", "wait", "--timeout", f"{PATIENCE_S}s", detached).split()
+    is_whole = len(results) == ITEMS and set(results) <= {second, third}
+    check(
+        f"the detached run has outlived the nodes, with results from the jobs {' '.join(results)}", is_whole
+    )
+    check("its --joblog has every item", len(Path("detached.tsv").read_text().splitlines()) == 1 + ITEMS)
     check("the grid has two members", len(call("zlb", "grid", "members", "--json").splitlines()) == 2)
     check("no copy of the keys is left", not list(home.glob("tmp/zlb-*/key.pem")))
 

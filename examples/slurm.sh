@@ -20,9 +20,11 @@ if [ ! -r "$member/grid.json" ]; then
     exit 2
 fi
 
-# Home directories are shared, so each node works on a private copy of the keys.
-export ZLB_STATE_DIR="${TMPDIR:-/tmp}/zlb-$SLURM_JOB_ID"
-srun sh -c '
+# Each node works on a private copy of the keys. Its name is in the path, because TMPDIR may be shared too.
+# The options keep a site's WaitTime and KillOnBadExit from ending the busy peers when the first one exits.
+export STATE_PREFIX="${TMPDIR:-/tmp}/zlb-$SLURM_JOB_ID"
+srun --wait=0 --kill-on-bad-exit=0 sh -c '
+    export ZLB_STATE_DIR="$STATE_PREFIX-$SLURMD_NODENAME"
     mkdir -m 700 "$ZLB_STATE_DIR" || exit
     trap "rm -r \"\$ZLB_STATE_DIR\"" EXIT
     trap : TERM
@@ -34,6 +36,11 @@ srun sh -c '
 peers=$!
 
 # Two minutes before the time limit the peers stop taking calls. Only they get the signal, which would kill a call.
-drain() { srun --overlap sh -c 'kill -s USR1 "$(cat "$ZLB_STATE_DIR/pid")"'; }
+drain() {
+    srun --overlap --wait=0 --kill-on-bad-exit=0 sh -c '
+        pid=$STATE_PREFIX-$SLURMD_NODENAME/pid
+        [ ! -e "$pid" ] || kill -s USR1 "$(cat "$pid")"
+    '
+}
 trap drain USR1
 wait $peers || wait $peers # a signal ends the first wait
