@@ -35,7 +35,7 @@ def run(*words, stdin=b"", code=0):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ([":::", "a"], "no command was given"),
+        (["", ":::", "a"], "no command was given"),
         (["echo {2}", ":::", "a"], "{2} needs 2 lists"),
         (["echo {%}", ":::", "a"], "{%} is not supported"),
         (["echo '{}", ":::", "a"], "lacks a closing '"),

@@ -1,13 +1,12 @@
 """Command lines in the style of GNU parallel's manual give its output and files wherever they run, or are refused."""
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.commands import zlb_run
+from tests.support.commands import split_line, zlb_run
 
 pytestmark = pytest.mark.slow
 FILES = {
@@ -77,6 +76,7 @@ greet ::: p
 --workdir reads 'cat {}' ::: s1_1.fq.gz
 -j1 --halt now,fail=1 'echo {}; echo {} > ran{}; exit {}' ::: 0 3 4
 -j1 --halt soon,success=1 'echo {}; exit {}' ::: 1 0 2
+-v --bar ::: 'sort a.txt > sorted' 'echo a'
 --dry-run 'xz -k {} > {.}.out' ::: a.log 'b c.log'
 """.strip().splitlines()
 REFUSED = {
@@ -87,21 +87,11 @@ REFUSED = {
     "--plus echo {/a/b} ::: a": "Use bash for more",
     "--plus echo {##} ::: a": "Use bash for more",
     "-q grep 'disk full' ::: *.txt": "--quote in GNU parallel",
-    "-X echo ::: a b": "group items with -N",
-    "-n2 echo ::: a b": "group items with -N",
-    "-n1 echo ::: a b": "leave it out for one item per command",
-    "-P 2 echo ::: a b": "use -j",
     "-N2 echo pre{}post ::: a b": "use {1}, {2}",
-    "--pipe wc -l < ids": "with split",
-    "-a ids echo": "after ::::",
-    "--joblog log echo ::: a": "use --checkpoint",
-    "-S server echo ::: a": "zlb peer",
-    "-j+0 echo ::: a": "is not a number",
     "--halt now,done=1 echo ::: a": "fail=N",
     "--header 2 echo ::: a": "--header :",
     "'echo $PARALLEL_SEQ' ::: a": "use {#}",
     "'echo {1..{}}' ::: 3": "seq",
-    "::: 'echo a'": "eval {}",
 }
 
 
@@ -117,13 +107,6 @@ def read_files(directory):
     return {
         path.relative_to(directory): path.is_file() and path.read_bytes() for path in directory.rglob("*")
     }
-
-
-def split_line(line):
-    """Return the words and the stdin that bash makes of a line."""
-    script = f"""show() {{ printf '%s\\0' "$@" >&2; cat; }}; show {line}"""
-    shown = subprocess.run(["bash", "-c", script], input=b"", capture_output=True, check=True)
-    return os.fsdecode(shown.stderr).split("\0")[:-1], shown.stdout
 
 
 @pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")

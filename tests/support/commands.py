@@ -47,6 +47,13 @@ def zlb_run(*words: str, stdin: bytes = b"") -> RunEnd:
     return RunEnd(result.exit_code, os.fsdecode(result.stdout_bytes), errors)
 
 
+def split_line(line: str) -> tuple[list[str], bytes]:
+    """Return the words and the stdin that bash makes of a line."""
+    script = f"""show() {{ for word; do printf '%s\\0' "$word"; done >&2; cat; }}; show {line}"""
+    shown = subprocess.run(["bash", "-c", script], input=b"", capture_output=True, check=True)
+    return os.fsdecode(shown.stderr).split("\0")[:-1], shown.stdout
+
+
 class OtherMachine(NamedTuple):
     node: str
     endpoint: str

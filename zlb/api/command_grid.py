@@ -35,6 +35,7 @@ from zlb.membership.grid_target import GridTarget, find_target
 if TYPE_CHECKING:
     from zlb.calls.commands.placement import DirectoryRunner
     from zlb.calls.map.checkpoint.map_keys import MapCode
+    from zlb.core.job_summary import Attempt
     from zlb.jobs.submitter.submission import Submission
 
 log = logging.getLogger("zlb")
@@ -63,6 +64,8 @@ class CommandGrid(Grid):
         self._rows = CommandRows(run, None)
         self._placement: DirectoryRunner | None = None
         self._map: MapCalls | None = None
+        self._last_attempts: dict[int, Attempt] = {}
+        """With `--joblog`, the journal's entries for the outcomes that have not been yielded."""
         self.job_id = ""
         """Its id, once the run has begun."""
         self.spool = Spool(options.checkpoint and f"{options.checkpoint}.output")
@@ -106,6 +109,8 @@ class CommandGrid(Grid):
         with closing(results):
             try:
                 for outcome in list_outcomes(results):
+                    if attempt := self._last_attempts.pop(outcome.number, None):
+                        outcome = outcome._replace(attempt=attempt)
                     yield self._rows.pending.pop(outcome.number), outcome
             except CancelledError:
                 if not self.has_halted:
@@ -175,6 +180,7 @@ class CommandGrid(Grid):
             summary,
             lambda number, _: _note_item(number, self._rows.pending[number]),
             partial(read_command_ending, self.spool.read_tail),
+            self._last_attempts if self._run.options.job_log else None,
         )
 
     def _make_map(self, *arguments: Any) -> MapCalls:

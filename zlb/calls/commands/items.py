@@ -7,6 +7,7 @@ import logging
 import math
 import os
 import re
+import shlex
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
@@ -26,6 +27,8 @@ PATIENCE_S = 0.5
 """Input that ends this soon is counted first, so that progress has a total. Else items start as they arrive."""
 COUNTED_CHUNKS_MAX = 256
 _BLANKS = " \t\r\n\xa0\x1a"
+
+NumberedRows = Iterator[tuple[int, Item]]
 
 log = logging.getLogger("zlb")
 
@@ -52,12 +55,16 @@ class ItemFormat(NamedTuple):
     skips_blanks: bool = False
     links_all: bool = False
     group_size: int = 1
+    splits_words: bool = False
+    """Whether the words of a line are its values, as with `xargs -L`."""
+    may_be_words: bool = False
+    """Whether the options are those with which xargs would split lines at blanks."""
 
 
-def split_words(words: Sequence[str]) -> tuple[list[str], list[ItemList]]:
-    """Return the words of the command, and the lists that follow them; stdin if there are none."""
+def split_words(words: Sequence[str], paths: Sequence[str] = ()) -> tuple[list[str], list[ItemList]]:
+    """Return the words of the command, and the lists: the `paths` of `-a` and those after the words, or stdin."""
     starts = [index for index, word in enumerate(words) if word in SEPARATORS]
-    lists: list[ItemList] = []
+    lists = [ItemList(path=path) for path in paths]
     for start, end in zip(starts, [*starts[1:], len(words)], strict=False):
         separator, values = words[start], tuple(words[start + 1 : end])
         is_linked = separator.endswith("+")
@@ -81,7 +88,7 @@ def read_items(lists: Sequence[ItemList], form: ItemFormat) -> tuple[tuple[str, 
     groups: list[list[list[Item]]] = []
     for source in lists:
         lines = _read_lines(source, form.is_null_separated)
-        header, rows = _read_rows(lines, source.name, form)
+        header, rows = _read_rows(iter(lines), source, form)
         names += header
         if len(lists) == 1 and not isinstance(lines, Sized):
             return tuple(names), _group(rows, form.group_size)
@@ -127,25 +134,106 @@ def _link(lists: Sequence[list[Item]], repeats: bool) -> list[Item]:
     return [_join(rows[index % len(rows)] for rows in lists) for index in range(count)]
 
 
-def _read_rows(lines: Iterable[str], source: str, form: ItemFormat) -> tuple[Item, Iterator[Item]]:
+def _read_rows(lines: Iterator[str], source: ItemList, form: ItemFormat) -> tuple[Item, Iterator[Item]]:
     """Return the header, if there is one, and the other rows."""
-    rows: Iterator[Item] = zip(lines, strict=True)
-    if form.column_separator is not None:
-        rows = _split_columns(iter(lines), form.column_separator, source)
-    numbered = enumerate(rows, 1)
+    if form.splits_words:
+        return (), _split_like_xargs(lines, source.name)
+    separator = form.column_separator
+    if separator is None and form.has_header:
+        separator, lines = _find_tabs(lines)
+    rows: Iterator[Item]
+    if separator is not None:
+        rows = _split_columns(lines, separator, source.name)
+    elif form.has_header and source.path:  # a tab is then reported, since the header may only be a title
+        rows = (tuple(line.split("\t")) for line in lines)
+    else:
+        rows = zip(lines, strict=True)
+    numbered: NumberedRows = enumerate(rows, 1)
     header: Item = ()
     if form.has_header:
         header = next((row for _, row in numbered if not _is_blank(row)), ())
         if not header:
-            raise InputError(source, "it is empty, but --header needs a first line")
-    return header, _check_rows(numbered, len(header), source, form.skips_blanks)
+            raise InputError(source.name, "it is empty, but --header needs a first line")
+        if separator is not None and source.path and not form.skips_blanks:
+            numbered = _skip_empty_rows(numbered, source.name)
+    elif separator is not None:
+        numbered = _warn_of_widths(numbered, source.name)
+    elif form.may_be_words:
+        numbered = _warn_of_words(numbered, source.name)
+    return header, _check_rows(numbered, len(header), source.name, form.skips_blanks)
+
+
+def _split_like_xargs(lines: Iterator[str], source: str) -> Iterator[Item]:
+    """Blank lines do not count, and a line that ends with a blank goes on in the next."""
+    words: list[str] = []
+    for number, line in enumerate(lines, 1):
+        lexer = shlex.shlex(line, posix=True)
+        lexer.whitespace_split = True
+        lexer.commenters = lexer.escapedquotes = ""
+        try:
+            words += lexer
+        except ValueError:
+            raise InputError(source, "it ends within quotes or after a backslash", number) from None
+        if words and line[-1:].strip():
+            yield tuple(words)
+            words = []
+    if words:
+        yield tuple(words)
+
+
+def _find_tabs(lines: Iterator[str]) -> tuple[str | None, Iterator[str]]:
+    """Return the `--colsep` that a header with tabs implies, and all lines again."""
+    read = []
+    for line in lines:
+        read.append(line)
+        if line.strip(_BLANKS):
+            break
+    has_tabs = bool(read) and "\t" in read[-1]
+    return r"\t" if has_tabs else None, chain(read, lines)
+
+
+def _skip_empty_rows(rows: NumberedRows, source: str) -> NumberedRows:
+    """A spreadsheet saves the rows that were cleared, too."""
+    has_warned = False
+    for number, row in rows:
+        if not _is_blank(row):
+            yield number, row
+        elif not has_warned:
+            log.warning("%s: empty rows are skipped, such as row %d", source, number)
+            has_warned = True
+
+
+def _warn_of_widths(rows: NumberedRows, source: str) -> NumberedRows:
+    """Without a header, another width is the only sign of a separator within a value."""
+    width = 0
+    has_warned = False
+    for number, row in rows:
+        if len(row) != width and not (has_warned or _is_blank(row)):
+            if width:
+                text = (
+                    "%s: row %d has %s, but those before it have %d: quote the values that contain --colsep"
+                )
+                log.warning(text, source, number, humanize.count(len(row), "column"), width)
+                has_warned = True
+            width = len(row)
+        yield number, row
+
+
+def _warn_of_words(rows: NumberedRows, source: str) -> NumberedRows:
+    has_warned = False
+    for number, row in rows:
+        if not has_warned and re.search(r"""[ \t'"\\]""", row[0]):
+            remedy = "to split it as xargs does, pipe it through xargs printf '%s\\n'"
+            log.warning("%s: line %d is one item, with its blanks and quotes: %s", source, number, remedy)
+            has_warned = True
+        yield number, row
 
 
 def _is_blank(row: Item) -> bool:
     return not "".join(row).strip(_BLANKS)
 
 
-def _check_rows(rows: Iterable[tuple[int, Item]], width: int, source: str, skips: bool) -> Iterator[Item]:
+def _check_rows(rows: NumberedRows, width: int, source: str, skips: bool) -> Iterator[Item]:
     """`width` is that of the header, or 0."""
     has_warned = False
     for number, row in rows:
@@ -187,18 +275,23 @@ def _split_columns(lines: Iterator[str], separator: str, source: str) -> Iterato
         return
     ended = (f"{line}\n" for line in lines)
     reader = csv.reader(ended, delimiter=split, skipinitialspace=split != " ", strict=True)
+    remedy = f"to keep quotes as text, pass --colsep '[{separator}]'"
+    first_line = 1  # of the row that is being read
+    has_warned = False
     try:
         for fields in reader:
+            if reader.line_num > first_line and not has_warned:
+                text = "%s: a quote joins lines %d to %d into one row: %s"
+                log.warning(text, source, first_line, reader.line_num, remedy)
+                has_warned = True
+            first_line = reader.line_num + 1
             if reader.line_num == 1 and (declared := re.fullmatch("sep=(.)", split.join(fields))):
                 if declared[1] != split:  # the line with which Excel names the separator
                     raise InputError(source, f"it needs --colsep {declared[1]!r}", 1)
             else:
                 yield tuple(field.strip(_BLANKS) for field in fields) or ("",)
     except csv.Error as error:
-        cause = (
-            f"a quoted field is malformed ({error}): to keep quotes as text, pass --colsep '[{separator}]'"
-        )
-        raise InputError(source, cause, reader.line_num) from None
+        raise InputError(source, f"a quoted field is malformed ({error}): {remedy}", first_line) from None
 
 
 def _read_lines(source: ItemList, is_exact: bool) -> Iterable[str]:

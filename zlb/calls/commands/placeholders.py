@@ -25,12 +25,31 @@ class PlaceholderSyntax(NamedTuple):
     names: tuple[str, ...] = ()
     """Of the columns."""
     has_plus: bool = False
+    literals: tuple[str, ...] = ()
+    """Text that only looks like a placeholder: see `list_literals`."""
 
     def compile(self) -> re.Pattern[str]:
         columns = "|".join([r"-?[1-9][0-9]*", *map(re.escape, filter(None, self.names))])
         cuts = "|".join([_CUTS, _PLUS_CUTS, *[_AFFIX_CUTS] * self.has_plus])
         braces = rf"(?<!\$)\{{(?!\}})(?:#|%|(?P<column>{columns})?(?P<cut>{cuts})?)\}}"
-        return re.compile(rf"{braces}|(?<!\$){re.escape(self.whole)}")
+        exceptions = "".join(f"(?!{re.escape(literal)})" for literal in self.literals)
+        return re.compile(rf"{exceptions}{braces}|(?<!\$){re.escape(self.whole)}")
+
+
+def list_literals(text: str, syntax: PlaceholderSyntax, width: int | None) -> tuple[str, ...]:
+    """Return the braces that `-I` turns into plain text, such as the `{3}` of a regular expression.
+
+    `{.}`, `{/}` and `{#}` stay placeholders, as in GNU parallel. So do the numbers of an item's several values.
+    """
+    literals = []
+    if not syntax.has_plus:
+        literals += re.findall(rf"\{{(?:{_PLUS_CUTS})\}}", text)
+    if width is not None:
+        is_renamed = width == 1 and syntax.whole != "{}"
+        for number in re.findall(r"\{(-?[0-9]+)\}", text):
+            if number not in syntax.names and (is_renamed or abs(int(number)) > width):
+                literals.append(f"{{{number}}}")
+    return tuple(literals)
 
 
 class Field(NamedTuple):

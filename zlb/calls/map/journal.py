@@ -104,7 +104,10 @@ class Journal:
         summary: JobSummary,
         note_item: NoteItem = note_arguments,
         read_ending: ReadEnding = read_exception,
+        last_attempts: dict[int, Attempt] | None = None,
     ) -> None:
+        self._last_attempts = last_attempts
+        """Gets the last attempt of each call by its number, before the result is delivered. Its owner empties it."""
         self._summary, self._note_item, self._read_ending = summary, note_item, read_ending
         self._tally: CallTally | None = None
         self._list_batches: ListRunning = tuple
@@ -193,6 +196,8 @@ class Journal:
                 _describe(note, delivery.attempt, delivery.where, ending, delivery.calls, is_last=True)
             )
             self._pending.append(NewAttempt(attempts[-1], keys.get(first + index, b""), note.arguments))
+        if self._last_attempts is not None:
+            self._last_attempts.update(enumerate(attempts, first))
         return attempts
 
     def _count_failure(self, note: ItemNote, ending: Ending) -> None:

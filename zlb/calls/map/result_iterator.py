@@ -5,10 +5,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import CancelledError
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.map.map_buffer import MapBuffer
+
+if TYPE_CHECKING:
+    from zlb.core.job_summary import Attempt
 
 T = TypeVar("T")
 
@@ -24,13 +27,15 @@ class _Raised(NamedTuple):
 
 
 class CallOutcome(NamedTuple):
-    """How call `number` of a map has ended. See `MapDelivery` for the last two."""
+    """How call `number` of a map has ended. See `MapDelivery` for `where` and `is_resumed`."""
 
     number: int
     value: Any
     error: BaseException | None
     where: str
     is_resumed: bool
+    attempt: Attempt | None = None
+    """The journal's entry, for `--joblog`. A result from a checkpoint has none."""
 
 
 class Results(Iterator[T]):

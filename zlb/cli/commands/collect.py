@@ -34,7 +34,7 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
         bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
         try:
             if collection.summary.kind == "commands":
-                return _print_commands(ctx, collection, waits, deadline, bar)
+                return _print_commands(ctx, folder, collection, waits, deadline, bar)
             collection.collect(waits, deadline)
         except TimeoutError:
             shared.complain(ctx, f"{folder.job} goes on: zlb wait {folder.job} follows it again")
@@ -49,6 +49,7 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
 
 def _print_commands(
     ctx: click.Context,
+    folder: JobFolder,
     collection: Collection,
     waits: bool,
     deadline: float | None,
@@ -65,6 +66,7 @@ def _print_commands(
         display = replace(display, prints_json=True)
     report = RunReport(ctx, display, ctx.params["quiet"])
     report.job, report.keeper = collection.summary.job, collection.summary.keeper
+    report.open_job_log(folder.read_record().checkpoint)
     with closing(collection.follow(display.keeps_order, waits, deadline)) as items:
         for item, outcome in items:
             report.add(pickle.loads(item.arguments or b""), outcome, collection.spool)

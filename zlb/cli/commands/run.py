@@ -14,7 +14,7 @@ from click.core import ParameterSource
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
-from zlb.cli.options.run_request import RunCommand, WaitType, read_run
+from zlb.cli.options.run_request import CommandLimitType, RunCommand, WaitType, read_run
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX, SLOTS_MAX
 from zlb.drivers.system.signals import list_stop_signals
@@ -29,6 +29,8 @@ ITEMS, COMMAND, FILES, LIMITS = "Items", "The command", "Files", "Limits"
 RESUME, WHERE, OUTPUT = "Resuming", "Where", "Output"
 TRIES_MAX = 1000
 GROUP_MAX = 100_000
+DEFAULT_BEHAVIOUR = "--bar", "--progress", "--eta", "--will-cite", "--no-notice", "--gnu", "--group"
+"""Options of GNU parallel that ask for what zlb does anyway."""
 ENGINE_CONFLICTS = {
     "cores": "each command takes one slot of the cluster",
     "label": "only peers have labels",
@@ -40,6 +42,7 @@ EPILOG = """\b
 Lists:
   ::: A B    these items      :::: FILE    its lines      otherwise, stdin
   Several lists give all combinations. After :::+ or ::::+ they are paired.
+  Without a command, the items are the commands.
 
 \b
 Placeholders:
@@ -61,7 +64,8 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 
 
 @click.command("run", cls=RunCommand, epilog=EPILOG, variables="ZLB_RUN")
-@click.argument("words", nargs=-1, metavar="COMMAND [::: ITEM...]...", type=click.UNPROCESSED)
+@click.argument("words", nargs=-1, metavar="[COMMAND] [::: ITEM...]...", type=click.UNPROCESSED)
+@shared.option("-a", "--arg-file", heading=ITEMS, metavar="FILE", multiple=True, help="Like :::: FILE.")
 @shared.option("-0", "--null", heading=ITEMS, is_flag=True, help="Items end with NUL, not a newline.")
 @shared.option("-r", "--no-run-if-empty", heading=ITEMS, is_flag=True, help="Skip blank items.")
 @shared.option(
@@ -75,11 +79,20 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 @shared.option("--link", heading=ITEMS, is_flag=True, help="Pair the lists instead of combining them.")
 @shared.option(
     "-N",
+    "-n",
     "--max-replace-args",
+    "--max-args",
     "group_size",
     heading=ITEMS,
     type=types.NumberType(0, GROUP_MAX),
     help="Give each command N items, as {1}, {2} and so on.",
+)
+@shared.option(
+    "-L",
+    "--max-lines",
+    heading=ITEMS,
+    type=types.NumberType(1, GROUP_MAX),
+    help="With --quote, give each command the words of N lines, as xargs does.",
 )
 @shared.option(
     "-I", "placeholder", heading=COMMAND, metavar="TEXT", default="{}", help="Stands for the item."
@@ -118,12 +131,15 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 )
 @shared.option(
     "-j",
+    "-P",
     "--jobs",
+    "--max-procs",
+    "jobs",
     heading=LIMITS,
-    type=types.NumberType(0, SLOTS_MAX),
-    default=0,
+    type=CommandLimitType(),
+    default="0",
     show_default="0: all slots",
-    help="Run at most N commands at once, on all machines together.",
+    help="Run at most N commands at once, on all machines together. +1, -1 and 90% count from this machine's cores.",
 )
 @shared.option("--timeout", heading=LIMITS, type=types.DurationType(), help="Kill a command after this long.")
 @shared.option(
@@ -224,15 +240,26 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
 @shared.option(
     "--json", heading=OUTPUT, is_flag=True, help="Write one JSON object per item, with its output."
 )
+@shared.option(
+    "--joblog",
+    heading=OUTPUT,
+    metavar="FILE",
+    help="Log each item's host, times and exit code. +FILE appends.",
+)
+@shared.option(
+    "-t", "--verbose", heading=OUTPUT, is_flag=True, help="Print each command on stderr, with its output."
+)
+@shared.option("-v", "--echo", heading=OUTPUT, is_flag=True, help="The same, on stdout.")
 @shared.option("--dry-run", heading=OUTPUT, is_flag=True, help="Only print the commands that would run.")
 @shared.option(
     "-q", "--quiet", heading=OUTPUT, is_flag=True, help="Show no progress and no summary of successes."
 )
+@shared.option(*DEFAULT_BEHAVIOUR, is_flag=True, hidden=True, expose_value=False, help="The default.")
 @click.pass_context
 def run(ctx: click.Context, /, **flags: Any) -> None:
     """Run a command once for each item, on this machine or the grid.
 
-    The command runs in bash, and its options follow GNU parallel. Items are always text, never shell syntax.
+    The command runs in bash, and its options follow GNU parallel. It gets items as text, never as shell syntax.
 
     A command that names a path here runs only on machines that share this directory. With --send or --return it runs
     on any machine, in a directory that has only the files sent. Other commands run anywhere, in an empty directory.
@@ -276,6 +303,8 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
         return
     where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
     shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")
+    if flags["joblog"]:
+        shared.complain(ctx, f"zlb wait also writes {flags['joblog']}")
     if not keeper.node:
         shared.complain(ctx, "this machine must stay on until the job has ended")
     elif has_answered:
@@ -287,6 +316,7 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
 def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:
     from zlb.core.grid_errors import JobFailed
 
+    report.open_job_log(os.fspath(request.options.checkpoint or ""))
     engine = None
     if target.engine is not None:
         from zlb.cli.options.engine import connect_quietly
@@ -360,7 +390,18 @@ def _choose_target(ctx: click.Context) -> GridTarget:
         drop_conflicts(ctx, ENGINE_CONFLICTS)
         if flags["memory"]:
             shared.complain(ctx, "warning: on an engine, --memory limits each command but reserves nothing")
+    if flags["jobs"].is_relative and _has_other_machines(target):
+        limit = f"-j counts this machine's cores, so the whole grid runs {flags['jobs'].commands} at once"
+        shared.complain(ctx, f"warning: {limit}: leave it out to use all slots")
     return target
+
+
+def _has_other_machines(target: GridTarget) -> bool:
+    from zlb.membership.grid_target import find_target
+
+    if not target.is_named:
+        target = find_target((), target.state_dir, 0)
+    return bool(target.endpoints or target.engine)
 
 
 @contextmanager

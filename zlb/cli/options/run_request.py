@@ -5,9 +5,8 @@ from __future__ import annotations
 import math
 import os
 import re
-import shlex
 from collections.abc import Sequence, Sized
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -16,40 +15,45 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.core.devices import read_gpus, read_labels
 from zlb.core.errors import ZlbError
-from zlb.core.limits import SECOND
+from zlb.core.limits import SECOND, SLOTS_MAX
 from zlb.drivers.system.gpus import refuse_gpu_variables
 
 if TYPE_CHECKING:
-    from zlb.calls.commands.items import ItemList
+    from zlb.calls.commands.items import ItemFormat, ItemList
+    from zlb.calls.commands.placeholders import PlaceholderSyntax
     from zlb.calls.commands.running import CommandRun, RunOptions
+    from zlb.cli.options.run_words import WordOptions
 
 ARGUMENTS = "zlb.run_arguments"
 """The key in `click.Context.meta` of the command line as it was typed."""
 ALTERNATIVES = {
-    "-X -m -L -l --xargs --max-lines": "group items with -N",
-    "-n --max-args": "group items with -N, or leave it out for one item per command",
-    "-a --arg-file": "name the file after ::::",
-    "-i --replace": "use -I",
-    "-P --max-procs": "use -j",
+    "-X -m --xargs": "group items with -N, as in -N 100",
+    "-l": "use -L 1",
+    "-i --replace": "use -I {}",
     "-S --sshlogin --slf --sshloginfile": "run zlb peer on each machine, and see zlb help grid",
     "-u --ungroup": "use --line-buffer",
-    "-d --delimiter": "separate items by newlines, or by NUL with -0",
-    "-t -v --verbose": "see the commands with --dry-run or --json",
+    "-d --delimiter": "use -0, and pipe the items through tr, as in tr , '\\0'",
+    "--halt-on-error": "use --halt",
     "--csv": "use --colsep ,",
     "--xapply": "use --link",
-    "--tagstring --tag-string": "use --tag",
-    "--pipe --pipepart --pipe-part --block --cat --fifo": "cut the input with split, and pass the files",
-    "--joblog --resume --resume-failed --retry-failed": "use --checkpoint, and --json for a log",
-    "--results --files": "redirect the command's output, or use --json",
+    "--tagstring --tag-string": "use --tag, or pipe the command's output through sed, as in sed 's|^|{/}\\t|'",
+    "--pipe --pipepart --pipe-part --block --block-size --round-robin --cat --fifo": (
+        "cut the input with split -l 1000 - part. and then run '(COMMAND) < {}' ::: part.* without -N"
+    ),
+    "--resume --resume-failed --retry-failed": "use --checkpoint FILE, from the first run on",
+    "--results --files": "redirect the command's output, as in '(COMMAND) > {#}.out', or use --json",
     "--transfer --transferfile --tf --trc --basefile --bf --cleanup": "use --send and --return",
-    "--bar --eta --progress --will-cite --no-notice --group": "leave it out, as that is the default",
     "--memfree --memsuspend": "use --memory",
-    "--rpl --er --bnr --dnr --bner": "use --plus, or bash's ${name/old/new}",
+    "--rpl --er --bnr --dnr --bner": "use --plus, or bash as in 'f={}; echo \"${f/old/new}\"'",
     "--shuf": "pipe the items through shuf",
-    "--delay": "begin the command with sleep",
+    "--delay": 'pipe the items through while read -r item; do echo "$item"; sleep 1; done',
 }
-"""For options of GNU parallel."""
+"""For options of GNU parallel and xargs. A test follows each piece of advice."""
 CONFLICTS = {
+    ("echo", "json"): "each object has its command",
+    ("max_lines", "null"): "group items with -N",
+    ("max_lines", "colsep"): "group rows with -N",
+    ("max_lines", "header"): "group rows with -N",
     ("tag", "json"): "each object names its item",
     ("line_buffer", "json"): "each object has all the output of its item",
     ("line_buffer", "keep_order"): "use --tag to tell the items apart",
@@ -72,7 +76,7 @@ class RunCommand(shared.CliCommand):
         except click.NoSuchOption as error:
             for names, alternative in ALTERNATIVES.items():
                 if error.option_name in names.split():
-                    text = f"GNU parallel's {error.option_name} is not supported: {alternative}"
+                    text = f"{error.option_name} is not supported: {alternative}"
                     raise click.UsageError(text, ctx) from None
             raise
 
@@ -87,31 +91,58 @@ class WaitType(types.TextType[float]):
         return special[text] if text in special else types.DurationType().parse(text) / SECOND
 
 
+class CommandLimit(NamedTuple):
+    """The value of `-j`."""
+
+    commands: int | None
+    """How many may run at once. With None, as many as there are slots."""
+    is_relative: bool = False
+    """Whether that was computed from the cores of this machine."""
+
+
+class CommandLimitType(types.TextType[CommandLimit]):
+    """A number, or as in GNU parallel `+N`, `-N` or `N%` of the cores."""
+
+    name = "n"
+
+    def parse(self, text: str) -> CommandLimit:
+        from zlb.calls.packing.resources import cores_here
+
+        text = text.strip()
+        if text in ("+0", "-0", "100%"):
+            return CommandLimit(None)
+        if re.fullmatch(r"[+-][0-9]{1,6}", text):
+            commands = cores_here() + int(text)
+        elif re.fullmatch(r"[0-9]{1,6}(\.[0-9]+)?%", text):
+            commands = math.ceil(cores_here() * float(text[:-1]) / 100)
+        elif not text.isdigit() and os.path.isfile(text):
+            raise ValueError(f'it does not follow a file: write -j "$(cat {text})"')
+        else:
+            return CommandLimit(types.NumberType(0, SLOTS_MAX).parse(text) or None)
+        if commands > SLOTS_MAX:
+            raise ValueError(f"{text!r} means {commands} commands at once, but the limit is {SLOTS_MAX}")
+        return CommandLimit(max(1, commands), is_relative=True)
+
+
 def read_run(ctx: click.Context) -> CommandRun:
     """Raise `click.UsageError`, or `InputError` for a list."""
-    from zlb.calls.commands.items import ItemFormat, read_items, split_words
-    from zlb.calls.commands.placeholders import PlaceholderSyntax
+    from zlb.calls.commands.items import read_items, split_words
     from zlb.calls.commands.plan import CommandLine, CommandPlan
     from zlb.calls.commands.running import CommandRun
+    from zlb.cli.options.run_words import join_words
 
     flags = ctx.params
     try:
-        options = _read_options(flags)
-        words, lists = split_words(flags["words"])
-        text = _join_command(ctx, words)
+        words, lists = split_words(flags["words"], flags["arg_file"])
+        options = _read_options(flags)._replace(items_are_commands=not words)
+        word_options = _read_word_options(ctx, lists)
+        text = join_words(words, word_options)
         _check_lists(flags, lists)
-        size, separator = flags["group_size"], flags["colsep"]
-        form = ItemFormat(
-            flags["null"],
-            separator,
-            bool(flags["header"]),
-            flags["no_run_if_empty"],
-            flags["link"],
-            size or 1,
-        )
-        names, items = read_items(lists, form)
-        width = _count_values(len(names), len(lists), separator is not None, size)
-        syntax = PlaceholderSyntax(flags["placeholder"], names, flags["plus"])
+        names, items = read_items(lists, _read_format(ctx, text, word_options.may_be_xargs))
+        size = flags["group_size"]
+        is_split = flags["colsep"] is not None or word_options.has_max_lines
+        width = _count_values(len(names), len(lists), is_split, size)
+        syntax = _read_syntax(ctx, text, names, width)
         files = flags["send"], flags["returns"]
         place = flags["shell"] or "", flags["workdir"] or "", flags["env"]
         plan = CommandPlan(CommandLine(text, width, size is not None, syntax, *files, *place))
@@ -126,6 +157,74 @@ def read_run(ctx: click.Context) -> CommandRun:
             raise
         raise click.UsageError(str(error)) from None
     return CommandRun(plan, items, options)
+
+
+def _was_typed(ctx: click.Context, *names: str) -> bool:
+    """Return whether an option was given by one of these names. click does not tell synonyms apart."""
+    arguments = ctx.meta[ARGUMENTS]
+    for word in arguments[: len(arguments) - len(ctx.params["words"])]:
+        cluster = re.match(r"-([0kqrtv]*\w)", word)  # flags, and then an option that may have a value
+        typed = [f"-{letter}" for letter in cluster[1]] if cluster else [word.partition("=")[0]]
+        if set(typed) & set(names):
+            return True
+    return False
+
+
+def _read_word_options(ctx: click.Context, lists: Sequence[ItemList]) -> WordOptions:
+    from zlb.calls.commands.items import SEPARATORS
+    from zlb.cli.options.run_words import WordOptions
+
+    flags = ctx.params
+    reads_like_xargs = len(lists) == 1 and set(SEPARATORS).isdisjoint(flags["words"])
+    has_xargs_option = _was_typed(ctx, "-P", "-n", "-L", "--max-procs", "--max-args", "--max-lines")
+    has_replace = _was_typed(ctx, "-I")
+    if flags["max_lines"] and (has_replace or flags["group_size"] is not None):
+        raise ValueError("-L cannot be combined with -I, -n or -N: leave it out")
+    return WordOptions(
+        placeholder=flags["placeholder"],
+        quotes=flags["quote"],
+        has_short_q=_was_typed(ctx, "-q") and not _was_typed(ctx, "--quiet"),
+        may_be_xargs=reads_like_xargs and has_xargs_option,
+        has_replace=reads_like_xargs and has_replace,
+        has_max_lines=bool(flags["max_lines"]),
+    )
+
+
+def _read_format(ctx: click.Context, text: str, may_be_xargs: bool) -> ItemFormat:
+    from zlb.calls.commands.items import ItemFormat
+
+    flags = ctx.params
+    takes_lines = flags["null"] or flags["colsep"] or flags["header"] or _was_typed(ctx, "-I") or "{}" in text
+    return ItemFormat(
+        is_null_separated=flags["null"],
+        column_separator=flags["colsep"],
+        has_header=bool(flags["header"]),
+        skips_blanks=flags["no_run_if_empty"],
+        links_all=flags["link"],
+        group_size=flags["group_size"] or flags["max_lines"] or 1,
+        splits_words=bool(flags["max_lines"]),
+        may_be_words=may_be_xargs and not takes_lines,
+    )
+
+
+def _read_syntax(
+    ctx: click.Context, text: str, names: tuple[str, ...], width: int | None
+) -> PlaceholderSyntax:
+    from zlb.calls.commands.placeholders import PlaceholderSyntax, list_literals
+
+    flags = ctx.params
+    syntax = PlaceholderSyntax(flags["placeholder"], names, flags["plus"])
+    if ctx.get_parameter_source("placeholder") is ParameterSource.DEFAULT:
+        return syntax
+    syntax = syntax._replace(literals=list_literals(text, syntax, width))
+    if width != 0 and not syntax.compile().search(text):
+        cause = f"the command has no {syntax.whole}, so the item is appended"
+        shared.complain(ctx, f"warning: {cause}: pass -N0 to leave it out, as xargs does")
+    elif (flags["group_size"] or 0) > 1 and _was_typed(ctx, "-n", "--max-args"):
+        shared.complain(
+            ctx, "warning: -n groups items even with -I, unlike in xargs: write -N, or leave it out"
+        )
+    return syntax
 
 
 def _count_values(columns: int, lists: int, is_split: bool, group_size: int | None) -> int | None:
@@ -153,8 +252,9 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
         _check_verification(flags)
     if flags["gpus"]:
         refuse_gpu_variables(entry.partition("=")[0] for entry in flags["env"])
+    job_log, appends_to_log = _read_job_log(flags)
     return RunOptions(
-        jobs=flags["jobs"] or None,
+        jobs=flags["jobs"].commands,
         timeout=flags["timeout"] and flags["timeout"] / SECOND,
         tries=flags["retries"],
         memory=flags["memory"],
@@ -171,7 +271,37 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
         tags_lines=flags["tag"],
         gpus=read_gpus(flags["gpus"] or 0),
         labels=read_labels(flags["label"] or ()),
+        echo_stream=_choose_echo_stream(flags),
+        job_log=job_log,
+        appends_to_log=appends_to_log,
     )
+
+
+def _choose_echo_stream(flags: dict[str, Any]) -> int:
+    if flags["echo"]:
+        return 1
+    return 2 if flags["verbose"] else 0
+
+
+def _read_job_log(flags: dict[str, Any]) -> tuple[bytes, bool]:
+    """Return the absolute path of `--joblog`, and whether a `+` asks to append to it."""
+    if flags["joblog"] is None:
+        return b"", False
+    appends = flags["joblog"].startswith("+")
+    name = flags["joblog"].removeprefix("+")
+    if name == "-":
+        raise ValueError("--joblog needs the name of a file, such as /dev/stderr")
+    if appends and flags["detach"]:
+        raise ValueError(
+            "--joblog cannot append with --detach, because each zlb wait writes all lines: drop the +"
+        )
+    path = os.path.join(os.getcwd(), name)
+    if flags["checkpoint"] and os.path.realpath(path) == os.path.realpath(flags["checkpoint"]):
+        raise ValueError("--joblog and --checkpoint need different files")
+    existing = path if os.path.exists(path) else os.path.join(os.path.dirname(path), ".")
+    if os.path.isdir(path) or not os.access(existing, os.W_OK):
+        raise ValueError(f"--joblog needs a file that can be written, not {name!r}")
+    return os.fsencode(path), appends
 
 
 def _check_verification(flags: dict[str, Any]) -> None:
@@ -203,35 +333,3 @@ def _check_lists(flags: dict[str, Any], lists: Sequence[ItemList]) -> None:
         raise ValueError("-I needs the text that stands for the item")
     if flags["colsep"] is not None:
         read_separator(flags["colsep"])
-
-
-def _join_command(ctx: click.Context, words: Sequence[str]) -> str:
-    text, whole = " ".join(words), ctx.params["placeholder"]
-    if not text.strip():
-        raise ValueError(
-            "no command was given; for example: zlb run 'xz -k {}' ::: *.log. "
-            "If the items are commands, run them with 'eval {}'"
-        )
-    quoted = " ".join(
-        word
-        if word == whole or re.fullmatch(r"[\w./-]*(\{[\w/.#-]*\}[\w./-]*)+", word)
-        else shlex.quote(word)
-        for word in words
-    )
-    if ctx.params["quote"]:
-        return quoted
-    if len(words) > 1 and quoted != text and _has_short_q(ctx):
-        # A phrase after the name of a program is one argument, unless it begins with a quote or an operator.
-        has_phrase = any(
-            re.search(r"\s", word) and not re.match(r"""\s*['"|&;<>]""", word) for word in words[1:]
-        )
-        meanings = "-q means --quiet here, but --quote in GNU parallel, which changes this command"
-        if has_phrase and not re.search(r"\s", words[0]):
-            raise ValueError(f"{meanings}: write the one that you mean")
-        shared.complain(ctx, f"warning: {meanings}. Write --quiet to avoid this warning")
-    return text
-
-
-def _has_short_q(ctx: click.Context) -> bool:
-    typed = ctx.meta[ARGUMENTS][: -len(ctx.params["words"])]
-    return ctx.get_parameter_source("quiet") is ParameterSource.COMMANDLINE and "--quiet" not in typed

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from zlb.calls.commands.placeholders import Item
     from zlb.calls.map.result_iterator import CallOutcome
     from zlb.calls.packing.spool import Spool
+    from zlb.cli.output.job_log import JobLog
 
 
 class RunReport:
@@ -44,13 +45,21 @@ class RunReport:
         self._watches_paths = display.transfers_files
         self.job = self.keeper = ""
         """The keeper's name is empty if the run is attached."""
+        self._job_log: JobLog | None = None
+
+    def open_job_log(self, checkpoint: str) -> None:
+        """Follow `--joblog`, if it was given. `checkpoint` is its path from the present working directory."""
+        if self._display.job_log:
+            from zlb.cli.output.job_log import JobLog
+
+            self._job_log = JobLog(self._display.job_log, self._display.appends_to_log, checkpoint)
 
     def show_commands(self, items: Iterable[tuple[int, Item]]) -> None:
         for number, item in items:
             if self._as_json:
                 self._write_json("command", self._describe(item, number))
             else:
-                self._write(1, item, [os.fsencode(self._display.show(item, number)) + b"\n"])
+                self._write_command(1, item, number)
 
     def add(self, item: Item, outcome: CallOutcome, spool: Spool) -> None:
         number, ending = outcome.number + 1, read_ending(outcome.value, outcome.error)
@@ -60,6 +69,11 @@ class RunReport:
         except ValueError as error:
             ending, stdout, stderr = CommandEnding(str(error), None), (), ()
         self._count(item, outcome, ending)
+        if self._job_log:
+            command = self._display.show(item, number)
+            self._job_log.add(item, command, outcome, ending, _measure(spool, ending.stdout))
+        if self._display.echo_stream:
+            self._write_command(self._display.echo_stream, item, number)
         if self._watches_paths and isinstance(ending.stdout, bytes) and f"{ROOT}/".encode() in ending.stdout:
             self._watches_paths = False
             text = (
@@ -92,6 +106,8 @@ class RunReport:
         self._failures.append((number, f"{self._display.show(item, number)}: {error}{where}"))
 
     def finish(self, repeated: int, lost_ns: int, is_interrupted: bool) -> ExitCode:
+        if self._job_log:
+            self._job_log.close()
         failed = len(self._failures)
         has_found = self.has_halted and self._display.halts_on_success
         code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
@@ -120,6 +136,9 @@ class RunReport:
 
     def _give_hints(self, is_unfinished: bool) -> None:
         checkpoint = self._display.checkpoint
+        if self._failures and self._display.text.strip() == self._display.syntax.whole:
+            hint = f"each item was taken as a program's name: to run command lines, leave out {self._display.text}"
+            shared.complain(self._ctx, hint)
         if self._resumed:
             source = checkpoint or "an earlier job"
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")
@@ -131,6 +150,9 @@ class RunReport:
 
     def _describe(self, item: Item, number: int) -> dict[str, object]:
         return {"number": number, "item": list(item), "command": self._display.show(item, number)}
+
+    def _write_command(self, stream: int, item: Item, number: int) -> None:
+        self._write(stream, item, [os.fsencode(self._display.show(item, number)) + b"\n"])
 
     def _write_json(self, event: str, fields: dict[str, object]) -> None:
         write_bytes(1, shared.as_json({"event": event} | fields).encode() + b"\n")
@@ -152,6 +174,10 @@ def _open(spool: Spool, output: Output, is_stored: bool) -> Iterable[bytes]:
     if not spool.locate(output).exists():
         raise ValueError("its output has not arrived")
     return spool.read(output, keep=is_stored)
+
+
+def _measure(spool: Spool, output: Output) -> int:
+    return len(output) if isinstance(output, bytes) else spool.locate(output).stat().st_size
 
 
 def _add_tags(tag: bytes, pieces: Iterable[bytes]) -> Iterator[bytes]:

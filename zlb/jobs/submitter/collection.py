@@ -115,7 +115,9 @@ class Collection:
             self._loaded = item.delivery, delivery, self._receiver.load(delivery.kept)
         _, delivery, unpacked = self._loaded
         value, error = unpacked.values[item.offset], unpacked.errors.get(item.offset)
-        return item.item, CallOutcome(item.number, value, error, delivery.kept.peer, delivery.is_resumed)
+        kept = delivery.kept
+        attempt = kept.attempts[item.offset] if item.offset < len(kept.attempts) else None
+        return item.item, CallOutcome(item.number, value, error, kept.peer, delivery.is_resumed, attempt)
 
     def _poll(self, waits: bool, deadline: float | None) -> Generator[bool]:
         """Collect page by page. After each, yield whether it is the last."""

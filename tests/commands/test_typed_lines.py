@@ -1,0 +1,198 @@
+"""Lines that were written for GNU parallel or xargs, and the advice for those that are refused.
+
+Most are compared through `--dry-run`, whose commands bash then runs, because that needs no workers.
+"""
+
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import split_line, zlb_run
+from zlb.calls.packing.resources import CORES_VARIABLE
+from zlb.cli.options.run_request import ALTERNATIVES, CommandLimitType
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")]
+FILES = {
+    "ids": "7\n8\n9\n",
+    "rows": "a b\n\n'c  d' \"e\\\" \nf #g\nh \n",
+    "jobs": "echo a | tr a b\nshow 'c  d'\n",
+    "sheet": "id\tname\n1\ta b\n",
+    "show": '#!/bin/sh\nprintf "%s\\n" "$(printf "<%s>" "$@")"\n',
+}
+SAME = r"""
+parallel --bar --progress --eta --will-cite --no-notice --gnu --group -j -1 show < ids
+parallel -P2 -n2 show < ids
+parallel -P2 show {} '|' rev ::: a
+parallel -P2 show {} < jobs
+parallel -a ids -a - show ::: x < jobs
+parallel < jobs
+parallel -I @ ::: show echo ::: 'a  b'
+parallel --header : show {name} {1} < sheet
+parallel --header : show {flag} ::: flag ' "a"'
+parallel -I @ show @ {} {1} {3} {.} {#} ::: a.b
+parallel -I {} show {1} ::: a
+parallel sh -c "'show {} x'" ::: a
+parallel sh -c '"show {} x" | rev' ::: a
+parallel sh -c '{} | rev' ::: show
+parallel sh show -c 'a b' ::: c
+xargs -rP2 -I{} show {} x{3} {..} 9^ < ids
+xargs -0 -n1 show < jobs
+""".strip().splitlines()
+ANNOUNCED = r"""
+xargs -P2 -I{} sh -c 'show {} | rev' < ids
+xargs -rn1 /bin/bash -eo pipefail -c 'show "$@"' _ < ids
+xargs --max-procs=2 -a ids -I% sh -ec 'x="a %"; show "$x"'
+xargs -L1 sh -c '"$@"' _ show < rows
+xargs -L2 sh -c 'show "$0" "$@"' < rows
+""".strip().splitlines()
+ADVICE = [
+    ("parallel -j1 -X show < ids", "-N 100", "-N 100 show < ids"),
+    ("xargs -l show < rows", "-L 1", "-L 1 --quote show < rows"),
+    ("xargs -i show x{} < ids", "-I {}", "-I {} show x{} < ids"),
+    ("parallel -S : echo ::: a", "zlb peer", "--peer $PEER echo ::: a"),
+    ("parallel -u show ::: a", "--line-buffer", "--line-buffer show ::: a"),
+    ("parallel -d , show < <(printf a,b)", r"tr , '\0'", r"-0 show < <(printf a,b | tr , '\0')"),
+    ("parallel -j1 --halt-on-error 1 'echo {}; false' < ids", "--halt", "--halt 1 'echo {}; false' < ids"),
+    ("parallel --xapply show ::: a b ::: 1 2", "--link", "--link show ::: a b ::: 1 2"),
+    (
+        "parallel --tagstring {/} show ::: d/a",
+        r"sed 's|^|{/}\t|'",
+        r""""show {} | sed 's|^|{/}\t|'" ::: d/a""",
+    ),
+    (
+        "parallel --pipe -N1000 'rev | wc -l' < <(seq 1500)",
+        "split -l 1000 - part. and then run '(COMMAND) < {}' ::: part.*",
+        "'(rev | wc -l) < {}' ::: $(seq 1500 | split -l 1000 - part.) part.*",
+    ),
+    ("parallel --transferfile {} cat ::: ids", "--send", "--peer $PEER --send {} cat ::: ids"),
+    ("parallel --memfree 100M show ::: a", "--memory", "--memory 100M show ::: a"),
+    (
+        "parallel --rpl '{x} s/old/new/' echo {x} ::: older",
+        "${f/old/new}",
+        "'f={}; echo ${f/old/new}' ::: older",
+    ),
+    ("parallel --shuf show < ids", "shuf", "show < <(shuf ids)"),
+    (
+        "xargs -I{} sh -c 'wc -l {} > n; cat n' <<< ids",
+        "--quote",
+        "--quote sh -c 'wc -l {} > n; cat n' <<< ids",
+    ),
+    ("xargs -n1 show 'a b' < ids", "--quote", "--quote -n1 show 'a b' < ids"),
+    ("parallel -n1 show 'a b' < ids", "as one word", "-n1 'show a b' < ids"),
+    ("parallel -L1 show < jobs", "write -N", "-N1 show < jobs"),
+    ("xargs -L1 -I{} show {} < ids", "leave it out", "-I{} show {} < ids"),
+]
+"""A line that is refused, a part of the advice, and the line after following it."""
+WARNINGS = [
+    ("xargs -n1 show < jobs", r"xargs printf '%s\n'", r"-n1 show < <(xargs printf '%s\n' < jobs)"),
+    ("xargs -I{} show same < ids", "-N0", "-N0 -I{} show same < ids"),
+    ("xargs -I{} show 'a b' {} < ids", "--quote", "--quote -I{} show 'a b' {} < ids"),
+    ("xargs -n1 show '*' < ids", "--quote", "--quote -n1 show '*' < ids"),
+    ("xargs -n2 -I{} show {} < ids", "leave it out", "-I{} show {} < ids"),
+]
+
+
+@pytest.fixture(autouse=True)
+def files(directory, monkeypatch):
+    for name, text in FILES.items():
+        Path(name).write_text(text)
+    Path("show").chmod(0o755)
+    monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)
+    monkeypatch.setenv("PARALLEL_HOME", str(directory.parent))
+    monkeypatch.setenv("PARALLEL_SHELL", "bash")
+
+
+def run_in_bash(script):
+    ended = subprocess.run(["bash", "-c", script], input="", capture_output=True, text=True, check=False)
+    assert ended.stdout, ended.stderr
+    return sorted(ended.stdout.splitlines())
+
+
+def run_in_zlb(line, *options):
+    words, stdin = split_line(line.removeprefix("parallel").removeprefix("xargs"))
+    return zlb_run(*options, *words, stdin=stdin)
+
+
+@pytest.mark.parametrize("line", SAME + ANNOUNCED)
+def test_a_line_runs_unchanged(line):
+    ours = run_in_zlb(line, "--dry-run")
+    assert ours.err.count("\n") == ours.err.count("keeps its quotes") == (line in ANNOUNCED), ours.err
+    assert run_in_bash(ours.out) == run_in_bash(line)
+
+
+@pytest.mark.parametrize(("line", "advice", "corrected"), ADVICE)
+def test_the_advice_of_a_refusal_gives_the_original_result(line, advice, corrected, request):
+    refused = run_in_zlb(line)
+    assert (refused.code, refused.out) == (2, "") and advice in refused.err
+    if "$PEER" in corrected:
+        corrected = corrected.replace("$PEER", request.getfixturevalue("far").endpoint)
+    assert sorted(run_in_zlb(corrected, "-j1").out.splitlines()) == run_in_bash(line)
+
+
+@pytest.mark.parametrize(("line", "advice", "corrected"), WARNINGS)
+def test_the_advice_of_a_warning_gives_the_original_result(line, advice, corrected):
+    warned = run_in_zlb(line, "--dry-run")
+    assert warned.code == 0 and warned.err.count(advice) == 1
+    assert run_in_bash(run_in_zlb(corrected, "--dry-run").out) == run_in_bash(line)
+
+
+def test_each_alternative_is_followed_by_a_test():
+    tested = {word for line, _, _ in ADVICE for word in line.split()}
+    tested |= {name.replace("test_the_advice_for_", "--") for name in globals()}
+    assert [names for names in ALTERNATIVES if tested.isdisjoint(names.split())] == []
+    for names, advice in ALTERNATIVES.items():
+        for name in names.split():
+            assert advice in zlb_run(name, "echo").err
+
+
+def test_the_advice_for_csv():
+    """GNU parallel needs a further Perl module for it."""
+    assert "--colsep ," in zlb_run("--csv").err
+    assert run_in_zlb("""--dry-run --colsep , show {2} <<< '1,"a,b"'""").out == "show a,b\n"
+
+
+def test_the_advice_for_resume():
+    assert "--checkpoint FILE" in zlb_run("--resume").err
+    for items in "a", "a b":
+        run_in_zlb(f"-j1 --checkpoint db 'echo {{}} >> ran' ::: {items}")
+    assert Path("ran").read_text() == "a\nb\n"
+
+
+def test_the_advice_for_results():
+    assert "'(COMMAND) > {#}.out'" in zlb_run("--results").err
+    run_in_zlb("'(echo {}; echo b) > {#}.out' ::: a")
+    assert Path("1.out").read_text() == "a\nb\n"
+
+
+def test_the_advice_for_delay():
+    loop = zlb_run("--delay").err.rpartition("pipe the items through ")[2].strip()
+    began = int(time.time())
+    with subprocess.Popen(["bash", "-c", f"cat ids | {loop}"], stdout=subprocess.PIPE) as feeder:
+        ended = zlb_run("-k", "-N0", "date +%s", "::::", f"/dev/fd/{feeder.stdout.fileno()}")
+    assert [int(start) >= began + index for index, start in enumerate(ended.out.split())] == [True] * 3
+
+
+@pytest.mark.parametrize(
+    ("text", "commands"),
+    {"0": None, "+0": None, "3": 3, "+2": 10, "-1": 7, "-9": 1, "30%": 3, "200%": 16}.items(),
+)
+def test_a_relative_limit_counts_from_the_cores(text, commands, monkeypatch):
+    monkeypatch.setenv(CORES_VARIABLE, "8")
+    assert CommandLimitType().parse(text).commands == commands
+
+
+def test_a_relative_limit_on_a_grid_is_announced(near):
+    assert "the whole grid runs 1 at once" in run_in_zlb("-j1% echo ::: a", *near.option).err
+
+
+def test_verbose_prints_each_command_on_stderr():
+    assert run_in_zlb("--verbose --quiet ::: 'echo a; echo b >&2'") == (0, "a\n", "echo a; echo b >&2\nb\n")
+
+
+def test_a_lone_placeholder_does_not_make_items_code():
+    ended = run_in_zlb("{} ::: 'echo a'")
+    assert (ended.code, ended.out) == (6, "") and "leave out {}" in ended.err
