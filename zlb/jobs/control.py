@@ -13,15 +13,14 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
-from zlb.drivers.system.private_files import read_umask
+from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.membership.grid_membership import find_grid
@@ -35,18 +34,9 @@ ENVIRONMENT = "environment"
 log = logging.getLogger("zlb")
 
 
-class RunnerEnvironment(Struct, array_like=True):
-    """The process of a submitter whose own cores run its job. Each runner is given the same, whoever starts it."""
-
-    python: bytes
-    variables: dict[bytes, bytes]
-    umask: int
-
-
-def capture_environment() -> bytes:
-    """Return the contents of the file `ENVIRONMENT`."""
-    variables = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
-    return msgspec.msgpack.encode(RunnerEnvironment(os.fsencode(sys.executable), variables, read_umask()))
+def store_environment(folder: JobFolder) -> None:
+    """Keep this process's environment for the runners and the peer of this machine. Raise `OSError`."""
+    replace_file(folder.path / ENVIRONMENT, SubmitterEnvironment.capture().encode(), 0o600)
 
 
 def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
@@ -154,16 +144,7 @@ def _start(folder: JobFolder, options: list[str], stdin: int) -> subprocess.Pope
 
 def _read_environment(folder: JobFolder) -> tuple[str, dict[str, Any]]:
     """Return the runner's interpreter, and further arguments of `Popen`."""
-    try:
-        stored = msgspec.msgpack.decode((folder.path / ENVIRONMENT).read_bytes(), type=RunnerEnvironment)
-    except FileNotFoundError:  # its items run on peers, or it is of format 1
+    stored = SubmitterEnvironment.read(folder.path / ENVIRONMENT)
+    if stored is None:  # another machine or release 0.4.0 has submitted it
         return sys.executable, {}
-    except msgspec.MsgspecError as error:
-        raise OSError(f"{folder.path / ENVIRONMENT} is damaged: {error}") from None
-    python = os.fsdecode(stored.python)
-    if not os.path.exists(python):
-        raise OSError(
-            f"{python}, with which {folder.job} was submitted, is gone: restore it, or submit the job again"
-        )
-    variables = {os.fsdecode(name): os.fsdecode(value) for name, value in stored.variables.items()}
-    return python, {"env": variables, "umask": stored.umask}
+    return stored.find_python(), {"env": stored.list_variables(), "umask": stored.umask}

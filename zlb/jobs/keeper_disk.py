@@ -10,7 +10,7 @@ Besides the files of `folder.py` and `calls/stored/map_files.py`, the keeper's f
 
     journal.db    the journal, and the tables of `calls/stored/result_store.py`
     result-N      pages of deliveries, large results and output files, until they are collected
-    environment   if the job runs on the submitter's own cores: see `control.py`
+    environment   only on the submitter's machine: see `control.py`
     log           what its runners have printed
 """
 

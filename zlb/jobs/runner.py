@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from zlb.calls.stored.map_files import MapCodec
 from zlb.calls.stored.replay import Replay, Supervisor
-from zlb.jobs.control import follow_order
+from zlb.jobs.control import ENVIRONMENT, follow_order
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_disk import measure_room
 from zlb.jobs.recorder import JobRecorder
@@ -60,6 +60,8 @@ def _run_round(folder: JobFolder, round_number: int) -> bool:
         codec = Format1Codec()
     supervisor = Supervisor(
         folder.state_dir,
+        # The job's folder has the same name on its submitter.
+        environment=(folder.path / ENVIRONMENT).relative_to(folder.state_dir).as_posix(),
         measure_room=partial(measure_room, folder.state_dir),
         read_grant=lambda: folder.read_control().grant,
         is_cancelled=partial(_is_cancelled, folder),

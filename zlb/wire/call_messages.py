@@ -296,6 +296,8 @@ class RunOpen(Message, frozen=True):
     """From a keeper, which runs a job in its submitter's place."""
     takes_any_python: bool = False
     """Whether the run's pickles only name zlb's own code, as those of commands do, and so load in every version."""
+    environment: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)] = ""
+    """The file with the submitter's interpreter and variables, relative to its state directory."""
 
     @property
     def needed_python(self) -> str:

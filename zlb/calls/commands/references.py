@@ -1,7 +1,7 @@
 """What a command line refers to on this machine: paths, scripts and variables.
 
-The line is only split into words, not interpreted. In doubt a word counts as a path, since that costs some speed and is
-announced, while a path that is overlooked could change a result.
+The line is only split into words, so this is a guess, and it fails both ways. More patterns would not end that: these
+stay as they are because released commands depend on them. Instead `running.py` announces what it has concluded.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.shell_syntax import list_tokens
 from zlb.calls.commands.template import CommandTemplate
 
 MACHINE_VARIABLE = re.compile(
@@ -27,11 +28,7 @@ DIRECTORY_PROGRAMS = frozenset(
 """They use the working directory without naming it."""
 SCRIPT_BYTES_READ = 1 << 20
 
-_TOKEN = re.compile(
-    r"""((?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^\s|&;<>()`'"\\])+)|&?>>|&>|[<>]&|>\||\S|\n""", re.DOTALL
-)
-_QUOTED = re.compile(r"""\\(.)|'([^']*)'|"((?:\\.|[^"\\])*)\"""", re.DOTALL)
-_ARITHMETIC = re.compile(r"\(\((?:[^()]|\([^()]*\))*\)\)")
+_WILDCARD = re.compile(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}")
 _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
 _VALUE = re.compile(r"\0(\d+)\0")
 _VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(/?)")
@@ -40,7 +37,7 @@ _EVALUATOR = re.compile(r"eval|-c")
 _SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
 _INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
 _SCRIPT_NAME = re.compile(r".*\.(?:sh|bash|py|pl|rb|[Rr]|jl|awk|sed)")
-_BEFORE_COMMAND = re.compile(r"[\n;&|(`!{]?|do|then|else|elif|if|while|until|time|exec")
+_BEFORE_COMMAND = re.compile(r"[\n;&|(`!{]?|\|\||do|then|else|elif|if|while|until|time|exec")
 _PREFIX = re.compile(r"\w+=.*|env|nice|nohup|command", re.DOTALL)
 """If this takes the place of a command, so does the next word."""
 _RECURSIVE = re.compile(r"-[A-Za-z]*[rR][A-Za-z]*|--(?:dereference-)?recursive")
@@ -52,6 +49,8 @@ _READ_VARIABLE = re.compile(rb"""(?:\$ENV\{|\$\{?|env\.|["'])([A-Za-z_]\w*)""")
 
 
 class _Word(NamedTuple):
+    """A word of a command line, with its role there."""
+
     text: str
     """Without its quotes. Value n is written as NUL, n, NUL."""
     is_pattern: bool
@@ -78,14 +77,15 @@ def _mark_values(template: CommandTemplate) -> str:
 def _list_words(line: str) -> Iterator[_Word]:
     after = program = ""
     is_command = False
-    for token in _TOKEN.finditer(_ARITHMETIC.sub(" ", line).replace(" *)", " )")):
-        if token[1]:
-            is_pattern = bool(re.search(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}", _QUOTED.sub("", token[1])))
-            text = _QUOTED.sub(lambda quoted: "".join(quoted.groups("")), token[1])
-            is_command = bool(_BEFORE_COMMAND.fullmatch(after) or (is_command and _PREFIX.fullmatch(after)))
-            yield _Word(_expand(text), is_pattern, after, is_command, "" if is_command else program)
-            program = text if is_command else program
-        after = token[0]
+    for token in list_tokens(line):
+        if token.is_word:
+            is_pattern = bool(_WILDCARD.search(token.unquoted))
+            follows_prefix = is_command and _PREFIX.fullmatch(after)
+            is_command = bool(follows_prefix or _BEFORE_COMMAND.fullmatch(after))
+            yield _Word(_expand(token.text), is_pattern, after, is_command, "" if is_command else program)
+            if is_command:
+                program = token.text
+        after = token.source
 
 
 def _list_candidates(line: str) -> Iterator[_Word]:
@@ -142,13 +142,18 @@ def _expand(word: str) -> str:
 
 
 class PathFinder:
-    """Finds the paths that a command names and that exist in `directory`, or whose own directory does.
+    """A search for the paths that a command names, and that exist in `directory` or whose own directory does.
 
-    `functions` is the code of the exported functions that it calls.
+    An absolute path outside `directory` must exist itself, because each machine has a `/tmp` or `/data` of its own.
+    With `takes_any_ancestor` it need not: that finds all that a peer must share besides `directory`.
+    `functions` is the code of the exported functions that the command calls.
     """
 
-    def __init__(self, template: CommandTemplate, directory: str, functions: str = "") -> None:
+    def __init__(
+        self, template: CommandTemplate, directory: str, functions: str = "", takes_any_ancestor: bool = False
+    ) -> None:
         self._directory = directory
+        self._takes_any_ancestor = takes_any_ancestor
         candidates = list(_list_candidates(f"{_mark_values(template)}\n{functions}"))
         self._varying = [word for word in candidates if "\0" in word.text]
         self._fixed = self._resolve_all([word for word in candidates if "\0" not in word.text], ())
@@ -179,12 +184,22 @@ class PathFinder:
 
     def _find_nearest(self, path: str) -> list[str]:
         """Return the path, or its nearest ancestor that exists. Devices and installed programs are left out."""
-        while path and not _SYSTEM_PATH.fullmatch(path):
-            if os.path.lexists(os.path.join(self._directory, path)):
-                is_installed = re.fullmatch(r"/(.*/)?s?bin(/[^/]*)?", path)
-                return [] if is_installed and not path.startswith(self._directory + os.sep) else [path]
-            path = path.rpartition("/")[0]
-        return []
+        nearest = path
+        while nearest and not os.path.lexists(os.path.join(self._directory, nearest)):
+            nearest = nearest.rpartition("/")[0]
+        if not nearest or _SYSTEM_PATH.fullmatch(nearest):
+            return []
+        if not os.path.isabs(nearest) or self._is_inside(nearest):
+            return [nearest]
+        is_installed = re.fullmatch(r"/(.*/)?s?bin(/[^/]*)?", nearest)
+        if is_installed or not (nearest == path or self._takes_any_ancestor):
+            return []
+        return [nearest]
+
+    def _is_inside(self, path: str) -> bool:
+        """The user may know the working directory by a name that has links."""
+        inside = self._directory + os.sep
+        return path.startswith(inside) or (os.path.realpath(path) + os.sep).startswith(inside)
 
 
 def list_redirections(template: CommandTemplate) -> Iterator[tuple[str, bool]]:

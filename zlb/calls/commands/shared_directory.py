@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from zlb.drivers.system.workers.child import identify_machine
+from zlb.calls.worker.host_variables import is_at_home
 
 TOKEN_PREFIX = ".zlb-run-"
 
@@ -31,8 +31,8 @@ class DirectoryProof(NamedTuple):
     """Empty if the directory is read-only."""
     inode: int
     changed_ns: int
-    submitter: tuple[str, int]
-    """Its machine and process. The workers that it has started itself need no token."""
+    submitter: tuple[str, int] = ("", 0)
+    """Unused. Release 0.4.0 expects a field here."""
     others: tuple[tuple[str, int], ...] = ()
     """Directories outside it that the command uses, with their inode numbers."""
 
@@ -52,11 +52,11 @@ class DirectoryProof(NamedTuple):
 
 
 def check_proof(*fields: object) -> str:
-    """Return the path. Raise `DirectoryNotShared`."""
+    """Return the path. Raise `DirectoryNotShared`. The submitter's own machine needs no token."""
     proof = DirectoryProof(*fields)  # type: ignore[arg-type]
     with suppress(OSError):
         status = os.stat(proof.path)
-        if status.st_ino == proof.inode and proof.submitter == (identify_machine(), os.getppid()):
+        if status.st_ino == proof.inode and is_at_home():
             return proof.path
         if proof.token:
             is_shared = os.path.isdir(os.path.join(proof.path, proof.token)) and os.access(
@@ -90,8 +90,7 @@ class DirectoryToken:
         except OSError:
             name = ""
         status = os.stat(directory)
-        submitter = identify_machine(), os.getpid()
-        self.proof = DirectoryProof(directory, name, status.st_ino, status.st_ctime_ns, submitter)
+        self.proof = DirectoryProof(directory, name, status.st_ino, status.st_ctime_ns)
 
     def remove(self) -> None:
         with suppress(OSError):  # it was never created, or a command has removed it

@@ -9,10 +9,19 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 
 from zlb.calls.commands.placeholders import PlaceholderSyntax, Template
+from zlb.calls.commands.shell_syntax import (
+    ARITHMETIC,
+    DOCUMENT,
+    ESCAPES,
+    MARK,
+    QUOTED_DOCUMENT,
+    list_quotes,
+    list_tokens,
+)
 
 SHELL_SYNTAX = re.compile(r"[|&;<>()$`\\*?\[\]{}~#!\n]|^\s*\w+=")
 POSIX_WORDS = frozenset(
@@ -24,13 +33,8 @@ BASH_WORDS = POSIX_WORDS.union(
     "bg bind break builtin caller compgen complete compopt continue coproc declare dirs disown enable fc fg function "  # noqa: SIM905
     "help history jobs let local logout mapfile popd pushd readarray select shopt source suspend time typeset".split()
 )
-ARITHMETIC, ESCAPES, DOCUMENT, QUOTED_DOCUMENT = "$((", "$'", "<<", "<<'"
-MARK = "\0"
-"""Stands for a value while a command is analysed. No argument of a process can contain it."""
 
 _REFERENCES = {"'": "'\"${}\"'", ESCAPES: "'\"${}\"$'", '"': "${}", ARITHMETIC: "${}", DOCUMENT: "${}"}
-_TOKENS = re.compile(r"\\.|\$\(\(|\$\(|\$'|\)\)|<<<|<<|[()'\"`#\n\0]", re.DOTALL)
-_DELIMITER = re.compile(r"-?[ \t]*(['\"\\]?)([\w.-]+)['\"]?")
 _BRACE_RANGE = re.compile(r"\{(?=[^{}]*\0)[\w\0-]+\.\.[\w\0.-]+\}")
 _EVALUATES = re.compile(
     r"\(\(|\$\[|\w\[|\$\{!|\$\{\w+:[^-=?+]|\[\[.*\s-(?:eq|ne|lt|le|gt|ge)\s|(?:\[|test|printf|!|&&|\|\|)\s+-v\s"
@@ -50,7 +54,7 @@ class CommandTemplate(Template):
     def __init__(self, text: str, syntax: PlaceholderSyntax, width: int) -> None:
         super().__init__(text if syntax.compile().search(text) else f"{text} {syntax.whole}", syntax, width)
         self._marked = self.join(MARK * len(self.fields))
-        self._quotes = list(_list_quotes(self._marked))
+        self._quotes = list_quotes(self._marked)
         self._evaluates = bool(_EVALUATES.search(self._marked))
         if QUOTED_DOCUMENT in self._quotes:
             raise ValueError("a placeholder cannot be in a here-document whose delimiter is quoted")
@@ -81,6 +85,11 @@ class CommandTemplate(Template):
         found = re.match(r"\s*(/[\w./+-]+|\w[\w.+-]*) +[^ (]", self._marked)
         return found[1] if found and found[1] not in POSIX_WORDS else ""
 
+    @property
+    def has_fallback(self) -> bool:
+        """Whether it says itself what happens if a program fails, or is missing."""
+        return any(token.source == "||" for token in list_tokens(self._marked))
+
     def find_problem(self, values: Sequence[str]) -> str:
         """bash evaluates a variable in arithmetic as an expression, in which a subscript can run commands."""
         for value, quote in zip(values, self._quotes, strict=True) if self._evaluates else ():
@@ -100,67 +109,3 @@ def _quote(value: str, around: str) -> str:
         return value.replace("'", "'\\''")
     special = {'"': r'[$`"\\]', DOCUMENT: r"[$`\\]", ESCAPES: r"['\\]"}.get(around)
     return re.sub(special, r"\\\g<0>", value) if special else shlex.quote(value)
-
-
-def _list_quotes(marked: str) -> Iterator[str]:
-    """Yield what is open at each mark: a quote, `$((`, a here-document, or something else.
-
-    A mistake here splits an item into words or shows quotes. It never runs the item.
-    """
-    opened, position = [""], 0
-    delimiters: list[re.Match[str]] = []
-    while found := _TOKENS.search(marked, position):
-        token, position = found[0], found.end()
-        is_code = opened[-1] not in ("'", '"', ESCAPES) and ARITHMETIC not in opened
-        if MARK in token:
-            if token != MARK and opened[-1] != "'":
-                raise ValueError("a backslash cannot quote a placeholder: choose another one with -I")
-            yield ARITHMETIC if ARITHMETIC in opened else opened[-1]
-        elif is_code and token == "#" and marked[: found.start()][-1:] in " \t\n;&|":
-            position = f"{marked}\n".index("\n", position)
-            yield from [""] * marked.count(MARK, found.end(), position)
-        elif is_code and token == DOCUMENT:
-            delimiters += filter(None, [_DELIMITER.match(marked, position)])
-        elif is_code and token == "\n":
-            while delimiters:
-                quote, word = delimiters.pop(0).groups()
-                last = re.compile(rf"^\t*{re.escape(word)}$|\Z", re.MULTILINE).search(marked, position)
-                assert last is not None
-                yield from _list_document_quotes(marked[position : last.start()], bool(quote))
-                position = last.end()
-        elif token not in ("#", "\n", "<<", "<<<"):
-            position = found.start() + _follow(opened, token)
-    if opened[-1] in ("'", '"') and not re.search(r"#|<<", marked):
-        raise ValueError(f"the command lacks a closing {opened[-1]}")
-
-
-def _list_document_quotes(body: str, is_quoted: bool) -> Iterator[str]:
-    """A here-document is like text in double quotes, except that it may contain them."""
-    if is_quoted:
-        yield from [QUOTED_DOCUMENT] * body.count(MARK)
-        return
-    opened, position = ['"'], 0
-    while found := _TOKENS.search(body, position):
-        token, position = found[0], found.end()
-        if MARK in token:
-            yield ARITHMETIC if ARITHMETIC in opened else DOCUMENT if len(opened) == 1 else opened[-1]
-        elif token not in ("#", "\n", "<<", "<<<") and (token != '"' or len(opened) > 1):
-            position = found.start() + _follow(opened, token)
-
-
-def _follow(opened: list[str], token: str) -> int:
-    """Open or close a level. Return how many characters of the token were used."""
-    inside = opened[-1]
-    if inside in ("'", ESCAPES):
-        if token == "'":
-            opened.pop()
-        return 2 if inside == ESCAPES and token.startswith("\\") else 1
-    if (token == inside and token in '"`') or (token, inside) == ("))", ARITHMETIC):
-        opened.pop()
-    elif token.startswith(")"):
-        if inside in ("(", "$("):
-            opened.pop()
-        return 1
-    elif not token.startswith("\\") and (inside != '"' or token not in ("'", "(", ESCAPES)):
-        opened.append(token)
-    return len(token)

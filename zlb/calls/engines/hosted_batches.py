@@ -88,7 +88,7 @@ class _Host:
         self._key = first.run, first.setup
         self._program = Program(first.setup, {number: Blob(data) for number, data in first.blobs.items()})
         self._waiting: deque[Batch] = deque()
-        self._runner = LocalRunner(1, self._take, show_output)
+        self._runner = LocalRunner(1, self._take, show_output, is_at_home=False)
         self.close = self._runner.close
         self._timer: threading.Timer | None = None
 

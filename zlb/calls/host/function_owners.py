@@ -9,7 +9,10 @@ from pathlib import Path
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.other_pythons import OtherPythons
 from zlb.calls.pool.replaced_files import explain_replacement
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
+from zlb.core.humanize import clip
 from zlb.drivers.link_guard import Rules
+from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
 from zlb.wire.capabilities import CURRENT
@@ -22,7 +25,8 @@ PYTHON = CURRENT.python
 class FunctionOwners:
     """Whose functions run here: signed with this user's own keys, or with keys of these `fingerprints`.
 
-    Our user's keys are in `state_dirs`. With a `refusal`, which says why, nobody's do. With a `confinement`, those
+    Our user's keys are in `state_dirs`, of which the first is the peer's.
+    With a `refusal`, which says why, nobody's do. With a `confinement`, those
     of all other keys run there. In a grid, its `rules` say which keys are revoked, and which belong to the owner's own
     machines, whose functions run here with `trusts_owner`.
     """
@@ -48,6 +52,15 @@ class FunctionOwners:
     def find_confinement(self, key: bytes) -> Confinement | None:
         """Return where an accepted run of that key is confined; None if it has the rights of our user."""
         return None if self.confinement is None or self._is_trusted(key) else self.confinement
+
+    def find_submitter(self, key: bytes, file: str) -> SubmitterEnvironment | None:
+        """Return the environment of a submitter with this host and state directory, else None. Raise `OSError`."""
+        if not (file and self._is_ours(key)):
+            return None
+        submitter = SubmitterEnvironment.read(self._state_dirs[0] / file)
+        if submitter is None or submitter.host != read_host_name():
+            return None
+        return submitter
 
     def explain_refusal(self, key: bytes, python: str = PYTHON) -> str:
         """Return why functions signed with `key` do not run here unconfined, as those of release 0.1.0 would."""
@@ -86,6 +99,15 @@ class FunctionOwners:
             return "the signature is wrong"
         if why := explain_replacement():
             return why
+        return self._check_interpreter(request)
+
+    def _check_interpreter(self, request: RunOpen) -> str | None:
+        try:
+            if submitter := self.find_submitter(request.submitter_key, request.environment):
+                submitter.find_python()
+                return ""
+        except OSError as error:
+            return clip(str(error))
         mismatch = _explain_mismatch(request.needed_python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
 

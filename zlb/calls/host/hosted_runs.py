@@ -18,6 +18,7 @@ from zlb.calls.pool.account_locks import DeviceLocks
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import GATHER_NS, WorkerPool
 from zlb.core.effects import Effect
+from zlb.core.humanize import clip
 from zlb.core.limits import KEPT_RESULTS_BYTES_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.gpus import NO_GPUS, Gpus
@@ -58,6 +59,8 @@ class _RunResources:
     blobs: dict[int, Blob] = field(default_factory=dict)
     batches: dict[int, Batch] = field(default_factory=dict)
     storage_error: str = ""
+    refusal: str = ""
+    """Why none of its batches can start."""
     cache: CacheThread | None = None
     digests: dict[int, bytes] = field(default_factory=dict)
     """Of the blobs that are being looked up in the cache, or go there once they have arrived."""
@@ -77,7 +80,7 @@ class HostedRuns:
         self._gpus = gpus
         self._device_locks = DeviceLocks(gpus)
         peer.capacity.devices.is_available = self._device_locks.is_available
-        self._find_confinement = owners.find_confinement
+        self._owners = owners
         peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
         self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
         machine = f"{identify_machine()} {find_scratch_parent()}"
@@ -91,20 +94,13 @@ class HostedRuns:
         pool, number = self._get_pool(), event.run
         if (run := self._runs.get(number)) is None:
             expect_large_messages()
-            group = WorkerGroup(
-                partial(self._on_output, number),
-                partial(self._report, number),
-                is_direct=True,
-                gpus=self._gpus,
-                device_locks=self._device_locks,
-            )
-            group.confinement = self._find_confinement(self._peer.calls.find_key(number))
             if pool.collect_descriptor is not None:
                 self._reactor.watch(pool.collect_descriptor, partial(self._collect, pool.collect_descriptor))
-            run = self._runs[number] = _RunResources(group)
+            run = self._runs[number] = self._open_run(number)
         match event:
             case StartBatches():
-                run.group.python_version = "" if event.python == PYTHON else event.python
+                if run.group.submitter is None and event.python != PYTHON:
+                    run.group.python_version = event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
                 for batch in filter(None, batches) if event.devices else ():
                     batch.devices = event.devices.get(batch.number, ())
@@ -128,6 +124,23 @@ class HostedRuns:
                 if run.cache:
                     run.cache.close()
 
+    def _open_run(self, number: int) -> _RunResources:
+        key = self._peer.calls.find_key(number)
+        group = WorkerGroup(
+            partial(self._on_output, number),
+            partial(self._report, number),
+            is_direct=True,
+            gpus=self._gpus,
+            device_locks=self._device_locks,
+            confinement=self._owners.find_confinement(key),
+        )
+        try:
+            group.submitter = self._owners.find_submitter(key, self._peer.calls.find_environment(number))
+        except OSError as error:
+            return _RunResources(group, refusal=clip(str(error)))
+        group.is_at_home = group.submitter is not None
+        return _RunResources(group)
+
     def _look_up(self, number: int, run: _RunResources, wanted: BlobCached) -> None:
         def on_taken(blob: Blob | None, now: int) -> list[Effect]:
             if blob and run.digests.pop(wanted.blob, None):  # else it was released meanwhile
@@ -143,6 +156,9 @@ class HostedRuns:
         run.cache.take(wanted.digest, wanted.size, lambda blob: self._reactor.call(partial(on_taken, blob)))
 
     def _make_batch(self, number: int, run: _RunResources, setup: RunSetup, sent: CallBatch) -> Batch | None:
+        if run.refusal:
+            self._report(number, BatchEnded(sent.number, NotRun(run.refusal)))
+            return None
         find = run.blobs.__getitem__
         try:
             if setup is not run.program.setup:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 
+from zlb.calls.worker.host_variables import AT_HOME_VARIABLE
 from zlb.core.limits import JOB_DEPTH_MAX
 from zlb.drivers.system.cores import count_cores
 
@@ -34,20 +36,25 @@ def job_depth() -> int:
     return min(call_depth(), JOB_DEPTH_MAX)
 
 
-def make_worker_environment(slots: int, cores: int, depth: int, python: str) -> dict[str, str]:
+def make_worker_environment(
+    inherited: Mapping[str, str], slots: int, cores: int, depth: int, python: str
+) -> dict[str, str]:
     """Return the environment variables for one of `slots` workers of a submitter at that call depth.
 
-    `cores` overrides the machine's own thread counts, unless it is 0. If `python` is that of a virtual environment,
-    its commands come first on the path.
+    `cores` overrides the inherited thread counts, unless it is 0. If `python` is that of a virtual environment, its
+    commands come first on the path.
     """
-    path = os.pathsep.join([os.path.dirname(python), *os.get_exec_path()])
+    variables = dict(inherited)
     threads = str(cores or max(1, cores_here() // slots))
-    counts = dict.fromkeys(THREAD_VARIABLES, threads)
-    return (
-        (dict(os.environ) | counts if cores else counts | os.environ)
-        | {CORES_VARIABLE: threads, DEPTH_VARIABLE: str(depth + 1)}
-        | ({"PATH": path} if python else {})
-    )
+    for name in THREAD_VARIABLES:
+        if cores or name not in variables:
+            variables[name] = threads
+    variables[CORES_VARIABLE] = threads
+    variables[DEPTH_VARIABLE] = str(depth + 1)
+    variables.pop(AT_HOME_VARIABLE, None)  # it was meant for the call that has started this process
+    if python:
+        variables["PATH"] = os.pathsep.join([os.path.dirname(python), *os.get_exec_path(inherited)])
+    return variables
 
 
 def cores_here() -> int:

@@ -17,7 +17,6 @@ import logging
 import os
 import re
 import shutil
-import site
 import subprocess
 import sys
 import sysconfig
@@ -31,10 +30,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.calls.pool.environment_cache import use_environment
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import humanize, limits
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.process_trees import ProcessTree
+from zlb.wire.capabilities import CURRENT
 
 if TYPE_CHECKING:
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
@@ -51,14 +52,20 @@ class InstallFailed(Exception):
 class RunEnvironment:
     """Prepares an environment in the background, and keeps it in the cache until `close`.
 
-    `version` is a minor version of Python other than this process's, such as "3.12", or empty.
+    `version` is a minor version of Python other than this process's, such as "3.12". If it is empty, the
+    environment extends that of `submitter`, or else of this process.
     """
 
     def __init__(
-        self, requirements: Sequence[str], version: str = "", sandbox: Sandbox | None = None
+        self,
+        requirements: Sequence[str],
+        version: str = "",
+        sandbox: Sandbox | None = None,
+        submitter: SubmitterEnvironment | None = None,
     ) -> None:
+        self._base = submitter or SubmitterEnvironment.capture()
         self.python: Future[str] = Future()
-        """The interpreter's path, empty if this one satisfies the requirements; or `InstallFailed`."""
+        """The interpreter's path, empty if the base satisfies the requirements; or `InstallFailed`."""
         self.paths: list[str] = []
         """What a sandbox must show for `python`. They are not read from the environment, which a wheel can change."""
         self._requirements, self._version, self._sandbox = sorted(requirements), version, sandbox
@@ -113,7 +120,7 @@ class RunEnvironment:
             self.python.set_result("")
             return
         else:
-            base, versions = sys.executable, sys.version
+            base, versions = self._base.find_python(), f"{self._base.python_version} {sys.version}"
         identity = repr((base, versions, self._requirements)).encode() + b" confined" * bool(self._sandbox)
         key = hashlib.sha256(identity).hexdigest()[:16]  # Windows paths must stay short
         with use_environment(cache_directory(), key, partial(self._build, base)) as directory:
@@ -127,7 +134,7 @@ class RunEnvironment:
     def _is_satisfied(self) -> bool:
         try:
             return "Would make no changes" in self._install(
-                sys.executable, "--dry-run", "--offline", "--no-cache"
+                self._base.find_python(), "--dry-run", "--offline", "--no-cache"
             )
         except InstallFailed:
             return False
@@ -150,12 +157,11 @@ class RunEnvironment:
             prefix = self._sandbox.confine_installer(directory) if self._sandbox else ()
             self._install(_find_python(directory), *options, prefix=prefix)
         shutil.rmtree(downloads, ignore_errors=True)
-        packages = _find_path(directory, "purelib", self._version)
+        packages = _find_path(directory, "purelib", self._version or self._base.python_version)
         if self._version:
             _copy_cloudpickle(packages)
             return
-        sites = {*site.getsitepackages(), site.getusersitepackages()}
-        lines = [f"import site; site.addsitedir({path!a})\n" for path in sys.path if path in sites]
+        lines = [f"import site; site.addsitedir({os.fsdecode(path)!a})\n" for path in self._base.sites]
         (packages / "zlb-inherited.pth").write_text("".join(lines), "ascii")
 
     def _install(self, python: str | Path, *options: str, prefix: Sequence[str] = ()) -> str:
@@ -165,7 +171,7 @@ class RunEnvironment:
 
     def _run_uv(self, *arguments: str, prefix: Sequence[str] = ()) -> str:
         """Return uv's output. Its input is the requirements."""
-        variables = os.environ | {"UV_NO_WRAP": "1"}
+        variables = self._base.list_variables() | {"UV_NO_WRAP": "1"}
         if self._sandbox:
             variables.pop("UV_COMPILE_BYTECODE", None)  # uv rejects it beside the opposite option
         # Files, not pipes: a build backend may outlive a killed uv, and SIGPIPE may be fatal in the user's program.
@@ -206,8 +212,8 @@ def _copy_cloudpickle(packages: Path) -> None:
         shutil.copytree(Path(cloudpickle.__file__).parent, packages / "cloudpickle")
 
 
-def _find_path(directory: Path, name: str, version: str = "") -> Path:
-    versions = {"py_version_short": version, "abi_thread": ""} if version else {}
+def _find_path(directory: Path, name: str, version: str = CURRENT.python) -> Path:
+    versions = {"py_version_short": version, "abi_thread": ""} if version != CURRENT.python else {}
     return Path(sysconfig.get_path(name, "venv", {"base": str(directory)} | versions))
 
 

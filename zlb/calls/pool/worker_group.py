@@ -8,12 +8,14 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 from zlb.calls.packing.call_batch import Batch, NextBatch
 from zlb.calls.pool.account_locks import CoreLocks, DeviceLocks
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.environments import RunEnvironment
 from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.calls.worker.host_variables import AT_HOME_VARIABLE
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
 from zlb.core.devices import GPUS_TAKEN, DeviceAccount, list_name_labels
 from zlb.core.limits import SECOND
@@ -21,6 +23,9 @@ from zlb.core.timers import NEVER
 from zlb.drivers.system.gpus import Gpus, find_gpus
 from zlb.protocols.calls.admission import find_needs
 from zlb.protocols.calls.attempts import choose_slots_percent
+
+if TYPE_CHECKING:
+    from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 
 SLOW_START_NS = 5 * SECOND
 CORES_TAKEN = "its cores are in use by other detached jobs"
@@ -45,7 +50,11 @@ class WorkerGroup:
     confinement: Confinement | None = None
     """Set if its workers run in a sandbox."""
     python_version: str = ""
-    """Empty if its workers run on the version of this process."""
+    """Empty if its workers run on the version of `submitter`, or else of this process."""
+    submitter: SubmitterEnvironment | None = None
+    """Set on the submitter's own peer."""
+    is_at_home: bool = False
+    """Whether it runs on its submitter's machine: locally, or on that peer."""
     suspended_at: int = 0
     """Since when its workers are frozen; 0 if they are not."""
     is_muted: bool = False
@@ -73,6 +82,15 @@ class WorkerGroup:
     @property
     def is_preparing(self) -> bool:
         return self.environment is not None and not self.environment.python.done()
+
+    def assign_variables(self, batch: Batch) -> dict[str, str]:
+        """Return what an unconfined worker for this batch is told through its environment."""
+        variables = {}
+        if batch.gpus and self.gpus:
+            variables = self.gpus.make_environment(batch.devices)
+        if self.is_at_home:
+            variables[AT_HOME_VARIABLE] = "1"
+        return variables
 
     def count_busy(self) -> int:
         return sum(map(bool, map(_get_batches, self.workers)))

@@ -43,6 +43,8 @@ from zlb.wire.call_messages import RunSetup
 if TYPE_CHECKING:
     from psutil import Process
 
+    from zlb.calls.pool.submitter_environment import SubmitterEnvironment
+
 MEMORY_SHARE = 0.5
 """A worker that keeps more than this part of its share of the memory is replaced when memory is short."""
 LEAD_NS = 5 * MS
@@ -60,11 +62,25 @@ def make_mark(scratch: str) -> str:
     return f"{os.getpid()}:{os.path.basename(scratch)}"
 
 
+def _choose_inheritance(
+    python: str, submitter: SubmitterEnvironment | None
+) -> tuple[str, Mapping[str, str], list[str], int]:
+    """Return a worker's interpreter, variables, `sys.path` and umask. A given `python` keeps its own path."""
+    if submitter is None:
+        path = [] if python else list(map(str, sys.path))
+        return python or sys.executable, os.environ, path, -1
+    path = [] if python else list(map(os.fsdecode, submitter.path))
+    return python or submitter.find_python(), submitter.list_worker_variables(), path, submitter.umask
+
+
 _INTERIM_REPLIES = frozenset((loop.READY, loop.LIMITED, loop.TAIL, loop.PEAK))
 
 
 class WorkerHandle(WorkerProcess):
-    """`python` is empty for this interpreter. Large results arrive as files in `scratch`."""
+    """A worker process. Large results arrive as files in `scratch`.
+
+    It has the interpreter and environment of `submitter`, or else of this process. `python` overrides the interpreter.
+    """
 
     is_confined = False
     gpus = 0
@@ -82,13 +98,15 @@ class WorkerHandle(WorkerProcess):
         cores: int,
         nice: int,
         variables: Mapping[str, str] = MappingProxyType({}),
+        submitter: SubmitterEnvironment | None = None,
     ) -> None:
+        interpreter, inherited, path, umask = _choose_inheritance(python, submitter)
         # Without -u, C libraries buffer their output until exit.
-        command = [python or sys.executable, "-Pu", start.__file__, __version__]
-        environment = make_worker_environment(slots, cores, setup.depth, python)
+        command = [interpreter, "-Pu", start.__file__, __version__]
+        environment = make_worker_environment(inherited, slots, cores, setup.depth, python)
         if setup.fixes_hashes:
             environment[SEED_VARIABLE] = "0"
-        super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)})
+        super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)}, umask)
         self.generation, self._cores = setup.generation, cores
         self.batches: deque[Batch] = deque()
         """The running one first."""
@@ -116,7 +134,6 @@ class WorkerHandle(WorkerProcess):
         self._decoders = {
             stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
         }
-        path = [] if python else list(map(str, sys.path))
         memory_kept = int(memory_here() / slots * MEMORY_SHARE)
         uses_files = bool(setup.settings)  # named tasks and legacy calls need their results as bytes
         self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice, self.is_confined))

@@ -298,7 +298,7 @@ class WorkerPool:
             if setup.requirements or group.python_version:
                 sandbox = group.confinement.sandbox if group.confinement else None
                 group.environment = RunEnvironment(
-                    setup.requirements.splitlines(), group.python_version, sandbox
+                    setup.requirements.splitlines(), group.python_version, sandbox, group.submitter
                 )
                 group.environment.python.add_done_callback(lambda _: self.wake())
         if group.is_preparing:
@@ -310,8 +310,7 @@ class WorkerPool:
             self._retire(min(idle, key=lambda worker: worker.since))
         arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
         if group.confinement is None:
-            variables = group.gpus.make_environment(batch.devices) if batch.gpus and group.gpus else {}
-            worker = WorkerHandle(*arguments, variables)
+            worker = WorkerHandle(*arguments, group.assign_variables(batch), group.submitter)
             worker.gpus = batch.gpus
             worker.devices = batch.devices
         else:

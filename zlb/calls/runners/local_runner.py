@@ -25,10 +25,16 @@ class LocalRunner(Runner):
     """
 
     def __init__(
-        self, slots: int, feed: NextBatch, on_output: OnOutput, *, shares_cores: bool = False
+        self,
+        slots: int,
+        feed: NextBatch,
+        on_output: OnOutput,
+        *,
+        shares_cores: bool = False,
+        is_at_home: bool = True,
     ) -> None:
         self._slots = slots
-        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data))
+        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), is_at_home=is_at_home)
         if shares_cores:
             self._group.core_locks = CoreLocks(max(slots, count_cores()))
         else:
@@ -73,8 +79,10 @@ class SpareRunner:
         self._runner: LocalRunner | None = None
 
     def run(self, batch: Batch) -> None:
-        # The volunteer has shown the output already.
-        self._runner = self._runner or LocalRunner(cores_here(), self._take, lambda stream, data: None)
+        # The volunteer has shown the output already. This machine may be a keeper, and not the submitter's.
+        self._runner = self._runner or LocalRunner(
+            cores_here(), self._take, lambda stream, data: None, is_at_home=False
+        )
         if why := self._runner.explain_misfit(batch.resources):
             batch.end(NotRun(f"no trusted machine can repeat it: {why}"))
         else:

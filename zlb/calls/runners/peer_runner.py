@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import os
 import random
 import socket
+import sys
 import threading
 import time
 import weakref
@@ -35,6 +37,7 @@ from zlb.calls.packing.call_batch import (
 from zlb.calls.packing.result_origins import RemoteResult
 from zlb.calls.packing.volunteer_results import DataResults
 from zlb.calls.packing.volunteer_setup import ask_for_data
+from zlb.calls.pool.submitter_environment import EnvironmentFile
 from zlb.calls.runners.local_runner import SpareRunner
 from zlb.calls.runners.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
@@ -130,6 +133,8 @@ class Delegation(NamedTuple):
     """Whether an earlier runner was cut off. The peers that suited the job then may still be booting."""
     python: str
     """The version that has made the job's pickles."""
+    environment: str
+    """See `RunOpen.environment`."""
 
 
 class PeerRunner(Runner):
@@ -173,9 +178,9 @@ class PeerRunner(Runner):
         self._context = zmq.Context()
         bus = self._open_bus(name, endpoints)
         self._me = bus.me
-        signer = RunSigner(self._key.public, self._key.sign, PYTHON, takes_any_python=takes_any_python)
+        self._environment = None if delegation or only_machine else _store_environment(state_dir)
+        signer = self._make_signer(delegation, takes_any_python)
         if delegation:
-            signer = signer._replace(read_grant=delegation.read_grant, python=delegation.python)
             banned |= delegation.banned
             self._awaits_peers = delegation.is_resumed
         self.grid_name = find_machine(bus.me) if bus.keys and find_machine(bus.me) != bus.me else ""
@@ -218,6 +223,16 @@ class PeerRunner(Runner):
         """The results that peers keep for us, by peer and blob."""
         self._return_data: set[NodeId] = set()
         """The peers that can return plain data. With volunteers all do, so that no result depends on its peer."""
+
+    def _make_signer(self, delegation: Delegation | None, takes_any_python: bool) -> RunSigner:
+        signer = RunSigner(self._key.public, self._key.sign, PYTHON, takes_any_python=takes_any_python)
+        if delegation:
+            return signer._replace(
+                read_grant=delegation.read_grant, python=delegation.python, environment=delegation.environment
+            )
+        if self._environment:
+            return signer._replace(environment=self._environment.name)
+        return signer
 
     def _open_bus(self, name: NodeId, endpoints: tuple[Endpoint, ...]) -> Bus:
         bus = open_bus(name, self._state_dir, endpoints, context=self._context)
@@ -305,6 +320,8 @@ class PeerRunner(Runner):
         finally:
             self._context.term()  # delivers the goodbyes
             self._dismiss_watchdog()
+            if self._environment:
+                self._environment.close()
             while self._batches:
                 self._batches.popitem()[1].end(Died(f"{PEER_LEFT} ({self._failure})"))
             if self._accepted:
@@ -555,6 +572,19 @@ class PeerRunner(Runner):
             self._on_output(1, batch.output)
         batch.end(end)
         self.kick()
+
+
+def _store_environment(state_dir: Path) -> EnvironmentFile | None:
+    """Return None if no peer could use it: a packaged program is no interpreter, and a peer writes its directory."""
+    if getattr(sys, "frozen", False) or not os.access(state_dir, os.W_OK):
+        return None
+    try:
+        return EnvironmentFile(state_dir)
+    except OSError as error:
+        log.warning(
+            "a peer on this machine will use its own Python and variables instead of yours: %s", error
+        )
+        return None
 
 
 def _store_piece(results: dict[int, memoryview | Blob | _Dropped], piece: BlobPiece) -> None:

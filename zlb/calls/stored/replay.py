@@ -53,6 +53,8 @@ class Supervisor(NamedTuple):
     """What a replay needs of the job that it belongs to. Any thread may call these."""
 
     state_dir: Path
+    environment: str
+    """See `RunOpen.environment`."""
     measure_room: Callable[[], int]
     read_grant: Callable[[], JobGrant | None]
     is_cancelled: Callable[[], bool]
@@ -212,7 +214,9 @@ class Replay:
             batches_max=rules.workers_max,
             read_progress=self._queue.tallies.report,
             uses_volunteers=rules.uses_volunteers,
-            delegation=Delegation(supervisor.read_grant, banned, self._is_resumed, python),
+            delegation=Delegation(
+                supervisor.read_grant, banned, self._is_resumed, python, supervisor.environment
+            ),
             follow_order=supervisor.follow_order,
             takes_any_python=self._holds_commands,
         )

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.worker.buffers import Source, open_source
+from zlb.calls.worker.host_variables import is_at_home
 from zlb.calls.worker.import_hooks import baseline_finder
 from zlb.calls.worker.imports import IMPORTED, ProgramFinder, describe_platform
 from zlb.calls.worker.module_changes import ModuleVariables
@@ -105,7 +106,7 @@ class WorkerProgram:
         fields = pickle.loads(open_source(pickled_settings))
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
         notices.are_understood, result_format.is_data = settings.takes_notices, settings.returns_data
-        is_same_machine = not self._is_confined and settings.machine == identify_machine()
+        is_same_machine = not self._is_confined and (is_at_home() or settings.machine == identify_machine())
         if is_same_machine and os.access(settings.directory, os.X_OK):
             directory, self._discarded = settings.directory, ""
             sys.path[:] = dict.fromkeys((*settings.path, *sys.path))

@@ -30,7 +30,7 @@ from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobKind, JobSummary
 from zlb.jobs import keeper_disk
-from zlb.jobs.control import ENVIRONMENT, capture_environment, sign_grant, start_runner
+from zlb.jobs.control import sign_grant, start_runner, store_environment
 from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, list_folders
 from zlb.jobs.job_peers import JobPeers
 from zlb.jobs.recorder import describe_new_job
@@ -128,6 +128,7 @@ class Submission:
             collect_for_writing(self._target.state_dir, detached.checkpoint)
         with self._explain_errors():
             self.folder.make()
+            store_environment(self.folder)
             self._has_begun = True
             room = self._link.submit(keeper_disk.begin_job).result()
         upload = JobUpload(self._link, room, self._explain_errors)
@@ -164,8 +165,6 @@ class Submission:
         packer = MapPacker(detached.request, writer, SubmissionLedger(collected, os.getcwd()), keys)
         packer.pack_items()
         packer.finish(self._complete_rules(detached.request.rules))
-        if self.is_local_only:
-            upload.append(ENVIRONMENT, capture_environment())
         upload.finish()
         collected.add_sent([(path, os.stat(path)) for path in detached.scripts], is_copied=False)
         spool = self.folder.path / "output"

@@ -137,6 +137,7 @@ class _HostedRun:
     key: bytes
     keeps_results: bool
     moves_frozen: bool
+    environment: str
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -200,6 +201,10 @@ class CallHost(Core):
     def find_key(self, run: int) -> bytes:
         """Return the key that has opened a run; empty if the run has been discarded."""
         return self._runs[run].key if run in self._runs else b""
+
+    def find_environment(self, run: int) -> str:
+        """Return a run's `RunOpen.environment`; empty if the run has been discarded."""
+        return self._runs[run].environment if run in self._runs else ""
 
     def estimate_left_ns(self) -> int:
         """Estimate how long the slots will be busy with the batches that are here."""
@@ -384,6 +389,7 @@ class CallHost(Core):
                 request.submitter_key,
                 request.keeps_results and not self.is_confined(request.submitter_key),
                 request.moves_frozen,
+                request.environment,
             )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run

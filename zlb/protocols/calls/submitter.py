@@ -100,6 +100,8 @@ class RunSigner(NamedTuple):
     read_grant: Callable[[], JobGrant | None] = lambda: None
     """For a keeper. Its submitter may renew the grant during the run."""
     takes_any_python: bool = False
+    environment: str = ""
+    """See `RunOpen` for these two."""
 
 
 class CallScheduler(Core):
@@ -218,6 +220,7 @@ class CallScheduler(Core):
                 moves_frozen=True,
                 grant=self._signer.read_grant(),
                 takes_any_python=self._signer.takes_any_python,
+                environment=self._signer.environment if is_trusted else "",
             )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return

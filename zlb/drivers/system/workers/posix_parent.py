@@ -32,7 +32,7 @@ class WorkerProcess:
     is_confined = False
     """A sandbox ends its processes by itself, and its launcher must outlive the worker to report how that ended."""
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], umask: int = -1) -> None:
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             self._connection, connection = socket.socketpair()
             ours.enter_context(self._connection).setblocking(False)
@@ -45,7 +45,13 @@ class WorkerProcess:
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until the worker has a handler
             theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
             self._process = self._spawn(
-                command, inherited, environment, stdin=connection.fileno(), stdout=stdout[1], stderr=stderr[1]
+                command,
+                inherited,
+                environment,
+                stdin=connection.fileno(),
+                stdout=stdout[1],
+                stderr=stderr[1],
+                umask=umask,
             )
             self.pid = self._process.pid
             if sys.platform == "linux" and not self.is_confined:

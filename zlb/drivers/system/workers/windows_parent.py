@@ -32,7 +32,7 @@ STATUS_NAMES = {KILLED: "a kill", 0xC0000005: "an access violation", 0xC00000FD:
 class WindowsWorker:
     """A worker and its descendants. They are killed when this process ends. Only `reap` blocks."""
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], umask: int = -1) -> None:
         with ExitStack() as theirs, ExitStack() as ours:
             requests, bell = _open_pipe(theirs, ours), _open_pipe(ours, theirs)
             tickets, interrupts, replies, stdout, stderr = (_open_pipe(ours, ours) for _ in range(5))

@@ -1,0 +1,121 @@
+"""The interpreter and environment of a submitter, for the other processes of its machine that do its work.
+
+Local workers inherit all of this. A peer and the runner of a detached job were started at another time, from another
+shell, and would run another `python3` with other variables. So the submitter writes what it has to a private file in
+its state directory. Only the file's name travels: a peer with the same state directory and host name starts the run's
+workers from it, and any other peer finds nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import site
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from zlb.calls.worker.host_variables import is_allocated
+from zlb.drivers.system.host_name import read_host_name
+from zlb.drivers.system.locks import claim_file, lock_descriptor
+from zlb.drivers.system.private_files import read_umask
+from zlb.wire.capabilities import CURRENT
+
+RUNNING_PROGRAMS = "submitters"
+"""The folder of the state directory that has the files of attached runs."""
+
+
+class SubmitterEnvironment(Struct, array_like=True):
+    """The process of a submitter, as a stored format. Paths and variables are bytes, as they need not be UTF-8."""
+
+    python: bytes
+    variables: dict[bytes, bytes]
+    umask: int
+    host: str = ""
+    python_version: str = ""
+    path: list[bytes] = []
+    """`sys.path`."""
+    sites: list[bytes] = []
+    """The entries of `path` whose `.pth` files count."""
+
+    @classmethod
+    def capture(cls) -> SubmitterEnvironment:
+        sites = {*site.getsitepackages(), site.getusersitepackages()}
+        return cls(
+            os.fsencode(sys.executable),
+            {os.fsencode(name): os.fsencode(value) for name, value in os.environ.copy().items()},
+            read_umask(),
+            read_host_name(),
+            CURRENT.python,
+            [os.fsencode(str(folder)) for folder in sys.path],
+            [os.fsencode(folder) for folder in sys.path if folder in sites],
+        )
+
+    @classmethod
+    def read(cls, file: Path) -> SubmitterEnvironment | None:
+        """Return None if there is no such file. Raise `OSError`."""
+        try:
+            return msgspec.msgpack.decode(file.read_bytes(), type=cls)
+        except FileNotFoundError:
+            return None
+        except msgspec.MsgspecError as error:
+            raise OSError(f"{file} is damaged: {error}") from None
+
+    def encode(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+    def find_python(self) -> str:
+        """Raise `OSError` if it no longer exists."""
+        python = os.fsdecode(self.python)
+        if not os.path.exists(python):
+            raise OSError(f"{python}, with which the job was submitted, is gone: restore it, or submit again")
+        return python
+
+    def list_variables(self) -> dict[str, str]:
+        return {os.fsdecode(name): os.fsdecode(value) for name, value in self.variables.items()}
+
+    def list_worker_variables(self) -> dict[str, str]:
+        """Add what this peer was given to work with, such as one of two GPUs."""
+        allocated = {name: value for name, value in os.environ.items() if is_allocated(name)}
+        return allocated | self.list_variables()
+
+
+class EnvironmentFile:
+    """The environment of a running program. `close` deletes the file, or after a crash the next program does.
+
+    Raises `OSError`.
+    """
+
+    def __init__(self, state_dir: Path) -> None:
+        folder = state_dir.absolute() / RUNNING_PROGRAMS
+        folder.mkdir(0o700, exist_ok=True)
+        # Hosts that share the folder need not see each other's locks.
+        prefix = f"{read_host_name().encode().hex()}-"
+        for other in folder.glob(f"{prefix}*"):
+            _remove_if_abandoned(other)
+        self._descriptor, self._path = tempfile.mkstemp(prefix=prefix, dir=folder)
+        self.name = f"{RUNNING_PROGRAMS}/{os.path.basename(self._path)}"
+        """For `RunOpen.environment`."""
+        try:
+            lock_descriptor(self._descriptor, wait=True)
+            with open(self._descriptor, "wb", closefd=False) as file:
+                file.write(SubmitterEnvironment.capture().encode())
+        except OSError:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+        with suppress(OSError):  # another program is removing it, or will
+            os.unlink(self._path)
+
+
+def _remove_if_abandoned(file: Path) -> None:
+    with suppress(OSError):  # another program was faster
+        is_written = file.stat().st_size > 0  # before that, its program may not have locked it yet
+        if is_written and (lock := claim_file(file)):
+            lock.close()
+            file.unlink()

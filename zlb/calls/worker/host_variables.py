@@ -1,0 +1,41 @@
+"""The environment variables that belong to the machine on which work runs, and not to whoever has submitted it."""
+
+from __future__ import annotations
+
+import os
+
+from zlb.drivers.system.gpus import GPU_VARIABLES, ORDER_VARIABLE
+
+AT_HOME_VARIABLE = "ZLB_CALL_AT_HOME"
+_IDENTITY = frozenset(
+    (
+        *("HOST", "HOSTNAME", "USER", "LOGNAME", "TMPDIR", "TMP", "TEMP"),
+        *(
+            "DISPLAY",
+            "WAYLAND_DISPLAY",
+            "XAUTHORITY",
+            "XDG_RUNTIME_DIR",
+            "DBUS_SESSION_BUS_ADDRESS",
+            "KRB5CCNAME",
+        ),
+    )
+)
+"""The host, the account and its login session."""
+
+
+def is_allocated(name: str) -> bool:
+    """Return whether a variable says which part of a machine or cluster a process may use."""
+    return name in (*GPU_VARIABLES, ORDER_VARIABLE) or name.startswith(("SLURM_", "SLURMD_"))
+
+
+def belongs_to_host(name: str) -> bool:
+    """Return whether a variable's value on one host would be wrong on another."""
+    return name in _IDENTITY or is_allocated(name) or name.startswith(("SSH_", "XDG_SESSION_", "ZLB_"))
+
+
+def is_at_home() -> bool:
+    """Return whether this worker's parent knows that it runs on its submitter's machine.
+
+    Unlike a comparison of `identify_machine`, that still holds when a detached job goes on after a reboot.
+    """
+    return AT_HOME_VARIABLE in os.environ
